@@ -17,7 +17,7 @@ from crdtcache.errors import ConfigError
 
 DEFAULT_PORT = 2738 + WORKER  # "CRDT" on a phone pad
 ANY = "*"  # in `listen`: all addresses of both families
-_IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # as in $(POD_IP)
+_IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # no host name has these; they reveal slips such as $(POD_IP)
 _BETWEEN = re.compile(r"\s*[,;]\s*|\s+")
 _IPV6 = re.compile(r"\[[0-9a-f.]*:[0-9a-f.]*:[0-9a-f.:]*(%[\w.-]+)?\]", re.IGNORECASE)
 
@@ -64,10 +64,10 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     if not isinstance(text, str):
         raise ConfigError(f"{what}: {text!r} is not an address; addresses are text such as 'host:{DEFAULT_PORT}'")
     host, port = without_scheme(text), ""
-    if "://" in host:  # the rest may hold a password
+    if "://" in host:  # quote only the scheme, as the rest may hold a password
         scheme = host.partition("://")[0][:20]
         raise ConfigError(f"{what}: a URL with {scheme}:// is not an address; write 'host' or 'host:port'")
-    if "=" in host:  # the rest may be a secret
+    if "=" in host:  # do not quote the text, which may hold a secret
         raise ConfigError(f"{what}: text with a = is not an address; give each variable a line of its own")
     if host.startswith("["):
         host, bracket, port = host[1:].partition("]")

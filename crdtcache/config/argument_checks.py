@@ -47,7 +47,7 @@ def true_or_false(text: str) -> bool:
 
 
 def word(text: str) -> str:
-    """One of a few words, in any case."""
+    """The text in lower case, for settings that take one of a few words."""
     return text.lower()
 
 
@@ -132,9 +132,9 @@ def advertise(value: Any, name: str) -> str:
 
 
 def folder(value: Any, name: str) -> str:
-    """The path of a folder, as text or `pathlib.Path`. It need not exist. Made absolute, for daemons change theirs.
+    """The absolute path of a folder, which need not exist. It is resolved now, since a daemon may change directory.
 
-    `~` is the home of the user: only a shell writes it out, and a container file or a unit of systemd has none.
+    `~` is expanded here, because no shell does that in a Dockerfile or a systemd unit.
     """
     path = value if isinstance(value, str) else os.fspath(value) if isinstance(value, os.PathLike) else None
     if not isinstance(path, str) or not path or "\0" in path:

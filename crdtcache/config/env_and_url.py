@@ -26,7 +26,7 @@ from crdtcache.config.times_and_sizes import QUOTES, bare
 from crdtcache.errors import ConfigError
 from crdtcache.native import SWITCH
 
-# NAME=TEXT, in small letters and without the prefix
+# Matches the variables that Kubernetes sets for a service, as NAME=TEXT in lower case and without our prefix.
 _KUBERNETES = re.compile(r"(\w+_)?(service_(host|port(_\w+)?)=.*|port=\w+://.*|port_\d+_\w+=.*)", re.DOTALL)
 _NEXT_LINE = re.compile(r"[\r\n][ \t]*(export )?\w+=")
 _UNEXPANDED = re.compile(r"\$[({A-Z]")

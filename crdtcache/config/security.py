@@ -15,7 +15,7 @@ from pathlib import Path
 from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
 
-LEAST_BITS = 80  # of a secret that others can test guesses against
+LEAST_BITS = 80  # the least estimated strength of a secret that other machines can try to guess
 
 # Text that was meant to be replaced by a secret. Each pattern is too regular to occur in a random one.
 _REFERENCES = {
@@ -27,7 +27,8 @@ _REFERENCES = {
     ),
 }
 _PATH = re.compile(r"(?P<root>[@<]?(~|\.\.?|[A-Za-z]:|\$\{?\w+\}?|%\w+%?)?[/\\])?[\w. -]*([/\\][\w. -]*)*")
-_SCRAMBLED = re.compile(r"(?=[a-z0-9][A-Z]|[A-Z][A-Z][a-z]|[A-Z][0-9])")  # at a third of the places in base64
+# Matches changes of case that are common in base64 (a third of all places) and rare in paths.
+_SCRAMBLED = re.compile(r"(?=[a-z0-9][A-Z]|[A-Z][A-Z][a-z]|[A-Z][0-9])")
 
 # Slips that make a secret another one than was meant. The = that pads base64 is followed by no other character.
 _SLIPS = {
@@ -40,7 +41,7 @@ _SLIPS = {
 
 _log = logging.getLogger("crdtcache")
 
-_MOST_FILE_BYTES = 65_536  # of a file; a path such as /dev/urandom has no end
+_MOST_FILE_BYTES = 65_536  # the most that is read of a secret's file; /dev/urandom has no end
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +178,7 @@ def read_file(path: str | os.PathLike[str], where: str) -> str | bytes:
         with Path(os.path.expanduser(path)).open("rb") as file:  # noqa: PTH111 - `Path` raises for an unknown user
             content = file.read(_MOST_FILE_BYTES + 1)
     except (OSError, ValueError) as error:
-        # Not the path: a secret that was put here by mistake must stay out of the log.
+        # Quote the path only if its folder exists. Otherwise it may be the secret itself, given here by mistake.
         named = shown if os.path.dirname(path) and Path(path).parent.is_dir() else where.rstrip("=")  # noqa: PTH120
         raise ConfigError(f"{named}: the file cannot be read: {getattr(error, 'strerror', error)}") from None
     if len(content) > _MOST_FILE_BYTES:

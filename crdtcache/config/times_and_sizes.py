@@ -89,7 +89,7 @@ _MONTHS = re.compile(rf"({_DECIMAL})\s*M(?![A-Za-z])(?!\s*{_DECIMAL}\s*(?i:s|ms|
 _SIZE = re.compile(rf"({NUMBER.pattern})\s*([a-z]*)", re.ASCII)
 
 _MOST_PARSED: Final = 256
-_parsed: Final[dict[str, int]] = {}  # each write with ttl="1h" would parse it again
+_parsed: Final[dict[str, int]] = {}  # a cache, so that each write with ttl="1h" need not parse it
 
 
 def milliseconds(time: object, name: str) -> int:
@@ -125,7 +125,7 @@ def milliseconds(time: object, name: str) -> int:
 
 
 def seconds(time: Seconds | None, name: str = "timeout") -> float:
-    """`time` in seconds, as the user may write it; None is for ever, and less than nothing is 0.
+    """`time` in seconds, as the user may write it; None is for ever, and a negative time is 0.
 
     >>> seconds("1m30s"), seconds(None), seconds(-5)
     (90.0, inf, 0.0)

@@ -39,7 +39,8 @@ def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, Co
     """The contents of `table` by group. It takes `lock` for one short step at a time."""
     with lock:
         count, size = len(table.entries), table.budget.bytes
-        base = size // max(1, count)  # half of the sample is uniform, for the numbers of keys
+        # Adding the mean size to each entry's weight makes half of the sample uniform, which the counts of keys need.
+        base = size // max(1, count)
         certain = (size + base * count) // _SAMPLES if count > _SAMPLES else 0
         steps = table.sample(base, certain)
     found: defaultdict[Group, Contents] = defaultdict(Contents)

@@ -18,11 +18,12 @@ from crdtcache.usage.key_groups import OTHER, Group, group_of
 Figures: TypeAlias = defaultdict[str, float]
 """The numbers of one group by name, such as "hits"."""
 
-_PER_GAP: Final = 64  # samples after which the gap doubles; a steady load has about half as many in a second
-_MOST_PENDING: Final = 1_024  # keys of one figure that `tick` leaves unassigned
+# The sampling rate halves after this many samples. A steady load takes about half as many in a second.
+_PER_GAP: Final = 64
+_MOST_PENDING: Final = 1_024  # `tick` assigns samples to groups once a figure has more keys than this
 _MOST_GROUPS: Final = 1_024
 _MOST_WRITTEN: Final = 64  # keys whose own number of writes is kept
-_FEW: Final = 3  # up to so many samples of one key are not extrapolated
+_FEW: Final = 3  # up to this many samples of one key are not extrapolated
 _PERIOD_S: Final = 60.0
 _SLOW_S: Final = 0.001  # each load that takes longer is counted, because a sample would miss a rare, slow one
 
@@ -34,7 +35,8 @@ class Tally:
 
     def __init__(self) -> None:
         self.pending: defaultdict[Any, float] = defaultdict(float)
-        #: How many samples each pending key has. One sample of a burst counts for many events, but not of that key.
+        #: How many samples each pending key has. In a burst one sample stands for many events, so a key with few
+        #: samples must not be reported as hot.
         self.times: defaultdict[Any, int] = defaultdict(int)
         self._gap = 1  # each event is a sample with the chance 1 / gap, and then counts for `gap` events
         self._skip = self._taken = self._seen = 0

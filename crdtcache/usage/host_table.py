@@ -20,14 +20,17 @@ FIGURES: Final = (*OF_REPLICA, *OF_PROCESS)
 
 _MOST_ROWS: Final = 12
 _MOST_DETAILS: Final = 24  # if a prefix has more different words after it, they are ids
-_OFTEN: Final = 50  # fewer writes of one key are no finding
+_OFTEN: Final = 50  # a key must be written this often to be named in a finding
 _LEAST_GAP: Final = 16  # lookups that one sample stands for in a quiet process (`cache.hot_keys`)
-_SAMPLES: Final = 1_500  # of lookups that a busy process takes in a minute
+_SAMPLES: Final = 1_500  # the samples of lookups that a busy process takes in a minute
 _LARGE_BYTES: Final = 250_000
 
 
 def combined(reports: Sequence[Sequence[Row]]) -> Iterator[Row]:
-    """The rows of all `reports`, ready to be added up. Each figure of replicas comes from the one with the most."""
+    """The rows of all `reports`, ready to be added up.
+
+    A figure that every replica counts is kept only in the report with the greatest total, and is 0 in the others.
+    """
     sources = {name: max(reports, key=lambda rows: _sum(rows, name), default=None) for name in OF_REPLICA}
     for rows in reports:
         repeated = {name: 0 for name, source in sources.items() if source is not rows}

@@ -42,7 +42,7 @@ INTERNAL: Final = Group("(internal)")
 TAGS: Final = "(tags)"
 CLEARS: Final = "(clears)"
 
-_EXAMINED: Final = 120  # characters of a key
+_EXAMINED: Final = 120  # only this many characters of a key decide its group
 _WORD: Final = r"(?![0-9a-fA-F]{8})(?:[A-Z]?[a-z]{1,19}(?:[A-Z][a-z]{2,12}){0,3}|[A-Z]{1,12}|v\d)"
 # Words with their separators. The last part of a key has no separator after it, and is usually the id.
 _WORDS: Final = re.compile(rf"[_/]{{0,2}}(?:{_WORD}[-_./ |=?]{{1,2}}){{0,5}}(?:{_WORD}\d*:)?")

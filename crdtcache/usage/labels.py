@@ -19,7 +19,7 @@ GAUGES: Final = ("keys", "bytes")
 _COUNTERS: Final = tuple(name for name in FIGURES if name not in GAUGES)
 #: A word that fewer keys share may be a user's name or a token, and is no label.
 _LEAST_KEYS: Final = 10
-#: A prefix takes the label of another only if its share is so many times as large. Each change starts new series.
+#: A prefix takes the label of another only if its share is this many times as large. Each change starts new series.
 _ADVANTAGE: Final = 4
 
 

@@ -14,7 +14,7 @@ from crdtcache.usage.census import Contents, census
 from crdtcache.usage.counts import Counts
 from crdtcache.usage.key_groups import Group, group_of
 
-_SHARE: Final = 0.01  # of a core is spent on censuses at most, however often reports are requested
+_SHARE: Final = 0.01  # the most of one core that censuses may take, however often reports are requested
 _CHEAP: Final = 500  # a table with fewer entries is counted anew for each report
 
 

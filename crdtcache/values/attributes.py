@@ -11,7 +11,8 @@ from crdtcache.values.missing_fields import Field, MissingFields
 
 ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION = range(4)
 
-_CACHED_HASH: Final = "_attrs_cached_hash"  # of attrs classes; the hash of a text differs from process to process
+# attrs caches an object's hash here. It is not stored, because the hash of a string differs between processes.
+_CACHED_HASH: Final = "_attrs_cached_hash"
 _ALIAS: Final = "__orig_class__"  # `Box[int](1)` leaves `Box[int]` there
 
 
@@ -34,7 +35,8 @@ class Layout(NamedTuple):
     members: Mapping[object, object] | None = None
     #: The states of the members of an enum, by their `id`.
     states: Mapping[int, object] | None = None
-    #: The attributes that an object must have, or the codec takes it. For a model these are private attributes.
+    #: The extension leaves an object that lacks one of these attributes to the Python codec. For a pydantic model, they
+    #: are its private attributes.
     computed: tuple[str, ...] = ()
     #: Whether a model has a dict for extra fields.
     has_extra: bool = False
@@ -47,7 +49,7 @@ class Codec(NamedTuple):
     take_apart: Callable[[Any], Any]
     #: Returns the object of a state.
     rebuild: Callable[[Any], Any]
-    #: None if the class overrides something that the two functions call.
+    #: The description for the C fast path. None if the class overrides something that the two functions call.
     layout: Layout | None
     #: Whether a process without the class may use the state: as a similar tuple, or as text or a number.
     is_plain: bool = False

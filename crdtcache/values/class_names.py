@@ -13,7 +13,8 @@ from crdtcache.values.pydantic_models import described_fields
 
 
 def _module(kind: type) -> str:
-    return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__  # of Python 3.13 only
+    # Python 3.13 has these classes in a private submodule.
+    return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__
 
 
 def home(kind: type) -> str:
@@ -41,7 +42,7 @@ def parametrized(kind: type) -> tuple[type | None, tuple[object, ...]]:
 def _text(hint: Any, name_of: Callable[[type], str]) -> str:
     origin, parts = typing.get_origin(hint), [_text(part, name_of) for part in typing.get_args(hint)]
     if origin in (typing.Union, types.UnionType):
-        return " | ".join(sorted(parts))  # `typing` keeps the order in which a process first wrote the union
+        return " | ".join(sorted(parts))  # sorted, because the order of a union can differ between processes
     if origin is not None:
         return f"{_text(origin, name_of)}[{', '.join(parts)}]"
     if isinstance(hint, type):

@@ -66,7 +66,7 @@ def encode(value: object, limit: int | None = None) -> Value:
 
 
 def encode_tree(value: object, limit: int | None = None) -> Value:
-    """As `encode`, but no two parts share relatives (`object_graphs`). For keys, whose bytes must not change."""
+    """As `encode`, but without a shared table of objects (`object_graphs`). Keys use it, as their bytes are fixed."""
     with writing(None):
         return encode(value, limit)
 
@@ -85,7 +85,7 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
             raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
         try:
             length = len(stored) if stored.isascii() else len(stored.encode())
-        except UnicodeEncodeError:  # half an emoji: the wire has it in packed values only
+        except UnicodeEncodeError:  # a lone surrogate, which only a packed value can carry
             stored = _packed(value)
             length = len(stored)
         if length > _LONG_TEXT and not stored.isascii():
@@ -132,7 +132,7 @@ def decode(value: Packed) -> object:
     except (EncodeError, MemoryError):
         raise
     except Exception as error:  # foreign bytes can fail in any way, and each is one error here
-        if _is_readable(body):  # a signal handler has raised it
+        if _is_readable(body):  # the bytes are fine, so the error came from a signal handler
             raise
         raise EncodeError(f"a packed value of {len(value)} bytes cannot be decoded: {cause_of(error)}") from error
     raise EncodeError(
@@ -174,9 +174,9 @@ def _substitute(part: Any) -> tuple[object, bool, bool]:
     kind = type(part)
     write = writer_of(kind)
     if write is not None:
-        # A named tuple that is not registered is imitated.
+        # An unregistered named tuple comes back as an object of a look-alike class.
         return write(part), True, not (has_foreign_zone(part) if kind in WRITERS else isinstance(part, tuple))
-    if kind is msgpack.Timestamp:  # only the extension asks for it. It declines the answer.
+    if kind is msgpack.Timestamp:  # only the extension gets here, and then leaves the value to Python
         return part, False, True
     if kind is bytearray or kind is memoryview:  # the msgpack package writes them as bytes without asking
         return bytes(part), False, True
@@ -216,13 +216,13 @@ class _Packer:
         return part
 
 
-# A packer costs several times what it saves by being reused. One per call in progress, not one for all: a
-# registered `encode` may store something itself, and another thread may pack meanwhile. `pop` is atomic.
+# Idle packers, kept because making one is costly. Each call takes its own: a registered `encode` may itself store a
+# value, and other threads may pack meanwhile. `pop` is atomic.
 _packers: list[_Packer] = []
 _KEEP_BYTES: Final = 65_536  # a packer that has grown a larger buffer is dropped
 _LONG_TEXT: Final = 32_768
 HALVES: Final = "surrogatepass"
-"""Text may hold half an emoji, as from JSON that was cut, or the name of a file. Packing it takes twice as long."""
+"""The error handler that lets text hold lone surrogates, as cut JSON and file names do. It doubles packing time."""
 
 
 def _packed(value: object) -> Packed:
@@ -235,7 +235,7 @@ def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
 
 
 def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """A value that needs a second look goes to `_packed_with_care`."""
+    """Pack `value` on the fast path. If that fails, try `_packed_with_care`, which also explains the error."""
     try:
         packed = native.encode(value, limit) if native is not None else NotImplemented
         return _pack_in_python(value, limit) if packed is NotImplemented else packed
@@ -248,12 +248,12 @@ def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
         failure.__traceback__ = None  # it holds the packer, with its buffer
     careful = _packed_with_care(value, limit)
     if not is_expected:
-        raise failure  # the value is not its cause: a signal handler has raised it
+        raise failure  # the value packs after all, so the first error came from a signal handler
     return careful
 
 
 def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
-    """As `_pack_container`. Two or more objects that may share their relatives get a table (`object_graphs`)."""
+    """As `_pack_container`, but ORM objects that may refer to each other are stored in one table (`object_graphs`)."""
     try:
         return _pack_container(value, limit)
     except NeedsGraph as needed:
@@ -263,14 +263,17 @@ def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
         body, keeps_classes = _pack_explained(value, limit)
     with writing(None):
         if len(table.objects) > 1:
-            with suppress(EncodeError, NoEncoding):  # the attempt below finds its place in the caller's value
+            with suppress(EncodeError, NoEncoding):  # the attempt below fails too, and names the place
                 stored, kept = _pack_container(Graph(reader, write(table.objects), bytes(body)), limit)
                 return stored, keeps_classes and kept
         return _pack_explained(value, limit)
 
 
 def _pack_explained(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """Outside of `writing`, the search for the cause would stop at the first object of a graph."""
+    """Pack `value`, and explain a failure at once.
+
+    That must happen inside `writing`. Outside, the search for the cause would stop at the first ORM object.
+    """
     try:
         return _pack_container(value, limit)
     except NoEncoding as error:
@@ -285,7 +288,8 @@ def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
     room = packer.room = room_after(value, limit) if limit is not None and type(value) in CONTAINERS else limit
     if room is not None and room < 0:
         raise _NoRoom
-    # The packer takes one level more than the unpacker. This list takes that level, and brings the format byte.
+    # Wrapping the value in a list writes the format byte. It also uses up one level of nesting, of which the packer
+    # allows one more than the unpacker.
     body = packer.pack([PLAIN, value])
     length = len(body) - 1
     if limit is not None and length > limit:
@@ -298,7 +302,7 @@ def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
 
 
 def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """For a value that may be too large or too deep, may hold half an emoji, or may have no encoding."""
+    """The slow path, for a value that may be too large or too deep, hold lone surrogates, or have no encoding."""
     packer = _Packer(HALVES)
     try:
         least = 0 if limit is None else least_size(value, limit, packer.instead)
@@ -306,7 +310,7 @@ def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     except (NeedsGraph, ValueTooLarge):
         raise
     except Exception as error:
-        if _failure(value, _Packer(HALVES)) is None:  # a signal handler has raised it
+        if _failure(value, _Packer(HALVES)) is None:  # the value is fine, so a signal handler raised this
             raise
         raise explained(value, error) from error
     if limit is not None and max(least, len(body)) >= limit:
@@ -343,7 +347,7 @@ def _within(packing: _Packing, function: Callable[..., T], *arguments: object) -
 
 
 def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
-    """In an order that does not depend on the hash seed: the same value has the same bytes in every process.
+    """The items of a set, sorted so that the same set has the same bytes in every process.
 
     Most items are packed twice, first to be sorted. So the order of a frozenset is remembered, or each level of nested
     sets would double the time.
@@ -388,7 +392,7 @@ def _sorted_by_bytes(items: set[Any] | frozenset[Any]) -> list[Any]:
 
 # -- errors of writing -----------------------------------------------------------------------------------------------
 
-_DEEPEST: Final = 10  # levels to look into
+_DEEPEST: Final = 10  # how many levels deep an error message traces the part that cannot be encoded
 
 
 def explained(value: object, error: Exception) -> EncodeError:
@@ -446,7 +450,7 @@ def _parts(value: Any) -> Iterator[tuple[object, object]]:
 
 
 class _Mark:
-    """The last element of an array that stands for another container, made by `build`."""
+    """The last element of an array that encodes another container, such as a set. `build` makes that container."""
 
     __slots__ = ("build",)
 
@@ -455,7 +459,7 @@ class _Mark:
 
 
 class _Reader:
-    """Decodes one rich value. `open_marks` counts those read and not yet at the end of an array."""
+    """Decodes one value of the rich format. `open_marks` counts the `_Mark`s that no array has consumed yet."""
 
     __slots__ = ("open_marks",)
 

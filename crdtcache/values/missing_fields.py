@@ -18,7 +18,8 @@ from contextlib import suppress
 from types import CodeType, FunctionType
 from typing import Any, Final, NamedTuple
 
-_UNSET: Final = "__crdtcache_unset__"  # in a state: the computed fields that the writer's class has, and its object not
+# The key under which a stored state lists the computed fields that its class declares but the object had not set.
+_UNSET: Final = "__crdtcache_unset__"
 _INITIALIZERS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 _SET_ANY_NAME: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
 _LIBRARIES: Final = sys.stdlib_module_names | {"pydantic", "attr"}
@@ -51,9 +52,9 @@ class MissingFields:
             or (field.is_internal and name in used)
             or (field.default is None and not field.is_in_class and (field.is_always_set or sets_any))
         }
-        #: The names of a state that `complete` leaves as it is.
+        #: A stored state that has all these names needs no completion.
         self.expected = tuple(name for name, field in fields.items() if field.default or name in self._needed)
-        #: The names of a state that `note_unset` leaves as it is.
+        #: An object that has all these attributes needs no note from `note_unset`.
         self.computed = tuple(name for name in self.expected if name in self._needed and not fields[name].is_always_set)
 
     def note_unset(self, state: dict[str, Any]) -> dict[str, Any]:
@@ -80,7 +81,7 @@ def constant(value: object) -> Callable[[], object]:
     return lambda: value
 
 
-@functools.lru_cache(maxsize=1)  # a model has two sets of fields
+@functools.lru_cache(maxsize=1)  # a model asks twice: for its fields, and for its private attributes
 def _names_in_initializers(kind: type) -> tuple[set[str], set[str]]:
     """The attributes that the initializers of `kind` may assign, and all the names that they use."""
     assigned: set[str] = set()

@@ -30,7 +30,7 @@ PICKLED: Final = 4
 
 _BODY: Final = 33  # where the pickle begins
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
-_LARGE: Final = 8_192  # bytes from which the check of a signature is remembered
+_LARGE: Final = 8_192  # for a pickle of at least this many bytes, a successful check of the signature is cached
 _MOST_VERIFIED: Final = 4_096
 
 #: The large pickles whose signature was right: (secret, cache key, `_fingerprint`).
@@ -180,6 +180,6 @@ def _signature(secret: str | bytes, key: Key, body: bytes | memoryview) -> bytes
 
 @lru_cache(16)
 def _keyed(secret: str | bytes) -> hmac.HMAC:
-    """A key of its own, so that nothing else that the application signs with `secret` is valid here."""
+    """An HMAC with a key derived from `secret`, so that the application's other signatures are not valid here."""
     given = secret.encode("utf-8", HALVES) if isinstance(secret, str) else secret
     return hmac.new(hmac.digest(given, b"crdtcache signed pickle", "sha256"), digestmod="sha256")

@@ -130,7 +130,7 @@ def _slots_codec(kind: Any) -> Codec:
 
 
 def _getstate_codec(kind: Any) -> Codec:
-    """The state is opaque, so only a model with the same attributes can read it, under the same pydantic."""
+    """The fallback codec, by `__getstate__`. Only the same pydantic version and the same fields can read its state."""
     declaration = [sys.modules["pydantic"].VERSION, *kind.model_fields, *getattr(kind, "__private_attributes__", ())]
 
     def rebuild(written: Any) -> object:

@@ -25,7 +25,7 @@ from crdtcache.values.missing_fields import Field, constant
 from crdtcache.values.pydantic_models import TOO_OLD, is_model, is_old_model, model_codec, pydantic_fields
 from crdtcache.values.subclasses import extended_scalar, scalar_of
 
-_OWN: Final = "__dict__"  # in the state of a named tuple: the attributes that a subclass has beside the fields
+_OWN: Final = "__dict__"  # the key under which a named tuple's state has the extra attributes of a subclass
 
 
 def is_record(kind: type) -> bool:
@@ -131,7 +131,8 @@ def similar_tuple(name: str, fields: dict[str, object]) -> object:
 @functools.lru_cache(maxsize=256)
 def _similar_class(name: str, fields: tuple[str, ...]) -> Any:
     module, _, name = name.rpartition(".")
-    # Raises ValueError if `name` is no plain name. `rename`: a class that was made so has fields such as _1.
+    # Raises ValueError if `name` is no identifier. `rename` accepts fields such as _1, which the original class may
+    # have.
     return namedtuple(name, fields, rename=True, module=module)
 
 

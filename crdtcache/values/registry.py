@@ -70,8 +70,9 @@ _layouts: Final[dict[object, tuple[str, int, Layout]]] = {}  # a class's name, m
 
 # Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
 _MARKUP: Final = ("markupsafe.Markup", "django.utils.safestring.SafeString")
-_NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")  # the marks of `format`
-_data_only: Final = ContextVar("data_only", default=False)  # no argument, because a codec may stand in between
+_NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")  # the end marks of `values.format`
+# True inside `read_data`. It cannot be an argument, because a user's codec may lie between the calls.
+_data_only: Final = ContextVar("data_only", default=False)
 
 
 def register(
@@ -153,7 +154,7 @@ def _is_in_module(kind: type) -> bool:
 
 
 def _with_suffix(kind: type, name: str) -> str:
-    """A free name. Only among classes that declare the same does it depend on the order of their registration."""
+    """A free name for `kind`: `name` with a checksum of its declarations, and a number if that is taken too."""
     stem = f"{name}_{fingerprint(kind)}"
     return next(free for number in itertools.count() if (free := f"{stem}_{number}") not in _named)
 
@@ -222,7 +223,7 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
 
 @functools.lru_cache(maxsize=512)
 def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
-    """For classes that are not registered: a library makes them, and a program may make many."""
+    """The writer of an unregistered class, such as a library's or a named tuple's; None if there is none."""
     if home(kind) in _MARKUP:
         _know_markup(home(kind))
         return WRITERS[kind]
@@ -235,7 +236,7 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     fields = named_fields(kind)
     if fields is not None:
         if adds(kind, tuple, fields):
-            return None  # a class like it would have the fields only
+            return None  # a look-alike class would lose the added attributes
         name = home(kind) + "_" * (home(kind) in _named)  # it must not come back as a registered class of its name
         return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]

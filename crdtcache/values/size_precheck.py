@@ -24,12 +24,12 @@ import msgpack
 CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
 """The types that both functions look into."""
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
-_ITEM: Final = 16  # bytes that the estimate takes for an item, besides its text
-_DEEPEST: Final = 1_100  # levels; the packer gives up before
-_MANY: Final = 32  # parts; fewer do not repay the start of a pickler
+_ITEM: Final = 16  # the estimated bytes of an item, without its text
+_DEEPEST: Final = 1_100  # the most levels to walk; the packer refuses a value before that depth
+_MANY: Final = 32  # the pickler measures only runs of about this many parts or more, as it is costly to start
 _MANY_ROWS: Final = 2  # the same, if the parts are dicts
-_PER_PICKLED: Final = 3  # bytes that the estimate takes for a pickled byte, so that tiny parts end it soon too
-_REMEMBERED: Final = 256  # bytes; a smaller part is counted again each time it appears
+_PER_PICKLED: Final = 3  # each pickled byte counts this many times, so that many tiny parts soon reach the limit
+_REMEMBERED: Final = 256  # the size of a part above this many bytes is cached; smaller ones are counted each time
 
 
 def room_after(container: Any, room: int) -> int:
@@ -89,7 +89,7 @@ class _PlainPickler(Pickler):
 
 
 def _room_after_plain(parts: list[Any], room: int) -> int | None:
-    """As `room_after`. None if `parts` hold an object of another class, a ring, or very many levels."""
+    """As `room_after`. None if `parts` hold an object of another class, a cycle, or very many levels."""
     meter = _Meter(room)
     pickler = _PlainPickler(meter, protocol=5)
     pickler.fast = True  # no memo: a part counts each time it appears, as in MessagePack
@@ -113,7 +113,8 @@ def least_size(value: object, limit: int, instead: Callable[[Any], object]) -> i
     True
     """
     total = 0
-    known: dict[int, tuple[int, object]] = {}  # by id; it holds the part, or another could get its id
+    # The size of each part, by `id`. The part is kept too, so that its `id` is not reused.
+    known: dict[int, tuple[int, object]] = {}
     path: list[tuple[object, int, Iterator[Any]]] = [(None, 0, iter((value,)))]
     while path and len(path) < _DEEPEST:
         owner, before, parts = path[-1]
@@ -134,7 +135,7 @@ def least_size(value: object, limit: int, instead: Callable[[Any], object]) -> i
 
 
 def _size_of_atom(part: Any) -> int:
-    """0 for a part that is no atom of MessagePack."""
+    """The least packed size of a MessagePack scalar; 0 for any other part."""
     kind = type(part)
     if kind is str or kind in _BUFFERS:
         return 1 + len(part)

@@ -109,7 +109,10 @@ def plain_key(key: Any, depth: int = 0) -> Any:
 
 
 def _of_numpy(scalar: Any) -> object:
-    """`item()` makes an int of a datetime64 that `datetime` cannot express."""
+    """The Python value of a numpy scalar, or the scalar itself if `item()` would lose its meaning.
+
+    For example, `item()` makes an int of a datetime64 that `datetime` cannot express.
+    """
     plain = scalar.item()
     return scalar if scalar.dtype.kind in "mMV" and not isinstance(plain, (Real.date, timedelta)) else plain
 
@@ -124,5 +127,5 @@ def adds(kind: type, base: type, known: Iterable[str] = ()) -> bool:
 
 
 def _reads_like(kind: type, base: type) -> bool:
-    """Whether `kind` has no way of reading that `base` lacks, so that users of the plain object miss nothing."""
+    """Whether `kind` adds no attribute to `base` and overrides no read, so that a plain `base` can stand in for it."""
     return not adds(kind, base) and all(getattr(kind, name, None) is getattr(base, name, None) for name in _READS)

@@ -53,7 +53,8 @@ class Hints:
 
     def __init__(self, on_undefined: Callable[[], object]) -> None:
         self._on_undefined = on_undefined
-        # (module, name) -> the module's variables. `_awaited`: the last part of each name, `Order` of `models.Order`.
+        # `_undefined` maps each unresolved (module, name) to that module's variables. `_awaited` has the last part of
+        # each such name, as `Order` for `models.Order`.
         self._undefined: dict[tuple[str, str], dict[str, Any]] = {}
         self._awaited: set[str] = set()
 
@@ -101,7 +102,10 @@ class Hints:
     def _in_hint(
         self, hint: Any, variables: dict[str, Any], inner: Mapping[str, Any], seen: list[object]
     ) -> Iterator[type]:
-        """`variables`: those of the module. `inner`: those of the class. `seen` ends aliases that name themselves."""
+        """The classes that one type hint names.
+
+        Names are looked up in the module's `variables` and the class's `inner` ones. `seen` stops recursive aliases.
+        """
         if isinstance(hint, typing.ForwardRef):
             hint = hint.__forward_arg__
         if any(hint is each or (isinstance(hint, str) and isinstance(each, str) and hint == each) for each in seen):
@@ -122,7 +126,7 @@ class Hints:
             yield hint
         elif type(hint).__module__ in ("typing", "typing_extensions"):  # `type X = ...`, NewType, TypeVar
             for name in ("__value__", "__supertype__", "__bound__"):
-                with suppress(Exception):  # the first and the last are evaluated only now
+                with suppress(Exception):  # `__value__` and `__bound__` are evaluated lazily, and may fail
                     parts.append(getattr(hint, name))
         for part in parts:
             yield from self._in_hint(part, variables, inner, seen)

@@ -101,7 +101,7 @@ def write_path(path: PurePath) -> ExtType:
 
 def _read_path(payload: bytes) -> PurePath:
     """A path of the same class, or of the pure one if that class is for another operating system."""
-    import pathlib  # not for nodes whose values have no paths
+    import pathlib  # imported late, since most nodes store no paths
 
     text = payload[1:].decode(errors="surrogateescape")
     pure = pathlib.PureWindowsPath if payload[0] & 1 else pathlib.PurePosixPath
@@ -109,7 +109,11 @@ def _read_path(payload: bytes) -> PurePath:
 
 
 def _write_zone(at: datetime | time) -> bytes:
-    """Nothing for none; "f", an offset in microseconds and a name if it has one; or "z" and an IANA key."""
+    """The bytes of the time zone of `at`.
+
+    They are empty without a zone, "z" and the IANA key for a named one, or "f", the offset in microseconds and an
+    optional name for a fixed one.
+    """
     zone = at.tzinfo
     if zone is None:
         return b""
@@ -118,7 +122,8 @@ def _write_zone(at: datetime | time) -> bytes:
     offset = at.utcoffset()
     if (named := _zone_of_file(getattr(zone, "_filename", None))) and at.replace(tzinfo=named).utcoffset() == offset:
         return b"z" + named.key.encode()
-    return b"" if offset is None else _fixed_zone(offset, at.tzname())  # None: by the rules of `datetime`, no zone
+    # A zone without an offset counts as no zone, as it does for `datetime`.
+    return b"" if offset is None else _fixed_zone(offset, at.tzname())
 
 
 @functools.lru_cache(maxsize=256)
@@ -149,7 +154,7 @@ def zone_bytes(zone: tzinfo) -> bytes | None:
     """How `zone` is written; None if that depends on the moment."""
     if zone.__class__ is timezone:
         return _fixed_zone(zone.utcoffset(None), zone.tzname(None))
-    import zoneinfo  # not for nodes whose values have no zones
+    import zoneinfo  # imported late, since most nodes store no zones
 
     return b"z" + zone.key.encode() if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else None
 

@@ -1,1 +1,1 @@
-"""The web door: keys as web resources, pages for probes and Prometheus, and a live view of the cluster."""
+"""The HTTP port: keys as web resources, pages for probes and Prometheus, and a live view of the cluster."""

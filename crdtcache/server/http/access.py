@@ -89,7 +89,7 @@ def _comes_from_another_site(method: str, headers: dict[str, str]) -> bool:
             "document",
         )
         return site not in ("same-origin", "none") and not follows_link
-    origin = headers.get("origin")  # old browsers, and addresses without TLS beyond this machine
+    origin = headers.get("origin")  # the fallback for old browsers, and for plain HTTP from other machines
     return origin is not None and origin.partition("://")[2] != headers.get("host")
 
 

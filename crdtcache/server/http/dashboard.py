@@ -22,11 +22,11 @@ from starlette.responses import HTMLResponse, JSONResponse, Response
 from crdtcache.network.control_client import Workers, ask_workers, hot_keys_of
 from crdtcache.usage.host_table import host_table
 
-_EVERY_S: Final = 1.0  # for one tab
-_APART_S: Final = 0.4  # two answers, whichever tabs get them
-_MOST_S: Final = 60.0  # for one tab, however many have asked; most of them may be closed
+_EVERY_S: Final = 1.0  # the least time between two requests of one tab
+_APART_S: Final = 0.4  # the least time between two requests of any tabs
+_MOST_S: Final = 60.0  # the longest wait of a tab, since many of those before it may be closed by now
 _STALE_S: Final = 5.0  # the other workers are asked again after this time, even if one of them was slow
-_SHARE: Final = 0.02  # of the time may be spent on asking the other workers
+_SHARE: Final = 0.02  # the share of time that may be spent on asking the other workers
 
 
 class Dashboard:
@@ -62,7 +62,7 @@ class Dashboard:
         self._next_s = min(max(now + _EVERY_S, self._next_s + _APART_S), now + _MOST_S)
         own = await run_in_threadpool(self._ask, {"do": "top"})
         if now >= self._ask_workers_s:
-            self._ask_workers_s = now + 60  # the other tabs do not wait for this one
+            self._ask_workers_s = now + 60  # meanwhile, other tabs get the previous answers
             self._workers = await run_in_threadpool(ask_workers, own, {"do": "top"})
             self._round += 1
             self._ask_workers_s = now + min((time.monotonic() - now) / _SHARE, _STALE_S)

@@ -38,7 +38,7 @@ _MEDIA: Final[dict[type, str]] = {bytes: "application/octet-stream", dict: "appl
 _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.])")
 _PATH: Final = "/keys/"
 _METHODS: Final = ("GET", "HEAD", "PUT", "DELETE")
-_SETTLE_S: Final = 10.0  # as `fetch` by default
+_SETTLE_S: Final = 10.0  # how long a request waits for a node that is being filled, as `fetch` does
 _DISABLED: Final = "this process has disabled its cache for now\n"
 
 
@@ -120,7 +120,7 @@ class KeyResource:
         return Response(status_code=204)
 
     def _get(self, fields: dict[str, str], name: bytes, tag: str) -> Response:
-        """Preconditions count only if the answer without them would be 200 (RFC 9110, section 13.2.1)."""
+        """Answer a GET. Preconditions count only if the answer without them would be 200 (RFC 9110, 13.2.1)."""
         found = self._space.find(name)
         self._space.count(self._space.key(name), hit=found is not None)
         if found is None:
@@ -141,7 +141,7 @@ class KeyResource:
             return ""
         version = self._space.version(name)
         assert version is not None, "it is here"
-        *_, total = version  # of a counter
+        *_, total = version  # the sum of a counter, else None
         return f'"{Version(*version[:2])}{"" if total is None else f".{total!r}"}"'
 
     def _put(self, fields: dict[str, str], name: bytes, body: bytes, *, is_new: bool) -> Response:

@@ -1,1 +1,1 @@
-"""The Redis door: the keys for clients that speak RESP, with the replies and errors of Redis."""
+"""The Redis port: the keys for clients that speak RESP, with the replies and errors of Redis."""

@@ -1,7 +1,7 @@
 """One connected client: its state, and how its commands run.
 
-Most commands of most clients need no state: a lookup in the table, and a call. A client that is a stranger, in a
-transaction, subscribed or tracked is `special`, and its commands take a slower path.
+Most commands of most clients need no state: a lookup in the table, and a call. A client that is not yet authenticated,
+in a transaction, subscribed or tracked is `special`, and its commands take a slower path.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ _WHILE_LOADING = (
     "time",
 )
 _FOR_SUBSCRIBERS = (*_SUBSCRIPTIONS, "ping", "quit", "reset")
-_AT_ONCE = ("exec", "discard", "multi", "watch", "quit", "reset")  # also in a transaction
-_LARGE = 65_536  # bytes of a reply that is sent before the next command runs, or a pipeline could fill the memory
+_AT_ONCE = ("exec", "discard", "multi", "watch", "quit", "reset")  # these are never queued by MULTI
+_LARGE = 65_536  # a reply above this many bytes is sent at once, so that a pipeline cannot fill the memory
 _FEW = 16  # commands between two readings of the clock
-_PART = 64  # bytes that a part of a command takes beside its text
-_ATTACKS = (b"post", b"host:")  # a web page makes the browser send HTTP to this port
+_PART = 64  # the memory of a queued argument, without its text
+_ATTACKS = (b"post", b"host:")  # these show that a web page has made a browser send HTTP to this port
 
 _log = logging.getLogger("crdtcache")
 
@@ -79,7 +79,9 @@ class Client(Recipient):
         self.address = address
         self.began_s = self.used_s = time.monotonic()
         self.library = self.library_version = b""
-        self.pauses = False  # the next command, of any client, waits for the next turn, and the replies are sent first
+        # Set by a slow command or a large reply. The port then sends its replies before it runs another command of any
+        # client.
+        self.pauses = False
         self.task: Task | None = None  # the rest of the current command, see `wait`
         self.atomic = False  # EXEC or a script is running, so no command can wait
         self.last = ""  # the name of the last command
@@ -93,11 +95,11 @@ class Client(Recipient):
         self.stranger = bool(self.server.password)
         self.database = 0
         self.elsewhere = False  # it has selected a database that does not exist
-        self.queue: list[tuple[Command, list[bytes]]] | None = None  # of a transaction
-        self.queued = 0  # bytes of memory
+        self.queue: list[tuple[Command, list[bytes]]] | None = None  # the commands since MULTI; None outside one
+        self.queued = 0  # the bytes that `queue` takes
         self.spoiled = False  # a command of the transaction was wrong
-        self.watched: dict[tuple[int, bytes], object] = {}  # versions, by database and name
-        self.mute = 0  # replies that are left out; -1: all
+        self.watched: dict[tuple[int, bytes], object] = {}  # the version of each key at WATCH, by database and name
+        self.mute = 0  # how many replies CLIENT REPLY suppresses; -1 for all
         self.update_special()
 
     def update_special(self) -> None:
@@ -171,7 +173,7 @@ class Client(Recipient):
 
     def waits_for_lua(self, args: list[bytes]) -> bool:
         """Whether the command `args` cannot run scripts now. Then it returns at once, and is run again later."""
-        if self.atomic:  # EXEC has asked
+        if self.atomic:  # EXEC has already checked that
             return False
         self.pauses = True  # a script takes as long as many commands
         if self.server.lua.begin():
@@ -236,7 +238,7 @@ class Client(Recipient):
             reply = self.call(command, args)
             tracking = self.tracking
             if tracking is not None and self.task is None and self.queue is None and command.name != "client|caching":
-                tracking.caching = None  # the choice holds for one command, or for a whole transaction
+                tracking.caching = None  # CLIENT CACHING holds for one command, or for one transaction
             return reply
         except CommandError as refused:
             self.spoiled = self.queue is not None

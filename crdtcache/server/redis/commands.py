@@ -41,7 +41,7 @@ class Command:
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         """The keys among the parts of a command."""
-        if "movablekeys" in self.flags:  # a script, and then the number of its keys
+        if "movablekeys" in self.flags:  # the arguments are a script, the number of keys, and the keys
             return args[3 : 3 + max(0, whole_number(args[2]) or 0)]
         first, last, step = self.keys
         return args[first : last + 1 if last >= 0 else len(args) + last + 1 : step] if first else []

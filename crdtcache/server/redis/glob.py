@@ -9,7 +9,7 @@ from typing import Final
 
 from crdtcache.server.redis.protocol import CommandError
 
-_LONGEST: Final = 2_048  # bytes of a pattern: a long one takes seconds to compile. No name in an event is longer
+_LONGEST: Final = 2_048  # the longest pattern in bytes; much longer ones take seconds to compile
 
 
 @lru_cache(256)
@@ -23,7 +23,7 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
     """
     if len(pattern) > _LONGEST:
         raise CommandError(f"ERR a pattern has at most {_LONGEST} bytes")
-    parts, at = [b""], 0  # each but the first follows a star
+    parts, at = [b""], 0  # the pieces of the pattern between its stars
     while at < len(pattern):
         char = pattern[at : at + 1]
         at += 1

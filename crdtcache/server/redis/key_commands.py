@@ -246,7 +246,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
                 kind = given.lower()
             case _:
                 raise CommandError(_SYNTAX)
-    client.pauses = True  # as in `keys`
+    client.pauses = True  # let other clients run after this slow command
     following, names = keyspace_walk.scan(client.space, cursor % (1 << 64), count)
     matching = filter(matches, client.server.lua.in_time(names))
     found = [name for name in matching if not kind or _type_of(client, name).encode() == kind]
@@ -263,7 +263,7 @@ def randomkey(client: Client, _args: list[bytes]) -> bytes:
 @command("dbsize", 1, "readonly fast")
 def dbsize(client: Client, _args: list[bytes]) -> bytes:
     """Returns the number of keys, with those that only Python can read."""
-    client.pauses = True  # as in `keys`
+    client.pauses = True  # let other clients run after this slow command
     return number(keyspace_walk.sizes(client.space)[client.database])
 
 

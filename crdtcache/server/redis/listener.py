@@ -48,13 +48,13 @@ from crdtcache.server.shared_port import RETRY_S, SharedPort
 
 READ: Final = selectors.EVENT_READ
 WRITE: Final = selectors.EVENT_WRITE
-_MOST_UNPARSED: Final = 1 << 26  # bytes of a client that does not read
+_MOST_UNPARSED: Final = 1 << 26  # the most bytes buffered from a client that does not read its replies
 _LATER: Final = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 _TURN_NS: Final = 1_000_000
-_MOST_AT_ONCE: Final = 350  # parts of commands while the lock is held
-_MOST_REPLIES: Final = 512  # that wait for the rest of a pipeline
-_MOST_UNSENT: Final = 100_000  # messages for a client that does not read
+_MOST_AT_ONCE: Final = 350  # the most command arguments that are processed in one hold of the lock
+_MOST_REPLIES: Final = 512  # the most replies that are held back while the rest of a pipeline runs
+_MOST_UNSENT: Final = 100_000  # a client with more unsent messages than this is disconnected
 _MOST_CLIENTS: Final = 10_000
 _FULL: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
@@ -83,7 +83,7 @@ class ClientSocket:
         self.unparsed = bytearray()  # later bytes, which arrived while the socket took no replies
         self.unsent = memoryview(b"")
         self.blocked = False  # the socket takes no more bytes for now
-        self.events = 0  # that the selector reports
+        self.events = 0  # the events for which the socket is registered with the selector
         self._tls = sock if isinstance(sock, ssl.SSLSocket) else None
         self._selector = selector
         self.watch(READ)
@@ -172,14 +172,14 @@ class RedisPort:
             space, subscribe, self._wake, given.password, is_bootstrapping, change
         )
         self._connections: dict[Recipient, ClientSocket] = {}
-        self._busy: dict[ClientSocket, None] = {}  # with commands that can run now
+        self._busy: dict[ClientSocket, None] = {}  # the connections with commands that can run now
         self._selector = Selector()
         self._token: trio.lowlevel.TrioToken | None = None
         self._full = False  # there are no file descriptors for new connections
-        self._again_s = inf  # monotonic s; then it tries again to accept clients, or to take the port over
+        self._again_s = inf  # when to retry accepting clients or taking over the port, in monotonic seconds
         self._served: dict[ClientSocket, None] = {}  # their commands have run, and their replies are not sent yet
         self._nursery: trio.Nursery | None = None  # for the tasks of commands that wait
-        self._idle = trio.CancelScope()  # around the wait for the sockets
+        self._idle = trio.CancelScope()  # cancelling it ends the wait for the sockets
 
     @property
     def address(self) -> str:
@@ -271,7 +271,7 @@ class RedisPort:
             if connection is None:
                 self._accept(key.fileobj)  # type: ignore[arg-type]
             elif connection.client not in self._connections:
-                continue  # it has just made room for a new one
+                continue  # it was just closed to make room for a new client
             elif connection.blocked:
                 if events & READ:
                     connection.hold()
@@ -316,7 +316,7 @@ class RedisPort:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._port.tls is not None:
             try:
-                sock.getpeername()  # if this fails, so does the next line, and leaves a socket open for a while
+                sock.getpeername()  # fail early if the client has gone: a failing `wrap_socket` leaks the socket
                 sock = self._port.tls.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             except OSError:  # the client has gone already, as some probes do
                 sock.close()
@@ -363,7 +363,7 @@ class RedisPort:
             self._answer(connection)
 
     def _burst(self, reading: Reading) -> int:
-        """Run the commands of one client after the other. The lock is held, so the next turn goes on after a while."""
+        """Run the waiting commands, client by client. It stops after about a millisecond, because the lock is held."""
         server, space = self._server, self._server.space
         most, ran, now_s = _MOST_AT_ONCE, 0, time.monotonic()
         end_ns = time.perf_counter_ns() + _TURN_NS
@@ -381,7 +381,7 @@ class RedisPort:
                     connection.waiting = waiting[count:]
                 if most <= 0 or client.pauses or time.perf_counter_ns() > end_ns:
                     break
-                if space.heard:  # then all changes of a turn have one writer
+                if space.heard:  # one client a turn, so that each event can be attributed to its writer
                     break
         finally:
             space.end()

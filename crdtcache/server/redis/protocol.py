@@ -25,16 +25,16 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 hiredis: Any = None
-if getattr(sys, "_is_gil_enabled", lambda: True)():  # its import would turn the GIL on for the whole process
+if getattr(sys, "_is_gil_enabled", lambda: True)():  # importing hiredis would turn the GIL on in a free-threaded Python
     with suppress(ImportError):  # pip install 'crdtcache[redis]'
         import hiredis
 
 READ_BYTES: Final = 65_536
 """How much is read from a socket at a time. A larger pipeline arrives in parts."""
-_MOST_PARTS: Final = 1 << 20  # of one command
-_LARGEST: Final = 1 << 26  # bytes of one command
-_MOST_OF_A_STRANGER: Final = 10  # parts of a command before the password
-_LARGEST_OF_A_STRANGER: Final = 16_384  # bytes, because there may be 10,000 strangers
+_MOST_PARTS: Final = 1 << 20  # the most arguments of one command
+_LARGEST: Final = 1 << 26  # the most bytes of one command
+_MOST_OF_A_STRANGER: Final = 10  # the most arguments before a client has given the password
+_LARGEST_OF_A_STRANGER: Final = 16_384  # the most bytes before that, since 10,000 such clients may connect
 _LONGEST_LINE: Final = 65_536
 # `hiredis` reserves memory for all the parts that an array, a set, a map, a push or an attribute announces.
 _AS_ARRAYS: Final = bytes.maketrans(b"~%>|", b"****")
@@ -42,7 +42,7 @@ _LONG_ARRAY: Final = re.compile(rb"\*([0-9]{3,20})\r")
 _END: Final = b":1\r\n"  # follows the data; `hiredis` returns it as 1 if no command is incomplete
 
 _ARRAY: Final = ord("*")
-_SIZES: Final = {b"$%d" % size: size for size in range(64)}  # most parts are as short as this
+_SIZES: Final = {b"$%d" % size: size for size in range(64)}  # precomputed headers of short arguments
 
 OK: Final = b"+OK\r\n"
 EMPTY: Final = b"*0\r\n"
@@ -94,9 +94,9 @@ class Requests:
         self._reader: Any = hiredis.Reader() if hiredis is not None and not exact else None
         self._rest: list[bytes] = []  # bytes that are not parsed yet
         self._buffered = 0  # their number
-        self._least = 0  # so many are needed to go on
+        self._least = 0  # parsing goes on once this many bytes are buffered
         self._command: list[bytes] = []  # the parts so far of an incomplete command
-        self._missing = 0  # its other parts
+        self._missing = 0  # the number of parts that it still lacks
         self._size = 0  # bytes of its parts
 
     def feed(self, data: bytes) -> list[list[bytes]]:
@@ -190,7 +190,7 @@ class Requests:
                 at = line + 1
 
     def _begin(self, digits: bytes) -> None:
-        """Begin a command of so many parts."""
+        """Begin a command whose number of parts is given in `digits`."""
         count = whole_number(digits)
         if count is None or count > _MOST_PARTS:
             raise _Fault("invalid multibulk length")
@@ -216,9 +216,9 @@ class Requests:
 
 
 class _Fault(Exception):
-    """Fault: the client's: its bytes are no commands.
+    """Raised when a client's bytes are not valid commands.
 
-    State: earlier commands are complete. Do: tell the client, and close its connection.
+    Earlier commands are complete. The client is sent the reason, and its connection is closed.
     """
 
 
@@ -286,9 +286,9 @@ def _quoted(line: bytes, at: int, part: bytearray) -> int:
 
 
 class CommandError(Exception):
-    """Fault: the client's, or a limit of this cache: the command cannot be carried out. State: nothing has changed.
+    """Raised when a command is invalid or exceeds a limit of this cache. Nothing has changed.
 
-    Do: read the text, which begins with a code as in Redis: ERR, WRONGTYPE, NOAUTH.
+    The text becomes the error reply, and begins with a code as in Redis: ERR, WRONGTYPE, NOAUTH.
     """
 
 

@@ -19,8 +19,8 @@ from crdtcache.server.redis.lua import SOURCE_BYTES
 from crdtcache.server.redis.protocol import NOTHING, OK, ONE, ZERO, CommandError, array, error
 from crdtcache.server.redis.string_commands import integer
 
-_GROUPS: Final = ("string", "key")  # a script may call these commands
-_OTHERS: Final = ("echo", "info", "ping", "select", "time")  # and these
+_GROUPS: Final = ("string", "key")  # a script may call the commands of these groups
+_OTHERS: Final = ("echo", "info", "ping", "select", "time")  # single commands that it may call too
 _SHEBANG: Final = re.compile(rb"#!lua(?: +flags=([a-z,-]*))? *\r?(?=\n)")
 
 
@@ -89,7 +89,7 @@ def _call(client: Client, version: int, read_only: bool, spoken: int, args: list
         return client.call(found, args)
     finally:
         client.version, client.null = version, NOTHING[version]
-        client.elsewhere = False  # the script has got the error of SELECT
+        client.elsewhere = False  # a failed SELECT in a script must not lock the client out
 
 
 container("script", since="2.6.0")

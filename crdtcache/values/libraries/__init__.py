@@ -33,7 +33,10 @@ _MODULES: Final = {
 
 
 class Encoding(NamedTuple):
-    """`takes`: whether it is for a class. `write` returns something storable, from which `read` builds the object."""
+    """How the objects of some classes of a library are stored.
+
+    `takes` says whether it applies to a class. `write` returns something storable, from which `read` builds the object.
+    """
 
     takes: Callable[[type], bool]
     write: Callable[[Any], object]
@@ -49,7 +52,7 @@ def loaded(name: str) -> Any:
 
 
 def exactly(module: str, *names: str) -> Callable[[type], bool]:
-    """A `takes` for these classes of `module`. A subclass would come back without its own methods."""
+    """An `Encoding.takes` that accepts exactly these classes of `module`. A subclass would lose its methods."""
     return lambda kind: any(kind is getattr(sys.modules.get(module), name, None) for name in names)
 
 

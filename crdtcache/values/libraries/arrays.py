@@ -26,7 +26,7 @@ def _write(array: Any) -> list[object]:
 
 
 def _described(dtype: Any) -> object:
-    """The description that a `.npy` file has."""
+    """The description of `dtype`, as in the header of a `.npy` file."""
     if dtype.isbuiltin == 2:
         raise EncodeError(f"the dtype {dtype} is not one of numpy's own")
     return dtype.descr if dtype.names is not None else dtype.str
@@ -72,7 +72,7 @@ def _write_viewed(array: Any) -> object:
 
 
 def _write_dtype(dtype: Any) -> object:
-    """An empty array of it. An array takes the shape of a subarray for its own, and gives text a length."""
+    """Store a dtype as an empty array of it, except subarray and string dtypes, which an array would alter."""
     if dtype.subdtype is not None:
         return ["subarray", *dtype.subdtype]
     if dtype.kind in "SU":

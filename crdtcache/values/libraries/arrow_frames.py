@@ -54,12 +54,12 @@ def _read_polars(stream: bytes) -> Any:
     check_stream(stream)
     try:
         return polars.read_ipc_stream(io.BytesIO(stream))
-    except polars.exceptions.PanicException as error:  # no `Exception`
+    except polars.exceptions.PanicException as error:  # it does not derive from `Exception`
         raise EncodeError(f"polars cannot read the stream: {error}") from None
 
 
 def _write_dtype(dtype: Any) -> object:
-    """An empty series of it."""
+    """Store a polars dtype as an empty series of it."""
     empty = loaded("polars").Series([], dtype=dtype)
     if empty.dtype != dtype:
         raise EncodeError(f"no column has the dtype {dtype!r}: store its name")

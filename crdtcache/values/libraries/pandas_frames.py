@@ -20,7 +20,7 @@ from crdtcache.values.libraries import Encoding, exactly, loaded
 from crdtcache.values.libraries.arrow_frames import arrow, read_table, write_table
 from crdtcache.values.value_types import Real
 
-_WIDE: Final = 32  # columns
+_WIDE: Final = 32  # a frame with more columns than this counts as wide
 
 
 # -- columns ---------------------------------------------------------------------------------------------------------
@@ -96,7 +96,7 @@ def _read_column(form: str, details: list[Any], array: Any) -> Any:
 
 
 def _write_zone(zone: tzinfo | None) -> object:
-    """A datetime in the zone if that is of the standard library, else the library and the IANA key."""
+    """Store a time zone: one of the standard library as a datetime in it, any other as its library and IANA key."""
     if zone is None:
         return None
     if isinstance(zone, timezone) or (isinstance(zone, ZoneInfo) and zone.key):
@@ -154,7 +154,7 @@ def _read_index(written: list[Any]) -> object:
 
 
 def _series(values: Any, index: Any = None, name: object = None) -> Any:
-    """With `dtype`, pandas does not look for text or times among objects."""
+    """A series of `values` with their exact dtype, so that pandas infers no text or times from objects."""
     return loaded("pandas").Series(values, index=index, dtype=values.dtype, name=name, copy=False)
 
 
@@ -220,7 +220,7 @@ _INDEXES: Final = [
 
 
 def _is_array(kind: type) -> bool:
-    """Of the arrays that `unique()` and `values` return."""
+    """Whether `kind` is one of pandas' own extension arrays, as `unique()` and `values` return them."""
     is_own = kind.__module__.partition(".")[0] == "pandas"
     return is_own and issubclass(kind, loaded("pandas").api.extensions.ExtensionArray)
 
@@ -231,7 +231,7 @@ def _is_dtype(kind: type) -> bool:
 
 
 def _write_dtype(dtype: Any) -> object:
-    """An empty series of it. Categories may be None, which no series has."""
+    """Store a pandas dtype as an empty series of it. A categorical is stored by its categories, which may be None."""
     pandas = loaded("pandas")
     if isinstance(dtype, pandas.CategoricalDtype):
         return ["category", dtype.categories, dtype.ordered]

@@ -15,7 +15,7 @@ from crdtcache.values.libraries import Encoding, class_named, name_of
 
 
 def _family(bases: list[str], arguments: Callable[[Any], list[object]]) -> Encoding:
-    """For the classes `bases` and their subclasses, which are built from `arguments`."""
+    """The encoding of the classes `bases` and their subclasses. `arguments` gives an object's constructor arguments."""
 
     def takes(kind: type) -> bool:
         return any(base is not None and issubclass(kind, base) for base in map(class_named, bases))

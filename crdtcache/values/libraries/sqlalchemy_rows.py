@@ -20,7 +20,8 @@ from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
 from crdtcache.values.object_graphs import Table, position_of, resolve
 
-_written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()  # local classes, too
+# The mapped classes that this process has stored, by name. This also finds classes that are local to a function.
+_written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 
 
 @functools.lru_cache(maxsize=256)
@@ -30,7 +31,7 @@ def _row_maker(names: tuple[str | None, ...]) -> Callable[[list[object]], Any]:
 
 
 def _write_row(row: Any) -> object:
-    """For a `Row` and for a `RowMapping`. Their public attributes leave out columns without a unique name."""
+    """Store a `Row` or `RowMapping`. It reads private attributes, as public ones omit columns without a unique name."""
     names = [None if name is None else str.__str__(name) for name in row._parent.keys]  # noqa: SLF001
     return [names, list(row._data)]  # noqa: SLF001
 
@@ -68,7 +69,11 @@ def _write_objects(roots: list[Any]) -> object:
 
 
 def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
-    """Class, whether it has a row, attributes, columns that are not loaded, relationships, and pydantic's state."""
+    """The stored form of one mapped object.
+
+    It lists the class, whether the object has a database row, its attributes, its unloaded columns, its relationships,
+    and pydantic's state.
+    """
     state = loaded("sqlalchemy").inspect(obj)
     mapper, kind = state.mapper, type(obj)
     _check_clean(state)
@@ -128,7 +133,7 @@ def _read_objects(written: list[list[Any]]) -> list[object]:
         builders[name].link(obj, related, objects, has_row=has_row, is_whole=not unloaded)
         for obj, (name, has_row, _, unloaded, related, _) in zip(objects, written, strict=True)
     ]
-    for state in states:  # as `Session.merge(load=False)` does: for `reconstructor` and `Mutable`
+    for state in states:  # fire the load event, which `reconstructor` and `Mutable` need
         state.manager.dispatch.load(state, None)
     return objects
 
@@ -172,7 +177,9 @@ class _Builder:
                 self._orm.attributes.set_committed_value(obj, name, [objects[each] for each in at])
             elif is_collection is not None:
                 attributes[name] = None if at is None else objects[at]
-        if has_row and is_whole:  # nothing is to be expired, which is most of the time of the call below
+        # With all columns loaded, set the identity directly. `make_transient_to_detached` spends most of its time on
+        # expiring the others.
+        if has_row and is_whole:
             state.key = self._mapper.identity_key_from_primary_key(
                 tuple([attributes[key] for key in self._primary_key])
             )

@@ -16,10 +16,10 @@ from typing import Final
 
 # The limits of scripts, which the node and the child process both know.
 TIME_S: Final = 0.7
-"""The work of one script, or of all scripts of one transaction. Peers probe a node after a silent second."""
+"""The time limit of one script, or of all in one transaction. Peers probe a node that is silent for a second."""
 MEMORY_BYTES: Final = 64 << 20
-"""Of all values in Lua."""
+"""The memory limit of all values in Lua."""
 SOURCE_BYTES: Final = 1 << 20
-"""Of the text of one script."""
+"""The size limit of the text of one script."""
 CACHE_BYTES: Final = 16 << 20
-"""Of all texts that EVALSHA can run."""
+"""The size limit of all script texts that are kept for EVALSHA."""

@@ -111,5 +111,5 @@ def main() -> NoReturn:
     """Give up the right to open files and sockets, in case Lua has a flaw, and serve the node."""
     child = _Child()
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
-    confine(8 * MEMORY_BYTES)  # also for the copies in Python, and for `cjson.decode`
+    confine(8 * MEMORY_BYTES)  # more than Lua's limit, for the copies in Python and for `cjson.decode`
     child.serve()

@@ -28,19 +28,20 @@ from crdtcache.server.redis.protocol import CommandError
 T = TypeVar("T")
 
 _STEP_S: Final = 0.05  # the longest wait for the child before the time is looked at
-_QUICK_MS: Final = 2  # the wait for it without giving up the GIL; it answers a command within a tenth of that
-_SHORT_BYTES: Final = 2_048  # fit into the buffer of any socket
-_MOST_WAITS: Final = 10  # times `TIME_S`: the limit with all waits, because the lock of the node is held meanwhile
+_QUICK_MS: Final = 2  # how long to wait for the child while keeping the GIL; it usually needs a tenth of that
+_SHORT_BYTES: Final = 2_048  # a message up to this size fits into any socket buffer, so writing it cannot block
+_MOST_WAITS: Final = 10  # a script also ends after this many `TIME_S` of wall time, since it holds the node's lock
 _LONG_S: Final = 0.01  # after a script that took longer, the next one waits as long, so that the network gets its turn
 _START_S: Final = 10.0
-_RETRY_S: Final = 1.0  # after a start that failed
+_RETRY_S: Final = 1.0  # the pause after a failed start of the child
 _PROGRAM: Final = "import sys; sys.path[:] = sys.argv[1:]; from crdtcache.server.redis.lua.child import main; main()"
-_INHERITED: Final = ("PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH")  # and no secret
+# The only environment variables that the child gets, so that it sees no secret.
+_INHERITED: Final = ("PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH")
 _NO_LUPA: Final = "scripts need the package lupa in the Python of this node: pip install 'crdtcache[redis]'"
 _WRITES_STAY: Final = "; its writes until then stay"
 
 _log = logging.getLogger("crdtcache")
-_ENTRY_BYTES: Final = 200  # of a script in the cache, beside its text
+_ENTRY_BYTES: Final = 200  # the memory of a cached script, without its text
 
 
 class LuaRunner:
@@ -53,13 +54,14 @@ class LuaRunner:
         self._ready = False
         self._starting = trio.Lock()
         self._failure = ""  # why the child could not be started
-        self._until_s = 0.0  # monotonic; the end of the rest after a long script, or of `_failure`
-        self._spent_s = 0.0  # charged since `begin`
-        self._passed_s = 0.0  # on the clock since then
-        self._marks: tuple[float, float] | None = None  # wall and CPU time that these two include; None between scripts
+        self._until_s = 0.0  # when the pause after a long script or a failed start ends, in monotonic seconds
+        self._spent_s = 0.0  # the time charged to scripts since `begin`
+        self._passed_s = 0.0  # the wall time that they have taken since then
+        # The wall and CPU clocks when those two were last updated; None between scripts.
+        self._marks: tuple[float, float] | None = None
 
     def begin(self) -> bool:
-        """Give the next scripts their time. Returns False if the caller has to wait for `prepare` first."""
+        """Reset the time budget for the next scripts. Returns False if the caller must await `prepare` first."""
         self._spent_s = self._passed_s = 0.0
         early = time.monotonic() < self._until_s
         return early if self._failure else not early and self._is_running()
