@@ -28,12 +28,17 @@ from crdtcache.values.tag_envelope import Marks
 
 log = logging.getLogger("crdtcache")
 
-DELAY_S: Final = 1.0  # until that second check. How late a commit may be is rule A3, in `core.map.load_order`
+#: How long after a store its key is checked again. Rule A3 (`core.map.load_order`) limits how late a commit may be.
+DELAY_S: Final = 1.0
 _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake the thread for each write
 
 
 class Saving:
-    """One save of `key` by the function `name`, made before the database changes. `marks`: None to only invalidate."""
+    """One write-through of `key` by the function `name`.
+
+    Create it before the database changes, because it records the time that orders the value. If `marks` is None, the
+    tags are unknown, and the key is deleted instead.
+    """
 
     __slots__ = ("_as_of", "_cache", "key", "marks", "name")
 
@@ -73,7 +78,7 @@ class Saving:
 
 
 class _Rechecks:
-    """The calls that are due, and a thread that exists only while there are any."""
+    """A queue of delayed calls. Its thread runs only while the queue is not empty."""
 
     def __init__(self) -> None:
         self.reset()

@@ -23,7 +23,8 @@ from crdtcache.process.wait import Waiters
 
 log = logging.getLogger("crdtcache")
 
-MOST_RUNS: Final = 16  # of one function; each may hold a connection to the database
+#: The most renewals of one function that run at once. Each may hold a connection to the database.
+MOST_RUNS: Final = 16
 
 
 class Renewal:
@@ -48,7 +49,7 @@ class Background:
         self.reset()
 
     def reset(self) -> None:
-        """In a forked child: the renewals exist in the parent only."""
+        """Forget all renewals. A forked child calls this, because their threads and tasks run only in its parent."""
         self._lock = threading.RLock()
         self._running: set[Renewal] = set()
         self._waiters = Waiters()
@@ -140,7 +141,8 @@ def _in_task(steps: Steps, state: AbstractContextManager[None]) -> Callable[[], 
         asgiref = sys.modules.get("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
         try:
             with state:
-                async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():  # a thread of its own
+                # The renewal's `sync_to_async` calls get their own thread, and so their own connection.
+                async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():
                     try:
                         await await_(steps)
                     finally:

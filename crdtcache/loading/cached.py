@@ -50,7 +50,8 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 _REMEMBERED: Final = frozenset({str, bytes, int, bool, type(None)})
-_LONGEST: Final = 200  # characters
+#: The longest text argument whose key is memoized, in characters.
+_LONGEST: Final = 200
 _MOST: Final = 1_024  # keys that each function remembers
 
 
@@ -104,7 +105,10 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     @property
     def func(self) -> Callable[..., Any]:
-        """The Python function that is called, also if its hits are done in C. Names in keys must not depend on that."""
+        """The Python wrapper of the function, even if C code serves its hits.
+
+        The names in keys are derived from this attribute, and must be the same with and without the extension.
+        """
         return self._call
 
     def key(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -164,7 +168,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         return cast("Version", None)
 
     def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
-        """The calls with one key each that this call stands for."""
+        """Split a call into one call for each of its keys. Only a call of `cached_many` has several."""
         return [(args, kwargs)]
 
     def _tags(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
@@ -189,9 +193,9 @@ class Cached(functools.partial[Any], Generic[P, R]):
     def cache_clear(self) -> None:
         """Delete every result of this function on every node: all keys that its `key=` can produce.
 
-        A template is taken by its word: "user:{id}" also owns "user:1:cart". Raises TypeError for `key=function`.
-        It misses results that this node has not heard of: one that another node is computing just now, or has stored
-        beyond a partition. `invalidate_tags` and `Namespace.clear` remove those, too.
+        That is every key that matches the template, so "user:{id}" also covers "user:1:cart". Raises TypeError for
+        `key=function`. It misses results that this node has not heard of: one that another node is computing just now,
+        or has stored beyond a partition. `invalidate_tags` and `Namespace.clear` remove those, too.
         """
         self._plan_sweep(self.key_of.below, self.key_of.owns)()
         self._loader.hits = self._loader.misses = 0
@@ -199,19 +203,26 @@ class Cached(functools.partial[Any], Generic[P, R]):
             self._loader.native.hits = 0
 
     def _plan_sweep(self, below: str, chosen: Callable[[Any], bool], *, keep_stale: bool = False) -> Callable[[], None]:
-        """The call that invalidates the `chosen` keys under `below`. The caller's transactions also end with it."""
+        """Return a function that invalidates the `chosen` keys with the prefix `below`.
+
+        It is also registered to run when each open transaction of the caller ends.
+        """
 
         def sweep() -> None:
             remove(self._cache, list(filter(chosen, self._loader.known_keys(below))), keep_stale=keep_stale)
 
         transactions = current()
         at_end(transactions, self._cache, sweep, sweep)
-        if transactions:  # until then, they read past all results of this function
+        # Until these transactions end, their calls ignore all cached results of this function.
+        if transactions:
             at_end(transactions, self._cache, self._loader, lambda: None)
         return sweep
 
     def __set_name__(self, owner: type, name: str) -> None:
-        """A method. Its `__call__` would ask `mock.create_autospec` for `self`, too."""
+        """Drop the `__call__` attribute when the function becomes a method of a class.
+
+        Otherwise a mock from `mock.create_autospec` would require `self` as an explicit argument.
+        """
         self.__dict__.pop("__call__", None)
 
     # `self` is a Callable here, because only then does mypy choose an overload by the first parameter.
@@ -238,7 +249,10 @@ class Cached(functools.partial[Any], Generic[P, R]):
         return bound
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """By name, as a plain function: another process that unpickles it uses the node of its own module."""
+        """Pickle the function by its name, as a plain function is.
+
+        The process that unpickles it imports the module, and so uses its own node.
+        """
         name = self.__wrapped__.__name__
         return (getattr, (*self.args, name)) if self.args else self.__wrapped__.__qualname__
 
@@ -247,7 +261,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
 
     @property
     def __cache_key__(self) -> str:
-        """The name of this function, for keys of functions that it is given to."""
+        """The text that stands for this function in a key, when it is an argument of another cached function."""
         return function_name(self, ())
 
 
@@ -262,9 +276,9 @@ class AsyncCached(Cached[P, Coroutine[Any, Any, T]]):
 
 
 def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]) -> Callable[..., Any]:
-    """The cached `function` as it is called: gives the result in the cache, else that of the function.
+    """Build the wrapper that returns the cached result of a call, and runs `function` on a miss.
 
-    Both forms spell out `Loader.is_hit`, because a call would make a hit a fifth slower.
+    The sync and the async wrapper both inline `Loader.is_hit`, because calling it would make a hit a fifth slower.
     """
     stored_key, remembered = loader.rule.stored_key, _remembered(key_of)
     key_for, cache, renews, in_transaction, in_run = (
@@ -317,7 +331,7 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
 
 
 def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
-    """`key_of`, called as the function is, and remembered for short text and whole numbers.
+    """Wrap `key_of` in a memo that takes the function's arguments, if they are short text or whole numbers.
 
     Raises TypeError for other arguments. They are not remembered, because that would keep them alive, and because two
     that are equal may have different keys: 0.0 and -0.0. It also does so while the name of the function may change.
@@ -358,7 +372,7 @@ class Options(NamedTuple):
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Options:
-        """The options among the `locals()` of a method."""
+        """Pick the options out of `arguments`, the `locals()` of `Node.cached` or `Node.cached_many`."""
         return cls(*[arguments[name] for name in cls._fields])
 
     def rule(self, cache: Loads, name: str) -> Rule:

@@ -49,7 +49,7 @@ _ID_FIELD: Final = re.compile(r"\{\{|\{0?(?=[}:!.\[])")  # the beginning of "{}"
 
 
 class _Ids:
-    """The parameter `name` of `function`, which takes the list."""
+    """Finds the parameter of `function` that takes the list of ids, and reads or replaces its argument."""
 
     def __init__(self, function: Callable[..., Any], options: Options) -> None:
         plain = KeyOf(function, options.ignore)
@@ -65,7 +65,7 @@ class _Ids:
         )
 
     def given(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        """The argument of a call."""
+        """The argument that a call passes for the list of ids."""
         if len(args) <= self._position and self.name not in kwargs:
             raise ArgumentTypeError(f"{self.function}() is missing its argument {self.name}")
         return args[self._position] if len(args) > self._position else kwargs[self.name]
@@ -90,13 +90,15 @@ class _Ids:
 class _Batch(Call):
     """One call of a function of `cached_many`."""
 
-    near_s = 0.5  # hundreds of announcements take a while, and a collision loads as many ids twice
+    # A batch waits longer for the acks of its region than a single load. Hundreds of announcements take a while, and
+    # two nodes that missed each other's would both load all these ids.
+    near_s = 0.5
 
     def __init__(self, function: CachedMany[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self._function, self._args, self._kwargs = function, args, kwargs
         #: Each id that was asked for, with its key. Two ids may have one key, as 7 and "7".
         self._keys: dict[Hashable, Hashable] = {}
-        #: Each key, with its first id.
+        #: For each key, the first id of the call that maps to it. The function is called with that id.
         self._ids: dict[Hashable, Hashable] = {}
         #: The values of the keys that have needed no load.
         self._hits: dict[Hashable, Any] = {}
@@ -150,7 +152,8 @@ class _Batch(Call):
         by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
         unasked = dict.fromkeys(each for each in result if each not in self._keys)
         for each in list(unasked):
-            with suppress(Exception):  # nobody has asked for it
+            # The function may return extra ids. It is no error if no key can be made of one.
+            with suppress(Exception):
                 key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
                 if (key := self._function.rule.stored_key(key)) in self._ids:
                     by_key.setdefault(key, result[each])
@@ -238,7 +241,7 @@ async def _await_result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
 
 
 def _named(template: Any, name: str) -> Any:
-    """`template`, with `name` in its fields that have none. A function stays as it is."""
+    """Turn each "{}" in `template` into "{name}". A key function is returned unchanged."""
     if not isinstance(template, str):
         return template
     return _ID_FIELD.sub(lambda found: "{{" if found[0] == "{{" else f"{{{name}", template)

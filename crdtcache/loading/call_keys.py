@@ -42,11 +42,14 @@ from crdtcache.values.type_hints import signature
 
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
 _LONGEST: Final = 200  # bytes of a tuple key; beyond it the arguments become one digest
-_MOST_OVERHEAD: Final = 9  # bytes of an item of such a key beside its characters
-_KEPT_OF_LONG: Final = 48  # characters of a long text that its shortened key certainly begins with
+#: The most bytes that the encoding adds to each item of a tuple key.
+_MOST_OVERHEAD: Final = 9
+#: A key that is too long is shortened, but keeps at least this many of its first characters.
+_KEPT_OF_LONG: Final = 48
 _BIG: Final = 1 << 63
 _AS_THEY_ARE: Final = (str, bytes, int)
-_MARK: Final = "\x1f"  # ASCII's unit separator: begins what a template's key adds to the text of its fields
+#: ASCII's unit separator. In a key from a template, it precedes the appended field lengths and version.
+_MARK: Final = "\x1f"
 _DOTTED: Final = re.compile(r"\w+(\.\w+)*")  # a parameter, perhaps with attributes
 _formatter: Final = string.Formatter()
 
@@ -55,7 +58,10 @@ Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
 Tags: TypeAlias = "Iterable[str] | Callable[..., Iterable[str]]"
 """`tags=` of a decorator: templates such as "team:{team_id}", or a function of the same arguments that returns tags."""
 Variants: TypeAlias = "tuple[str, Callable[[Any], bool]]"
-"""Some keys: with what they begin, as `KeyOf.below`, and a test. It passes each shortened key that may be one."""
+"""A group of keys: their common prefix (`KeyOf.below`), and a function that tests whether a key belongs.
+
+A shortened key has lost its end, so the test accepts it whenever it might belong.
+"""
 TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
 
 
@@ -77,9 +83,11 @@ class UsualKey(NamedTuple):
 class KeyOf:
     """The key of a call of one function, made in one of the three ways of `key=`.
 
-    `repeats`: equal arguments always give the same key, so that it can be remembered. `by_arguments`: the key names the
-    function and its arguments. `later`: once one of these variables is assigned, all keys are others.
-    `has_usual_keys`: `on_usual` may be answered.
+    `repeats` says that equal arguments always give the same key, so keys can be memoized. `by_arguments` says that the
+    function has no `key=`, so its keys consist of its name and arguments.
+
+    `later` has the closure variables that are not assigned yet. Assigning one changes the function's name in all keys.
+    `has_usual_keys` says that the C code can build the keys, from the form that `on_usual` reports.
     """
 
     repeats = True
@@ -120,12 +128,12 @@ class KeyOf:
 
     @property
     def first(self) -> str:
-        """With what all keys begin: the text of each, or the first item of a tuple."""
+        """The common beginning of all keys of the function: a text prefix, or the first item of a tuple."""
         return ""
 
     @property
     def below(self) -> str:
-        """With what all keys begin, as `Reader.keys_below` takes it."""
+        """The prefix under which `Reader.keys_below` lists all keys of the function."""
         return self.first
 
     def owns(self, key: object) -> bool:
@@ -141,11 +149,14 @@ class KeyOf:
         raise NotImplementedError
 
     def may_make(self, key: object) -> bool:
-        """False if no call has `key`."""
+        """Whether some call of the function may have `key`. If that cannot be known, the answer is True."""
         return self.owns(key)
 
     def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
-        """Whether `key`, which `may_make` allows and `writer` has made, is meant as one of this function's."""
+        """Whether the `writes` function that made `key` with `writer` means a result of this function.
+
+        It is asked only for keys that pass `may_make`.
+        """
         return True
 
     def bound(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -158,7 +169,7 @@ class KeyOf:
 
 
 class _ByArguments(KeyOf):
-    """`key=None`: (name, argument, ...)."""
+    """Makes the keys of a function without `key=`: tuples of its name and its arguments."""
 
     by_arguments = True
 
@@ -166,8 +177,10 @@ class _ByArguments(KeyOf):
         super().__init__(function, ignore, version)
         self._add = functools.partial(names.add, function, ignore)
         self._first, self.later = self._add(needed=False)
-        self._head: tuple[str, ...] = ()  # of the keys that `quick` makes; empty until the name is final
-        self._room = 0  # for the characters of their arguments
+        #: The first item of the keys that `quick` makes. It is empty until the function's name is final.
+        self._head: tuple[str, ...] = ()
+        #: How many characters the arguments may have together, before the key must become a digest.
+        self._room = 0
         self._notify: Callable[[UsualKey], None] | None = None
         self.has_usual_keys = not self._is_variadic
 
@@ -220,7 +233,11 @@ class _ByArguments(KeyOf):
         return self._head + args if room >= 0 else None
 
     def _encoded(self, name: str, argument: Any) -> Key:
-        """A tuple, so that no text, bytes or number looks like it, unless it is stored as one of these."""
+        """The item that stands for `argument` in a key.
+
+        An argument that is stored as text, bytes or a whole number stands as that. Any other is wrapped in a tuple, so
+        that it cannot collide with those.
+        """
         if isinstance(argument, type):
             return (class_name(argument),)
         if isinstance(argument, Enum) and not (isinstance(argument, str | int) and scalar_of(type(argument))):
@@ -333,7 +350,8 @@ class _ByTemplate(KeyOf):
     ) -> None:
         super().__init__(function, ignore, version)
         self.template = template
-        self.of_tag = of_tag  # the text of a tag stays as it is: if two calls share one, that only costs a miss
+        #: Whether the template makes tags. They get no field lengths, because an ambiguous tag only costs a miss.
+        self.of_tag = of_tag
         self.given = f"tags=[{template!r}]" if of_tag else f"key={template!r}"
         self.suffix = f"{_MARK}@{version}" if version else ""
         try:
@@ -402,7 +420,7 @@ class _ByTemplate(KeyOf):
             after = self.after[number]
             key += text + after
             lengths.append("-" if value is None else str(len(text)))
-            # A reader of the key would take the first `after` for the end of the field.
+            # The key is ambiguous if the separator that follows a field also occurs within the field.
             ends = number == last or (text + after).index(after) == len(text)
             clear = clear and ends and value is not None and _MARK not in text
         return (key if clear or self.of_tag else f"{key}{_MARK}{','.join(lengths)}") + self.suffix

@@ -25,8 +25,10 @@ from crdtcache.loading.named_in_code import defined, named_by
 from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import entered
 
-_DEPTH: Final = 5  # attributes or items between an argument and a session: self.service.work.items.session has 4
-_MOST_PARTS: Final = 100  # of one object
+#: How many attributes or items deep the search goes. `self.service.work.items.session` needs 4.
+_DEPTH: Final = 5
+#: The most attributes or items of one object that the search follows.
+_MOST_PARTS: Final = 100
 _MOST_OBJECTS: Final = 2_000
 
 _OF_THE_REQUEST: Final = {"flask.app_ctx", "flask.request_ctx", "thread_sensitive_context", "deadlock_context"}
@@ -39,7 +41,7 @@ _SHARED: Final = (
 
 
 def tie_to_caller(produce: Callable[[], Any]) -> str | None:
-    """Why only its caller may run `produce`, or None."""
+    """The reason why `produce` is unsafe to run in the background, or None if it is safe."""
     if _has_tenants():
         return "its database connection has the schema of a tenant"
     roots = [*_given(produce), *variables().values(), *_flask_globals().values()]
@@ -181,7 +183,10 @@ def _flask_globals() -> dict[str, object]:
 
 
 def _of_flask() -> Iterator[AbstractContextManager[object]]:
-    """A new context of the caller's application. With it come a new session of Flask-SQLAlchemy, and its end."""
+    """A new context of the caller's Flask application, with a copy of `g`.
+
+    Flask-SQLAlchemy opens a separate session for that context, and closes it when the context ends.
+    """
     flask, babel = sys.modules.get("flask"), sys.modules.get("flask_babel")
     if flask is None or not flask.has_app_context():
         return

@@ -25,12 +25,17 @@ from crdtcache.loading.sync_and_async import Steps, Until
 from crdtcache.process.steps import Step
 from crdtcache.process.wait import now
 
-SLOW_S: Final = 0.01  # a function that takes as long is announced to other nodes
-_SLOW_FOR_NEW_KEY_S: Final = 0.025  # the same for a key that has no history here
-_LONGEST_MS: Final = 10_000  # for so long other nodes wait
+#: The loads of a function that takes at least this long are announced to other nodes.
+SLOW_S: Final = 0.01
+#: That threshold for a key of which this node has no entry or tombstone.
+_SLOW_FOR_NEW_KEY_S: Final = 0.025
+#: The lifetime of an announcement, and so the longest time that other nodes wait for a load.
+_LONGEST_MS: Final = 10_000
 _LONGEST_S: Final = _LONGEST_MS / 1_000
-_PAUSE_S: Final = 0.25  # the longest pause before a load, in which an earlier one may be heard of
-_TAKEOVER_SHARE: Final = 0.1  # of the wait for another region, in which this one agrees on its own loader
+#: The longest wait between announcing a load and starting it. Meanwhile a rival announcement can arrive.
+_PAUSE_S: Final = 0.25
+#: The last part of the wait for another region's load. In it, this region chooses a node to load instead.
+_TAKEOVER_SHARE: Final = 0.1
 
 
 class SourceStats:
@@ -39,7 +44,8 @@ class SourceStats:
     __slots__ = ("outages", "took_s")
 
     def __init__(self, *, one_source: bool = False) -> None:
-        self.took_s = 10 * _PAUSE_S  # the first pause may be the longest
+        #: Until its first run a function counts as slow, so that load waits the full `_PAUSE_S` for acks.
+        self.took_s = 10 * _PAUSE_S
         self.outages = Outages(one_source=one_source)
 
     def note(self, took_s: float) -> None:
@@ -48,7 +54,10 @@ class SourceStats:
 
 
 def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator[Step, None, bool]:
-    """Wait for the values that the disk or another node has, `far_s` for other regions. Whether any was asked for."""
+    """Fetch the evicted values of `loads` from the disk or other nodes, and wait for them.
+
+    Other regions get at most `far_s` seconds. Returns whether any value was requested.
+    """
     keys = [load.key for load in loads if load.old is MISSING]
     if cache.has_regional:  # only the value of a guard says whether `keep_stale` has kept the former result
         keys += [guard for key in keys if cache.has_entry(key) for guard in cache.forms.guards(key, ())]

@@ -34,7 +34,7 @@ _OF_A_DRIVER: Final = {"DatabaseError", "InterfaceError", "DBAPIError", "Postgre
 
 
 class _Block(Transaction):
-    """Its statements are not seen, so it counts as having written."""
+    """The transaction of one `deferred` block. Its statements are not visible, so it is assumed to have written."""
 
     def __init__(self) -> None:
         super().__init__(wrote=True)
@@ -43,7 +43,10 @@ class _Block(Transaction):
         self.token = _probe.set(None)
 
     def is_broken(self, error: BaseException) -> bool:
-        """Judged by `error`: it comes from a database driver, or from a cancellation that may have hit a statement."""
+        """Assume a broken transaction if `error` comes from a database driver or a cancellation.
+
+        A cancellation may have interrupted a statement.
+        """
         return any(kind.__name__ in _OF_A_DRIVER for each in _causes(error, set()) for kind in type(each).__mro__)
 
     def has_moved(self) -> bool:
@@ -73,7 +76,8 @@ class Deferred:
     """
 
     def __init__(self) -> None:
-        #: For each entry, the blocks around it, and its own unless it is part of one of those.
+        #: A stack with one item for each open `with`: the enclosing blocks, and the block that it began. The latter is
+        #: None if it has joined an enclosing block of the same task.
         self._entries: list[tuple[list[_Block], _Block | None]] = []
 
     def __enter__(self) -> None:
@@ -122,6 +126,7 @@ class Deferred:
         def in_block(*args: Any, **kwargs: Any) -> Any:
             with Deferred():
                 result = function(*args, **kwargs)
-            return finish(result) if inspect.iscoroutine(result) else result  # below a plain decorator
+            # A plain decorator around an `async def` returns a coroutine, whose run needs a block too.
+            return finish(result) if inspect.iscoroutine(result) else result
 
         return cast("F", in_async_block if inspect.iscoroutinefunction(function) else in_block)

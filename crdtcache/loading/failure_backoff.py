@@ -44,7 +44,8 @@ class Outages:
 
     def __init__(self, *, one_source: bool) -> None:
         self._one_source = one_source
-        self._by_key: dict[Hashable, tuple[object, _Pause]] = {}  # with the version of the stale value
+        #: For each key whose renewal has failed, the version of its stale value and the pause until the next try.
+        self._by_key: dict[Hashable, tuple[object, _Pause]] = {}
         self._left: dict[Hashable, object] = {}  # the versions of the values that only a caller may renew
         self._in_a_row: set[Hashable] = set()
         self._all = self._trial = _Pause()
@@ -62,7 +63,7 @@ class Outages:
         return True
 
     def tried(self, key: Hashable) -> None:
-        """A caller has its answer for `key`, from the source or from elsewhere."""
+        """Note that a caller is done with `key`. If it was probing a source that is down, another caller may now."""
         if key == self._trial_key:
             self._trial, self._trial_key = _Pause(), None
 
@@ -106,7 +107,10 @@ def is_outage(error: BaseException, errors: Errors) -> bool:
 
 
 def is_unreachable(error: BaseException | None) -> bool:
-    """Whether `error`, or one that has caused it, says that the source gave no answer. No caller would fare better."""
+    """Whether `error` or one of its causes is a timeout or a connection error.
+
+    Such a renewal would also have failed in its caller, so later renewals stay in the background.
+    """
     for _ in range(_MOST_CAUSES):
         if error is None:
             break

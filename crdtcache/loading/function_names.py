@@ -39,7 +39,8 @@ from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.values.class_names import own_name
 from crdtcache.values.format import encode_tree
 
-_LARGEST: Final = 32_768  # bytes of a value from outside that still becomes part of a name
+#: The largest encoded value of a closure variable that still goes into the digest of a name, in bytes.
+_LARGEST: Final = 32_768
 _REMEMBERED: Final = 10_000
 
 Span: TypeAlias = tuple[int, int, int, int]
@@ -88,11 +89,14 @@ def plain_name(function: Any) -> str:
 
 
 class _Parts(NamedTuple):
-    """All that tells a function from others of its name, and from whatever functions it is made."""
+    """Everything that distinguishes a function from others of its name, including the functions that it wraps."""
 
-    functions: list[object]  # each of them once
-    fixed: list[object]  # the same in every process of the service
-    codes: list[CodeType]  # new objects when a module is loaded again, or a notebook cell is run again
+    # The functions that were visited, so that a recursive one is visited once.
+    functions: list[object]
+    # The parts that are equal in every process of the service. The digest is made from them.
+    fixed: list[object]
+    # The code objects. They are new after a reload, which tells a redefinition from a second function.
+    codes: list[CodeType]
     others: list[tuple[str, object]]  # variables with values that can change or have no encoding
     later: list[CellType]  # variables without a value: their assignment may stand below the function
 

@@ -39,7 +39,9 @@ def match(missing: Collection[Hashable], unasked: Collection[Hashable], result: 
     forms = set(wanted.values())
     strays = [each for each in unasked if (form := _folded(each)) in forms and not isinstance(form, UUID)]
     unexplained = [each for each in unasked if _folded(each) not in forms]
-    if 0 < len(unexplained) <= len(missing) - len(doubted):  # aliases; a function that returns more rows just adds some
+    # Rows that match no spelling may be aliases of the missing ids, which are then all in doubt. If there are more such
+    # rows than missing ids, the function just returns extra rows.
+    if 0 < len(unexplained) <= len(missing) - len(doubted):
         doubted, strays = dict.fromkeys(missing) | doubted, strays + unexplained
     return Spellings(doubted, {each: result[each] for each in strays if result[each] is not None})
 

@@ -24,7 +24,10 @@ from crdtcache.process.wait import now
 
 
 class Loader(Source):
-    """Gives the values of one function, or of one place that loads. Its calls raise what the function raises."""
+    """Looks up and loads the values of a cached function, a namespace or `get_or_set`.
+
+    Exceptions of the user's function reach the caller.
+    """
 
     __slots__ = ()
 
@@ -67,7 +70,10 @@ class Loader(Source):
         return call.result()
 
     def _begin_uncontended(self, load: Load, produce: Callable[[], Any], *, plain: bool) -> Run | None:
-        """The run of the function, if a `Call` would do nothing else first. `_end_uncontended` must follow it."""
+        """Begin the short path for a miss that needs no coordination, and return its run.
+
+        Returns None if the miss needs a full `Call`. Otherwise the caller must call `_end_uncontended` after the run.
+        """
         cache, rule, key = self.cache, self.rule, load.key
         if load.tags or self.pace.took_s >= SLOW_S or rule.home is not None or not rule.single_flight:
             return None
@@ -84,7 +90,11 @@ class Loader(Source):
         return Run(cache, rule.name, produce, [flight], began[1], flight.began_s)
 
     def _end_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:
-        """Store the result of `run`. After a failure, a tag, a lag or a transaction, an `Execution` takes over."""
+        """Store the result of `run`, and end its flight.
+
+        If the run has failed, or involves tags, a `source_lag` or a transaction, an `Execution` handles the outcome and
+        is returned.
+        """
         try:
             self.note_run(load.key, now() - run.began_s)
             is_plain = not run.learned and run.until_ms == inf and not self.rule.lag_ms
@@ -103,11 +113,13 @@ class Loader(Source):
                 self.flights.end(load.key, load.flight)
 
     def present_keys(self, below: str) -> list[Any]:
-        """As `Reader.keys_below`. Regional values are found by their guards, and named by the plain keys of these."""
+        """The keys with the prefix `below` that have values. Regional values are listed by their plain keys."""
         return self.cache.reader.keys_below(below) if self.rule.home is None else [*regional_keys(self.cache, below)]
 
     def known_keys(self, below: str = "") -> list[Any]:
-        """All keys that are here or being loaded: if they are cleared now, what is being loaded is old by then.
+        """All keys that have an entry or are being loaded.
+
+        A clear must also delete the latter, so that the running loads do not store outdated results.
 
         `below`: as in `Reader.known_keys`.
         """

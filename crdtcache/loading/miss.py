@@ -1,4 +1,4 @@
-"""One caller's way to the values that it has missed: from another caller, from another node, or from the function.
+"""Gets the values that a caller has missed: from another caller, from another node, or by running the function.
 
 The first caller that misses a key runs the function, in its own thread or task, and the others wait for it
 (`single_flight`, `cluster_single_flight`). A caller in a transaction that has written runs it for itself alone
@@ -39,7 +39,7 @@ from crdtcache.process.wait import now
 
 
 class Call(Execution):
-    """One call that needs `loads`. `plain`: `produce` is no coroutine function."""
+    """One call of a cached function that has to load keys. `plain` is False if `produce` is async."""
 
     #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
     near_s = 0.0
@@ -74,7 +74,9 @@ class Call(Execution):
                 for load in joined:
                     yield from self._join(load)
                 loads = joined and [load for load in joined if load.value is MISSING]
-        except GeneratorExit:  # cancelled, as by the caller's deadline: the next caller would wait as long
+        # A cancelled renewal counts as a failure of the source. The cause may be the caller's deadline, and the next
+        # caller would wait just as long.
+        except GeneratorExit:
             for load in () if self._is_detached else self.loads:
                 if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
                     source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
@@ -97,7 +99,11 @@ class Call(Execution):
     # ---- what is here ------------------------------------------------------------------------------------------------
 
     def _needs_load(self, load: Load, found: object, transactions: tuple[Transaction, ...]) -> bool:
-        """Sort out the hits, and the old values whose source is in a pause."""
+        """Whether the key of `load` must be loaded.
+
+        Counts the hit or miss. No load is needed for a fresh value, or for an old one that is served while a failing
+        source is left alone.
+        """
         source, cache, key = self._source, self._cache, load.key
         if found is not MISSING or not cache.is_unknown(key):
             self._read_cached(load, found)
@@ -165,7 +171,7 @@ class Call(Execution):
         return own, joined
 
     def _joins(self, load: Load, flight: Flight | None) -> bool:
-        """A caller that comes after the invalidation of the key or of a tag joins no flight from before it."""
+        """Whether the caller may wait for `flight`. It may not if the key or a tag has changed since that began."""
         if flight is None or self._cache.latest(load.key) > flight.as_of:
             return False
         load.joined_s = load.joined_s or now()
@@ -173,7 +179,7 @@ class Call(Execution):
         return flight.marks is None or flight.marks == self._cache.marks_now(tags)
 
     def _join(self, load: Load) -> Steps:
-        """Wait for another caller. If `load` has no value afterwards, it takes another turn."""
+        """Wait for the caller that leads the flight. If that gives `load` no value, `steps` tries again."""
         flight, cache = load.flight, self._cache
         if flight is None or self._error is not None:
             return
@@ -185,7 +191,8 @@ class Call(Execution):
         if not flight.shared:
             load.is_alone = True
         elif flight.read is not None:
-            # Which tags the run would learn was unknown when this caller joined, perhaps after their invalidation.
+            # The run's learned tags were unknown when this caller joined. One may have been invalidated before that, so
+            # they are checked now.
             learned = self._shared.checked(flight.learned)
             if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in learned):
                 load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
@@ -201,7 +208,7 @@ class Call(Execution):
     # ---- other nodes -------------------------------------------------------------------------------------------------
 
     def _lead(self, loads: list[Load]) -> Steps:
-        """Run the function for `loads`, but for those whose value comes from elsewhere."""
+        """Run the function for `loads`, except for those whose value the disk or another node supplies."""
         cache, name, took_s = self._cache, self._source.rule.name, self._source.pace.took_s
         may_wait = self._may_wait() and not (self._plain and event_loop() is not None)
         loads = self._still_needed(loads)
@@ -235,7 +242,10 @@ class Call(Execution):
                 yield from self._run(loads)
 
     def _pause_s(self, loads: list[Load]) -> float:
-        """For how long the acks of all nodes are worth waiting for. A renewal ahead of time has half of its slack."""
+        """How long to wait for the acks of an announcement: usually a tenth of the function's run time.
+
+        An early renewal in the background may use half of the time that it can spare before the value turns stale.
+        """
         took_s = self._source.pace.took_s
         if not (self._is_detached and loads[0].is_early):
             return took_s / 10
@@ -254,7 +264,11 @@ class Call(Execution):
     # ---- in the background -------------------------------------------------------------------------------------------
 
     def _may_detach(self, load: Load) -> bool:
-        """A renewal in the background renews its stale parts by itself, or its result could not be stored."""
+        """Whether `load` may be renewed in the background.
+
+        Inside another background renewal, a stale value is renewed at once. Otherwise the outer result would be built
+        from it, and could not be stored.
+        """
         is_needed_now = not load.is_early and any(run.is_detached for run in running())
         return load.is_stale and not (self._is_detached or is_needed_now)
 
@@ -292,7 +306,11 @@ class Call(Execution):
         return None
 
     def _renew_in_background(self, idle: Mapping[Load, object], most_s: float) -> Steps:
-        """`idle` has the version of each former value. The loads get no values if the renewal cannot start."""
+        """Start a background renewal of the loads in `idle`, and wait up to `most_s` for its results.
+
+        `idle` maps each load to the version of its old value. If the renewal cannot start, the loads stay without
+        values.
+        """
         source, outages, ended = self._source, self._source.pace.outages, Flight(None)
         if (state := self._state_to_carry()) is None:
             for load, version in idle.items():
@@ -307,7 +325,8 @@ class Call(Execution):
                 was_needed = load.as_of or load.value is MISSING  # otherwise another caller or node has taken over
                 if was_needed and not load.is_stored:
                     source.cache.failed_renewals += 1
-                    if not (load.is_unreachable or source.needs_caller):  # the next caller logs the latter
+                    # With `needs_caller`, the next caller does this in `_renew_in_background`, and logs why.
+                    if not (load.is_unreachable or source.needs_caller):
                         outages.leave_to_callers(load.key, version)
             ended.end()
 
@@ -328,7 +347,10 @@ class Call(Execution):
                     load.until_ms = renewed.until_ms
 
     def _background_steps(self) -> Steps:
-        """The steps in the background. A key may differ there: by the thread, or by arguments that were changed."""
+        """Renew the loads, if the arguments still give the same keys in the background.
+
+        They may not, if `key=` reads a thread-local variable or the caller has changed an argument.
+        """
         if self._has_same_keys():
             yield from self.steps([MISSING] * len(self.loads))
         else:
@@ -338,7 +360,8 @@ class Call(Execution):
         if not self._is_detached or self._has_same_keys():
             return True
         key_of = self._source.key_of
-        self._source.needs_caller |= key_of is not None and key_of.repeats  # a key function may only read the time
+        # A key function may just depend on the time, so a changed key does not end its background renewals.
+        self._source.needs_caller |= key_of is not None and key_of.repeats
         return False
 
     def _has_same_keys(self) -> bool:

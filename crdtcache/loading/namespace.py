@@ -53,7 +53,8 @@ from crdtcache.values.subclasses import plain_key
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
-_LONGEST = 200  # bytes of a name: long keys keep as much of their beginning, and peers refuse a clear of a longer name
+#: The longest name in bytes. A shortened key keeps only this much, and peers refuse to clear a longer name.
+_LONGEST = 200
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
 _POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
 _REQUIRED = object()  # `pop` without a default; MISSING may be one
@@ -112,7 +113,7 @@ class Namespace(MutableMapping[K, V]):
         return self._prefix + plain if isinstance(plain, str) else (self.name, plain)
 
     def _own(self, keys: Iterable[Any]) -> Iterator[tuple[Any, K]]:
-        """Of the node's `keys` those in here, each with what it is called here."""
+        """Those of the node's `keys` that belong to this namespace, each paired with its key within the namespace."""
         prefix, skip = self._prefix, len(self._prefix)
         for key in keys:
             if isinstance(key, str):
@@ -393,7 +394,7 @@ class Namespace(MutableMapping[K, V]):
         return await self._cache.mapping.atouch(self.key(key), self._ttl_of_touch(ttl))
 
     def _ttl_of_touch(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
-        """A touch is exact, so it gets no margin in a sliding namespace."""
+        """The TTL of a `touch`. In a sliding namespace it lacks the extra 30th that writes get."""
         return self._ttl if ttl is DEFAULT and self._extension is not None else self._lasting(ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
@@ -466,7 +467,8 @@ class RegionalNamespace(Namespace[K, V]):
         #: The loader of `setdefault`. It renews nothing, because a default must not replace a stale value.
         self._defaults = Loader(self._cache, self._loading.flights, self._loading.rule)
         self._defaults.renews = False
-        #: The short keys that the last listing has given for long ones, each with the key that finds its value.
+        #: A listing returns long keys in their shortened form. This maps those of the last listing to the keys of their
+        #: regional values, so that the caller can look them up.
         self._short_keys: dict[Any, Any] = {}
 
     def key(self, key: K) -> Any:
@@ -492,7 +494,8 @@ class RegionalNamespace(Namespace[K, V]):
     def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
         """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
         own, defaults = self.key(key), self._defaults
-        if ttl is not DEFAULT:  # it is exact, as in `set`
+        # An explicit `ttl` gets no stale time added, as in `set`.
+        if ttl is not DEFAULT:
             rule = defaults.rule._replace(ttl=ttl, stale_ms=0, negative_ttl=None)
             defaults = Loader(self._cache, defaults.flights, rule, defaults.pace)
         return self._read(own, defaults.get(own, lambda: default))

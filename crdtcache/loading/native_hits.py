@@ -23,7 +23,7 @@ _MOST_PARAMETERS: Final = 16
 
 
 class _Pending(NamedTuple):
-    """What the C code returns for a coroutine function, unless it has a hit."""
+    """Wraps the awaitable that an async function returns on a miss, to tell it from a cached value."""
 
     result: Awaitable[Any]
 
@@ -37,7 +37,7 @@ def native_call(
     *,
     is_async: bool,
 ) -> compiled.CachedCall | None:
-    """`call`, the cached `function`, with its usual hit in C. None if no call of it can take that way.
+    """Put the C code for hits in front of `call`, the wrapper of `function`. None if it cannot make the keys.
 
     For a coroutine function, call the result through `awaiting`.
     """

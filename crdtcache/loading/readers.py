@@ -19,7 +19,7 @@ _MOST_NAMESPACES = 1_000
 
 
 class StoreOptions(NamedTuple):
-    """How one reader stores its results. `tags`: None if it has tags that the call of the writer does not tell."""
+    """How one reader stores its results. `tags` is None if the writer cannot work out the reader's tags."""
 
     rule: Rule
     tags: list[str] | None
@@ -28,7 +28,7 @@ class StoreOptions(NamedTuple):
 
 
 class Readers:
-    """The readers of one node. It does not keep a cached function alive.
+    """The cached functions and namespaces of one node. It refers to the functions weakly.
 
     A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
     same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
@@ -76,7 +76,10 @@ class Readers:
             self._namespaces[name] = rule
 
     def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
-        """The options of the functions that read `key`, which `writer` made of `call`; else those of its namespace."""
+        """The options of each cached function that reads `key`, or else those of its namespace.
+
+        `writer` has made the key from the arguments in `call`.
+        """
         return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
 
     def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:

@@ -12,7 +12,7 @@ from crdtcache.values.tag_envelope import marks_in
 
 
 def regional_keys(cache: Loads, below: str) -> dict[Any, Any]:
-    """For each guard below this prefix that has a value in memory: its key, and one that finds the value."""
+    """Map each plain key with the prefix `below` to the key of its regional value, if that is in memory."""
     reader, home = cache.reader, cache.forms.region
     guards = reader.known_keys(below)
     found = {guard: key for guard in guards if (key := regional_key(home, guard)) in cache.mapping}

@@ -32,7 +32,7 @@ Mark = tuple[Key, int, int]
 
 
 class SharedMarks:
-    """The lists that one call has met."""
+    """The lists of marks that one call has read or made, with the results of their checks."""
 
     __slots__ = ("_cache", "_changed", "_lists", "_verdicts")
 
@@ -63,7 +63,8 @@ class SharedMarks:
             for each, verdict in self._verdicts.items():
                 if verdict == (NO_LIST,):
                     cache.mapping.delete(list_key(each))
-            ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SPARE_MS)  # jitter shortens a ttl
+            # The lifetime is passed as `extra_ms`, because `ttl_jitter` would shorten a `ttl`.
+            ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SPARE_MS)
             return cache.put_loaded(key, stored, ttl, cache.began(key), extra_ms, marks=marks) is not None
         return False
 
@@ -73,7 +74,11 @@ class SharedMarks:
         return tuple(mark for each in lists for mark in each)
 
     def checked(self, marks: Marks) -> Marks:
-        """`marks` without the shared ones that are valid, and with a void mark for those that `keep_stale` has kept."""
+        """Replace each shared mark in `marks` by the result of checking its list.
+
+        A valid one is dropped. One that only `keep_stale` has invalidated becomes `VOID`, and any other becomes
+        `NO_LIST`.
+        """
         return tuple(each for mark in marks for each in (self._verdict(mark) if is_shared(mark) else (mark,)))
 
     def has_changed(self, marks: Marks) -> bool:

@@ -39,17 +39,22 @@ from crdtcache.process.event_loops import event_loop, sleeper
 from crdtcache.process.wait import now
 from crdtcache.values.tag_envelope import Marks
 
-PATIENCE_S = 5.0  # after which the first of the waiting callers is released
+#: After this time, one waiting caller stops waiting and runs the function itself.
+PATIENCE_S = 5.0
 
 # One for the process: circles may run through the functions of several nodes. Held for a few steps only.
-_lock = threading.RLock()  # as a fork enters it once per node
+#: It is reentrant, because a fork acquires it once for each node.
+_lock = threading.RLock()
 
 _OWN_BYTES: Final = type("", (Exception,), {}).__basicsize__ - Exception.__basicsize__
 """How much larger than its base an exception of a class written in Python is, for its weak references."""
 
 
 class Flight:
-    """One load of one key. Most flights have no waiter, so their fields begin as those of the class."""
+    """A running load of one key, for which other callers can wait.
+
+    The defaults are class attributes, which keeps a flight without waiters cheap.
+    """
 
     ended = False
     #: False if the value cannot be copied. Then every waiter runs the function itself, all at once.
@@ -68,10 +73,11 @@ class Flight:
     waits_for: tuple[Flight, ...] = ()
     wakers: tuple[Callable[[], None], ...] = ()
     _error: Exception | None = None
-    _stack: TracebackType | None = None  # the leader's, without that of its callers
+    # The traceback of the leader's exception, saved before the leader's callers add their frames to it.
+    _stack: TracebackType | None = None
 
     def __init__(self, thread: int | None) -> None:
-        #: The leader's thread if it is a plain call, which cannot move.
+        #: The leader's thread; None for a coroutine. A caller in that thread must not wait, or it would deadlock.
         self.thread = thread
         self.began_s = now()
         self.releases_at = self.began_s + PATIENCE_S
@@ -81,7 +87,7 @@ class Flight:
         return copy_of(self._error).with_traceback(self._stack) if self._error is not None else None
 
     def releases(self) -> bool:
-        """Whether the caller is the one that need not wait any longer."""
+        """Whether this waiter shall stop waiting and load by itself. One does each time the flight's age doubles."""
         with _lock:
             at = now()
             if at < self.releases_at or self.ended:
@@ -91,7 +97,7 @@ class Flight:
 
     @contextlib.contextmanager
     def waiting(self, wake: Callable[[], None]) -> Iterator[bool]:
-        """Around a wait. Gives False if the flight has ended, or if the wait would close a circle."""
+        """Register a waiter for the block. Yields False if the flight has ended, or if waiting would deadlock."""
         inside = [flight for run in running() for flight in run.flights if not flight.ended]
         with _lock:
             waits = not (self.ended or self._needs(inside))
@@ -143,7 +149,8 @@ class Joining:
     def block(self) -> None:
         """Wait in this thread."""
         if self._flight.thread == threading.get_ident() or event_loop() is not None:
-            return  # the leader is further up on this very stack; or it may need the loop that would stand still here
+            # Waiting could deadlock: the leader is in this thread, or may need the event loop that would block.
+            return
         landed = threading.Event()
         with contextlib.closing(self._pauses(landed.set)) as pauses:
             for pause_s in pauses:
@@ -157,7 +164,10 @@ class Joining:
                 await asleep(pause_s)
 
     def _pauses(self, wake: Callable[[], None]) -> Generator[float, None, None]:
-        """The leader may be interrupted while it wakes the callers, so no pause is endless."""
+        """Yield how long to sleep next, until the wait is over.
+
+        Each sleep is finite, because a signal may interrupt the leader before it has woken all waiters.
+        """
         flight = self._flight
         with flight.waiting(wake) as waits:
             while waits and not (flight.ended or now() >= self._until_s or flight.releases()):
@@ -192,7 +202,7 @@ def copy_of(error: Exception) -> Exception:
 
 
 class Flights:
-    """The loads of one node that are under way. `fork_lock` is what a fork enters: no flight is half changed then."""
+    """The running loads of one node. A fork holds `fork_lock`, so the child sees no half-changed flight."""
 
     fork_lock = _lock
 
@@ -206,7 +216,7 @@ class Flights:
         self.background = Background()
 
     def reset(self) -> None:
-        """In a forked child: the leaders of these flights exist in the parent only."""
+        """Forget all flights. A forked child calls this, because their leaders run only in its parent."""
         self._by_key.clear()
         self.background.reset()
 

@@ -59,7 +59,8 @@ class Run:
     #: The marks that `add_tags` may use, by their tags: the learned ones, and those of the tags of the former result,
     #: which were taken before the run.
     known: dict[Any, Any] | None = None
-    #: If an old value may stand in for the result, the `Failures` that say whether it must not.
+    #: The `transactions.Failures` of the run, if there is an old value to fall back on. That value is not served if the
+    #: run has broken the caller's transaction.
     failures: Any = None
     #: When the result expires at the latest, because of the parts that it has used. As `Load.until_ms`.
     until_ms = inf
@@ -70,7 +71,7 @@ class Run:
         self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any], began: Moment, began_s: float
     ) -> None:
         self.cache = cache
-        #: The flights that wait for this run.
+        #: The flights whose values this run computes. `single_flight` needs them to detect deadlocks.
         self.flights = flights
         #: The state of the node when the run began.
         self.began = began
@@ -147,7 +148,7 @@ def inherit(cache: Loads, marks: Marks, until_ms: float) -> None:
 
 @contextmanager
 def learning(cache: Loads) -> Iterator[Run]:
-    """Collect what a block inherits or adds, as for the function of a load. A load around it inherits that too."""
+    """Collect the tags that the code in the block inherits or adds. An enclosing load inherits them too."""
     run = Run(cache, "", bool, [], cache.moment(), 0.0)
     token = inside.set((*running(), run))
     try:

@@ -41,7 +41,10 @@ entered: Final[ContextVar[tuple[Transaction, ...]]] = ContextVar("crdtcache_tran
 """The transactions that this context has used. Some may have ended."""
 
 finders: Final[list[Callable[[Iterable[object]], None]]] = []
-"""Each calls `enter` of the caller's transactions that have not run a statement. It gets the arguments of the call."""
+"""Hooks by which Django and SQLAlchemy find the caller's transactions, even before their first statement.
+
+Each hook gets the arguments of the decorated call, and calls `enter` on the transactions that it finds.
+"""
 
 _of_task: Final[weakref.WeakKeyDictionary[object, tuple[Transaction, ...]]] = weakref.WeakKeyDictionary()
 
@@ -67,7 +70,7 @@ class Transaction:
         self.changes: dict[tuple[object, Hashable], tuple[Action, Action | None]] = {}
 
     def is_open(self) -> bool:
-        """Whether it goes on."""
+        """Whether the transaction has neither committed nor rolled back."""
         return not self.ended
 
     def is_dirty(self) -> bool:
@@ -194,7 +197,10 @@ def has_changed(cache: object, keys: Iterable[Hashable]) -> bool:
 
 
 class _Unseen:
-    """The changes made outside of all transactions while a `deferred` block is open, which they may belong to."""
+    """Records the cache changes that are made outside of any transaction while a `deferred` block is open.
+
+    If the block turns out to have been invisible to its own code, these changes are taken back.
+    """
 
     def __init__(self) -> None:
         #: Each open block, with the number of the first change after its beginning.
@@ -247,7 +253,10 @@ def has_broken(error: Exception, run: Run, before: tuple[Transaction, ...]) -> b
 
 
 class Failures:
-    """What SQLAlchemy does during one run. It needs no `follow_sessions`, and covers a `Connection` too."""
+    """Records SQLAlchemy's failed statements and rollbacks during one run, for `has_broken`.
+
+    It works without `follow_sessions`, and also for a bare `Connection`.
+    """
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
         #: For each failed statement, its connection, its transaction, and its innermost savepoint or transaction.
@@ -316,7 +325,8 @@ def _note_beginning(_session: object, transaction: object) -> None:
 
 
 def _note_rollback(_session: object, transaction: Any) -> None:
-    while transaction.parent is not None and not transaction.nested:  # that of a flush takes its parent with it
+    # The rollback of a flush also rolls back the enclosing savepoint or transaction.
+    while transaction.parent is not None and not transaction.nested:
         transaction = transaction.parent
     for failures in _watching():
         failures.rolled_back.append(transaction)

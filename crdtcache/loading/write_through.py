@@ -75,7 +75,7 @@ def writing(
     begin_at = functools.partial(_begin_at, cache, readers, key_of, tags_of, ttl)
 
     def begin(call: Call) -> _Begun | None:
-        """None if the function itself makes the key, as a new id."""
+        """Begin the save. Returns None if the key cannot be made yet, as when the function assigns a new id."""
         try:
             return begin_at(key_of(*call), call)
         except Exception:  # noqa: BLE001 - what is really wrong is raised when the function has run
@@ -153,7 +153,8 @@ def _begin_at(
     replaced = _as_replaced(cache, at, key_of)
     found = readers.of(at, key_of, call) or [replaced]
     if replaced.learns_tags:
-        cache.learning.update(each.rule.name for each in found)  # the next save may find no entry that tells
+        # Remember it, because this save deletes the entry that shows it.
+        cache.learning.update(each.rule.name for each in found)
     if cache.is_guard(at) or any(each.rule.home is not None for each in found):
         marks = None  # a value under the plain key would cross to all regions
     elif any(each.learns_tags or each.rule.name in cache.learning for each in found):
@@ -178,7 +179,8 @@ def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
 def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:
     """Store `result` for the shortest time that a reader gives it. Returns False if it is not to be stored."""
     saving, learned = begun.saving, tuple(run.learned or ())
-    if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):  # the latter: it has a regional part
+    # A result is not stored if it used a stale or lagging value, or a regional one, whose mark is no tag.
+    if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):
         return False
     if saving.marks is not None:
         saving.marks = with_learned(saving.marks, learned)
@@ -227,7 +229,7 @@ def _key_after(key_of: KeyOf, call: Call, begun: _Begun | None) -> Hashable:
 
 @contextmanager
 def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
-    """Around a function that saves something. If it raises, nothing says what the database has kept."""
+    """Invalidate the key if the block raises, because it is then unknown what the database has kept."""
     try:
         yield
     except BaseException:
@@ -255,7 +257,7 @@ class _Invalidations(NamedTuple):
     """What a call of a function that invalidates removes."""
 
     keys: list[Hashable]
-    #: Cached functions, each with its keys that differ only in parameters which the call does not have.
+    #: The cached functions that have parameters which this call lacks, each with the keys for all their values.
     variants: list[tuple[Cached[Any, Any], Variants]]
     tags: list[str]
     #: The arguments of the call, which may name its transaction.
@@ -325,7 +327,7 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
     with_lists = functools.partial(_with_lists, KeyOf(function), of_ids)
 
     def aim(call: Call) -> _Invalidations:
-        """Before the function runs, because it may change its arguments."""
+        """Work out what the call invalidates. That is done first, because the function may change its arguments."""
         gone = _Invalidations([], [], tags_of(*call) if tags_of else [], _arguments(call))
         cache.forms.tag_keys(gone.tags)  # raises for an invalid tag
         for each in aims:
