@@ -26,12 +26,14 @@ T = TypeVar("T")
 
 log = logging.getLogger("crdtcache")
 
-SHORT_KEY: Final = 256  # a str of ASCII that is no longer needs no encoding to know that it is within the limit
-_MOST_PREFIXES: Final = 64  # each write is compared with all of them
+#: An ASCII key of up to this length is certainly within the size limit, so it is not encoded to check that.
+SHORT_KEY: Final = 256
+#: The most regional namespaces that `_warn_if_regional` watches. Each write is compared with all of them.
+_MOST_PREFIXES: Final = 64
 
 
 def several(keys: Iterable[T]) -> Iterable[T]:
-    """`keys`, the argument of a call for many. One text is refused: each of its letters would be a key."""
+    """Return `keys`, but refuse a single string, because each of its letters would be taken for a key."""
     if isinstance(keys, (str, bytes)):
         raise KeyTypeError(f"{keys!r:.100} is one key, and a list of keys is needed")
     return keys
@@ -126,7 +128,10 @@ class ArgumentConverter:
             self.regional_prefixes += (f"{name}:",)
 
     def _warn_if_regional(self, key: Key) -> None:
-        """Log the first ordinary value under the plain key of a regional namespace. Keys may be personal, so not it."""
+        """Warn once if a key of a regional namespace is written directly, which sends its value to all regions.
+
+        The warning leaves out the key, which may be personal data.
+        """
         text = f"{key[0]}:" if isinstance(key, tuple) and len(key) == 2 and isinstance(key[0], str) else key
         prefixes = self.regional_prefixes
         if isinstance(text, str) and text.startswith(prefixes):

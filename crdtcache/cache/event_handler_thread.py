@@ -23,16 +23,23 @@ from crdtcache.process.exit_hooks import at_exit, not_at_exit
 from crdtcache.process.wait import Waiters
 
 _IDLE_S = 1.0
-_SLOW_S = 1.0  # a handler that runs for longer is a condition
-_SHOWN_S = 60.0  # for so long after the last one, dropped events are a condition
-_LAST_S = 1.0  # for the events that wait when the process ends
-_MOST_ROUNDS = 100  # of handlers that cause events for handlers
+#: A handler that runs for longer than this is reported in `status()`.
+_SLOW_S = 1.0
+#: How long `status()` reports dropped events after the last drop.
+_SHOWN_S = 60.0
+#: How long an exiting process waits for its queued events to be handled.
+_LAST_S = 1.0
+#: The longest chain of handlers that each cause an event for the next. It stops endless loops.
+_MOST_ROUNDS = 100
 
 log = logging.getLogger("crdtcache")
 
 
 class HandlerThread:
-    """The thread of one node. `put` calls from any thread, then `wake` if `asleep`."""
+    """The thread that runs a node's handlers.
+
+    Any thread may `put` a call, and must then call `wake` if `asleep` is set.
+    """
 
     def __init__(self) -> None:
         self.reset()
@@ -47,7 +54,8 @@ class HandlerThread:
         self._running: tuple[object, float] | None = None  # the handler that runs, and since when
         self._round = 0
         self._problem: Condition | None = None
-        self._dropped = (0, -inf, "")  # events, the last time, and the name of a handler
+        #: The number of dropped events, the time of the last drop, and the name of the slow handler.
+        self._dropped = (0, -inf, "")
 
     def put(self, call: Callable[[], object]) -> None:
         """Add a call that raises nothing. Never waits; callers may hold the lock of the node."""
@@ -115,7 +123,8 @@ class HandlerThread:
     # ---- in the thread --------------------------------------------------------------------------------------------
 
     def _serve(self, calls: SimpleQueue[Callable[[], object] | None]) -> None:
-        # Not so in the child of a handler that forks, and after a start that a signal handler has interrupted.
+        # The loop ends if this is no longer the node's handler thread. That happens in the child of a handler that
+        # forks, and after a signal handler has interrupted the start.
         while self._thread is threading.current_thread():
             try:
                 try:

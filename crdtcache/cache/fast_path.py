@@ -30,10 +30,15 @@ from crdtcache.values import format as values
 from crdtcache.values.tag_envelope import TAGGED
 
 PATIENCE = 32
-"""So many writes take the Python method at first, and after a permit that was of little use."""
+"""The number of writes that run in Python before a permit is requested.
+
+The count begins again after a permit that served only a few writes.
+"""
 
 _METHODS: Final = ("get", "__getitem__", "__contains__", "set", "__setitem__")
-_KEEP_HOUSE: Final = 3_072  # without a driver, at the end of the batch that has this write; so once in 4,096
+#: A node without a driver does its housekeeping after this many writes. That is checked only between batches, so it
+#: happens about once in 4,096 writes.
+_KEEP_HOUSE: Final = 3_072
 
 
 def install(cls: type, slot: str) -> None:
@@ -52,8 +57,10 @@ class Shortcuts:
 
     def __init__(self, state: State, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
-        self._batches: Batches | None = None  # those that gave the last permit
-        self._kept_house = 0  # at this number of writes
+        #: The replica's `Batches` that gave the last permit. The writes are flushed to it.
+        self._batches: Batches | None = None
+        #: The value of `State.writes` at the last housekeeping.
+        self._kept_house = 0
         self._fast_path = compiled.FastPath(
             lock=state.lock,
             format=values.native,
@@ -95,7 +102,8 @@ class Shortcuts:
             permit = batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = batches
             self._fast_path.allow(permit, subscribed + self._forms.regional_prefixes, state.driver, rng.random)
-        if state.postponed:  # perhaps by a finalizer just now. The change revokes the permit again.
+        # A finalizer may have postponed a change while the lock was held. Making it revokes the permit again.
+        if state.postponed:
             state.postponed.catch_up()
 
     def _flush(self) -> None:
@@ -107,12 +115,15 @@ class Shortcuts:
         self._fast_path.end_batch()
 
     def _make_room(self) -> None:
-        """A write has exceeded a limit, and the permit does not cover the next eviction."""
+        """Evict in Python. The C code calls this when the cache is too full and its permit allows no more evictions."""
         self._state.change_now(lambda reading: self._state.batches and self._state.batches.keep(reading), None)
 
 
 def _span_ms(ttl: Any) -> int:
-    """`ttl` in ms. 0 if it is wrong, which the Python method will say, or if the object could change."""
+    """Convert `ttl` to ms for the C code.
+
+    Returns 0, which leaves the call to Python, if `ttl` is invalid or of a type that may be mutable.
+    """
     try:
         return milliseconds(ttl, "ttl") if type(ttl) in (float, str, timedelta) else 0
     except ValueError:

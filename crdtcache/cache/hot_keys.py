@@ -19,16 +19,22 @@ from crdtcache.usage.counts import Counts
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
-_PER_PERIOD: Final = 16  # with more samples, the gaps double at once
-_STEADY: Final = 4  # samples; after a period with more the gaps double, and after one with none they are halved
-_FIRST: Final = 256  # so many lookups are all noted, if they come slowly
-_LEAST_GAP: Final = 16  # after those, because a sample takes as long as several hits
-_HALVED_S: Final = 30.0  # after this time, a count is half as much
-_KEPT: Final = 1_024  # keys whose counts outlast that
+#: If one period has more samples than this, the gap between samples doubles at once.
+_PER_PERIOD: Final = 16
+#: After a period with more samples than this, the gap doubles. After a period with none, it is halved.
+_STEADY: Final = 4
+#: The first lookups, up to this number, are all sampled unless they come quickly.
+_FIRST: Final = 256
+#: The smallest mean gap after those first lookups. A sample takes as long as several hits.
+_LEAST_GAP: Final = 16
+#: All counts are halved at this interval, so that old lookups fade.
+_HALVED_S: Final = 30.0
+#: The number of most frequent keys that are kept at each halving.
+_KEPT: Final = 1_024
 
 
 class Countdown(Protocol):
-    """The fast path in C, or else the state of the node. The lookup that brings `until_sample` to 0 is noted."""
+    """Counts lookups down to the next sample. It is the fast path in C, or without the extension the `State`."""
 
     until_sample: int
 

@@ -26,7 +26,8 @@ _Steps: TypeAlias = Generator[None, None, T]
 # The limits of one step, which then takes a few ms.
 _SCANNED: Final = 16_384  # keys
 _OPENED_BYTES: Final = 8_000_000  # of values with tags
-_OPENING_BYTES: Final = 4_000  # opening a value takes as long as copying so many more bytes
+#: The fixed cost of opening a value, expressed as bytes that count towards `_OPENED_BYTES`.
+_OPENING_BYTES: Final = 4_000
 
 
 class Listing:
@@ -103,7 +104,8 @@ class Listing:
                 if shared not in verdicts:  # the results of a batch may differ in their own tags
                     verdicts[shared] = accept_all(self._entry_of, key, shared, max_drift_ms, self._reading)
                 is_valid = verdicts[shared] and accept_all(self._entry_of, key, own, max_drift_ms, self._reading)
-                if home_of(key) is None:  # a guard treats its own regional key apart
+                # The verdict of a guard also depends on the regional key, so it cannot be reused for another key.
+                if home_of(key) is None:
                     verdicts[marks] = is_valid
             if entry is None or not is_valid:
                 invalid.add(key)

@@ -1,4 +1,4 @@
-"""Keys of more types and of any length: each is found under a key that the map can store.
+"""Converts keys that the map cannot store, because of their type or length, into keys that it can.
 
 A UUID is found under its text, and a `StrEnum` member under the text that it equals.
 
@@ -36,7 +36,7 @@ SHORT_TEXT: Final = re.compile(r"\.\.\.[0-9a-f]{32}$")
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """Stands for the plain key of a regional value, if a listing has found it only in its short forms.
+    """A long key of a regional value as a listing finds it: the shortened keys of its guard and of its value.
 
     The key of the `guard` and that of the `value` are shortened separately, so neither follows from the other.
     """

@@ -21,7 +21,7 @@ def new_lock(flush: Callable[[], None]) -> threading.RLock:
 if extension is not None:
 
     class _FlushingLock(compiled.Lock):
-        """It has the two private methods of an `RLock` that the standard library uses, too."""
+        """The node's lock in C. It also offers `_is_owned` and `_at_fork_reinit`, as an `RLock` does."""
 
         _inner: Any
         _is_owned: Callable[[], bool]
@@ -69,7 +69,8 @@ class Postponed:
     def catch_up(self) -> None:
         """Make all postponed calls, unless this call interrupts one of them. Their errors are logged."""
         if self._catching_up:
-            return  # each call ends here; one loop makes them all
+            # Each postponed call ends by calling this method. The loop that is already running makes the rest.
+            return
         self._catching_up = True
         try:
             while self.calls and not self.owned():

@@ -27,7 +27,10 @@ def must_ask(state: State, key: Key) -> bool:
 
 
 def _local(state: State, key: Key) -> Entry | None:
-    """The entry in the follower's cache or in shared memory. A shared value is copied only for its marks."""
+    """The entry in the follower's cache or in shared memory.
+
+    The value is copied out of shared memory only if it has tags, because their marks are stored inside it.
+    """
     if (entry := state.table.entries.get(key)) is not None:
         return entry
     entry = state.shared(key, with_value=False)
@@ -65,7 +68,8 @@ class Prefetch:
             keys = [key for key in self._keys if not self._to_read or must_ask(state, key)]
             with state.lock:
                 remote, wall_ms = state.remote, state.wall_ms()
-                lists = len(keys) == 1  # the keys of a batch would each name the same list
+                # The list of a shared mark is followed only for a single key. A batch would repeat it for each.
+                lists = len(keys) == 1
                 unknown = [each for key in keys for each in remote.hold(self._held, (), key, wall_ms, lists=lists)]
             if not unknown or (has_ended := remote.request(unknown)) is None:
                 return

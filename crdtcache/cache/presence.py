@@ -56,7 +56,10 @@ def accept_all(
 
 
 def evicted_part(table: Table, key: Key) -> Key | None:
-    """`key` if a decision on it needs its evicted value, else None. The ghosts of tags and guards say enough."""
+    """`key` if its value has tags and was evicted, so that it must be fetched to check them; else None.
+
+    An evicted tag or guard need not be fetched, because its version is enough.
+    """
     entry = table.entries.get(key)
     return key if lacks_marks(entry) and not is_guard(entry) else None
 

@@ -23,12 +23,12 @@ _WRITES_PER_TTL: Final = 30
 
 
 def with_margin(ttl_ms: int) -> int:
-    """The ms for which a sliding entry is written."""
+    """The lifetime in ms that a sliding entry is given: its TTL and a 30th more."""
     return ttl_ms + ttl_ms // _WRITES_PER_TTL
 
 
 class Sliding:
-    """The extensions of one node."""
+    """Extends the expiry of a node's sliding entries when they are used."""
 
     __slots__ = ("_forms", "_last", "_reader", "_state")
 
@@ -41,14 +41,17 @@ class Sliding:
         return self._is_due(self._reader.shown(key), ttl_ms, self._state.wall_ms())
 
     def _is_due(self, entry: Entry | None, ttl_ms: int, now_ms: int) -> bool:
-        """A loaded result that was stored for less than the TTL keeps its expiry, as with `negative_ttl`."""
+        """Whether `entry` has less than `ttl_ms` left, and may be extended.
+
+        A loaded result that was deliberately stored for less than the TTL, as with `negative_ttl`, is never extended.
+        """
         if entry is None or not 0 < entry[EXPIRES] < now_ms + ttl_ms:
             return False
         is_loaded = entry[AS_OF] < entry[STAMP]
         return not is_loaded or entry[EXPIRES] - stamp_ms(entry[AS_OF]) >= ttl_ms * (1 - self._forms.ttl_jitter)
 
     def is_settled(self, entry: Entry, ttl_ms: int) -> bool:
-        """Whether `entry` ends within the margin after `ttl_ms` from now."""
+        """Whether `entry` needs no touch, because it has between `ttl_ms` and a 30th more left."""
         return ttl_ms <= entry[EXPIRES] - self._state.wall_ms() <= with_margin(ttl_ms)
 
     def extend(self, key: Any, ttl_ms: int, *, shortens: bool = False) -> bool:

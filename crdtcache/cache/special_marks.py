@@ -18,7 +18,7 @@ SHARED: Final = "__marks__"
 """The key in a mark that stands for a whole list of marks (`loading.shared_marks`)."""
 
 NO_LIST: Final = (SHARED, 0, 0)
-"""A shared mark that has no list, so it is never valid. As the first mark of each list, it hides that entry."""
+"""A shared mark that is never valid. Each stored list begins with it, so that lookups do not show the list."""
 
 
 def is_shared(mark: tuple[Key, int, int]) -> bool:

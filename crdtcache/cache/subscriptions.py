@@ -118,9 +118,10 @@ class Subscription:
         self.prefix = prefix
 
     def renew(self) -> None:
-        """Begin without events, as the thread of the handlers does."""
+        """Drop all queued events. A forked child does that together with resetting the handlers' thread."""
         self._buffer = Buffer(_MOST_WAITING)
-        self._asked = self._ran = 0  # calls of `_deliver`
+        #: How many calls of `_deliver` were queued in the handlers' thread, and how many have begun.
+        self._asked = self._ran = 0
 
     def __call__(self, handler: Handler) -> Handler:
         """Subscribe `handler` and return it. Raises TypeError for an `async def`, because nothing would await it."""
@@ -135,7 +136,7 @@ class Subscription:
         return handler
 
     def use(self) -> None:
-        """A loop waits for events: in a forked child the node starts now."""
+        """Count a wait for events as a use of the node, which starts it in a forked child."""
         self._owner.use()
 
     def close(self) -> None:
@@ -157,8 +158,8 @@ class Subscription:
         self._buffer.put(event)
         if self._buffer.dropped != dropped:
             self._owner.thread.dropped(self._buffer.dropped - dropped, self._handlers)
-        # One call for each event that waits. The length is read first: one call too many does nothing. A call that a
-        # signal handler has prevented is made up for.
+        # Queue one `_deliver` for each buffered event. In a race this may queue one too many, which does nothing. The
+        # loop also makes up for a call that was lost to an exception from a signal handler.
         while len(self._buffer) > self._asked - self._ran:
             self._owner.thread.put(self._deliver)
             self._asked += 1
@@ -297,7 +298,8 @@ class Subscriptions:
 
     def forget(self, subscription: Subscription) -> None:
         """Remove a subscription at the next event. Needs no lock."""
-        if subscription in self._all:  # so there will be an event
+        # Only a registered subscription is queued, because without one no event may come to empty the list.
+        if subscription in self._all:
             self._forgotten.append(subscription)
 
     def reset(self) -> None:
@@ -351,7 +353,7 @@ class Subscriptions:
                 subscription.receive(Event("lost"))
 
     def is_ours(self, event: Event) -> bool:
-        """Whether this node is the first of those it knows to be alive in the event's own order of the nodes.
+        """Whether this node is the one that handles `event` for a subscription with `scope="one"`.
 
         Rendezvous hashing: nodes that see the same members choose the same one, without any message. If that one goes,
         only its events move. On the other side of a network split, another node is chosen as well.
