@@ -39,7 +39,10 @@ class Uncacheable(EncodeError):
 
 
 class Adapter:
-    """Operations on whole keys, for a backend that sets the attributes below. A `ttl` of None means for ever.
+    """The base class of the frameworks' backends.
+
+    Its methods take keys that already have the framework's prefix, and a `ttl` of None means for ever. A subclass sets
+    the attributes below.
 
     `_pickles`: None to leave pickling to the node. `_wait_s`: the longest wait for the region; None for no waits.
     `_patience`: how calls that depend on an entry wait for a silent replica (`outages`).
@@ -90,7 +93,7 @@ class Adapter:
             return await self._first_use.afetch(key, default, strictly(self._patience))
 
     def _reach(self, key: str) -> Node[str, Any]:
-        """The node, after the end of an outage. It is for a call that depends on the entry of `key`."""
+        """Wait until the replica answers for `key`, and return the node. Calls that depend on the entry need that."""
         return self._first_use.reach([key], self._patience)
 
     async def _adecide(self, key: str, call: Callable[[], T]) -> T:
@@ -116,7 +119,8 @@ class Adapter:
         node = self._first_use.node()
         if _is_over(ttl):
             return node.delete(key) or not if_present
-        before = in_use.set(self._pickles)  # as `_storing`, which would add a third to the time of a write
+        # This inlines `_storing`, whose `with` would add a third to the time of a write.
+        before = in_use.set(self._pickles)
         try:
             value = self._prepared(key, value)  # a `set` without a condition is many times as fast
             return (node.set(key, value, ttl, if_present=True) if if_present else node.set(key, value, ttl)) is not None
@@ -143,7 +147,8 @@ class Adapter:
     def _add(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
         """Store `value` unless the key exists.
 
-        `guards`: it may be a lock, a one-time code or a rate limit. So it is pinned, and 0 and 1 begin a counter.
+        `guards` says that the entry may serve as a lock, a one-time code or a rate limit. It is then pinned against
+        eviction, and the values 0 and 1 begin a counter.
         """
         node = self._reach(key)
         if _is_over(ttl):
@@ -152,7 +157,8 @@ class Adapter:
             won = assembly_of(node).waiting.elect(
                 key, self._prepared(key, value), ttl, self._wait_s, counter=guards and _begins(value), pin=guards
             )
-            return won or assembly_of(node).loads.is_disabled  # as a dummy cache answers; a log-in insists on it
+            # A disabled cache reports success, as Django's dummy cache does. A log-in retries until it gets that.
+            return won or assembly_of(node).loads.is_disabled
         return False
 
     async def _aadd(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
@@ -181,7 +187,7 @@ class Adapter:
         return total
 
     def _own_wait_s(self) -> float | None:
-        """The longest wait of this call for the region. None without waits, or if the middleware makes this one."""
+        """How long this call may wait for the region. None if waits are off, or if the middleware waits instead."""
         return None if self._wait_s is None or leave_to_request(self._first_use.node(), self._wait_s) else self._wait_s
 
     def _wait(self) -> None:
@@ -190,7 +196,7 @@ class Adapter:
             assembly_of(self._first_use.node()).waiting.wait_region(wait_s)
 
     def _confirmed(self, write: Callable[[], T]) -> T:
-        """The result of `write`, after a `_wait`. It is faster than the two calls."""
+        """Call `write`, wait until the region shows it, and return its result. That is faster than a later `_wait`."""
         if (wait_s := self._own_wait_s()) is None:
             return write()
         return assembly_of(self._first_use.node()).waiting.write_confirmed(write, wait_s)

@@ -33,7 +33,8 @@ _READY_S: Final = 10.0
 def use(node: N) -> N:
     """Start `node` in each process that runs tasks, and close it at the end of that process. Returns `node`."""
     first_use = FirstUse(node, _READY_S)
-    works = threading.Event()  # this process runs tasks; a web process may run one itself, without a running node
+    # Set in worker processes. A web process may run a task eagerly, which must not start the node.
+    works = threading.Event()
 
     def wait(**_: object) -> None:
         if works.is_set():

@@ -103,7 +103,8 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
                 return self._noted(own, self._get_session(own, MISSING), default)
             except TimeoutError as error:
                 return unknown_session(error)
-        before = in_use.set(self._pickles)  # as `_get`, without its call
+        # This inlines `_get`, to save a call in each hit.
+        before = in_use.set(self._pickles)
         try:
             return self._first_use.fetch(own, default, self._patience)
         finally:
@@ -247,7 +248,10 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         return value
 
     def _winner(self, key: str, found: Any, own: Any, ttl: float | None) -> Any:
-        """The value that has beaten `own`. An entry that is unreadable, or evicted everywhere, is replaced."""
+        """The result of a `get_or_set` whose `add` has lost: the value `found` afterwards, or else the caller's `own`.
+
+        If the winning entry is unreadable or evicted everywhere, `own` replaces it.
+        """
         if found is not MISSING:
             return found
         if self._first_use.node().version(key) is not None:
@@ -284,7 +288,8 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     def _incr_found(self, own: str, value: Any, delta: Any) -> Any:
         if value is MISSING:
             raise ValueError(f"Key {own!r} not found")
-        ttl = self._ttl(DEFAULT_TIMEOUT)  # if it expires at this moment
+        # This TTL applies only if the key expires between the lookup and the increment.
+        ttl = self._ttl(DEFAULT_TIMEOUT)
         return self._incr(own, value, delta, ttl if ttl and ttl > 0 else None)
 
     async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
@@ -368,7 +373,10 @@ def _must_spread(keys: Iterable[str], ttl: float | None) -> bool:
 
 
 def _choose_nodes_again() -> None:
-    """A forked child may be a worker of `manage.py test --parallel`."""
+    """Make each backend choose its node again after a fork.
+
+    The child may be a worker of `manage.py test --parallel`, which needs a private node.
+    """
     for backend in list(_with_node):
         backend.__dict__.pop("_first_use", None)
 

@@ -16,7 +16,8 @@ from crdtcache.contrib.django_settings import is_session
 from crdtcache.contrib.request_writes import wait_at_once
 from crdtcache.process.wait import now
 
-_MOST_REPEATS: Final = 32  # one is usual; a program that keeps creating the key must not hang the log-out
+#: The most repeats of a log-out's delete; one is usual. A program that keeps creating the key must not hang it.
+_MOST_REPEATS: Final = 32
 _SAVE_S: Final = 5.0  # a `set` that comes later after its `get` is not the second half of a save
 
 _found: ContextVar[tuple[object, str, float] | None] = ContextVar("found session", default=None)
@@ -42,13 +43,16 @@ def is_save(cache: object, key: str) -> bool:
 
 
 def begin_deletes(keys: list[str]) -> None:
-    """Call it before a delete. A log-out needs its confirmations at once, and not at the end of the request."""
+    """If `keys` include a session, make their delete wait for the region at once, even under the middleware.
+
+    A log-out needs that confirmation before it can check whether a save has restored the session.
+    """
     if any(map(is_session, keys)):
         wait_at_once()
 
 
 def repeated_deletes(keys: list[str]) -> list[list[str]]:
-    """The keys of each further delete that may follow a delete of `keys`: the sessions among them."""
+    """The sessions among `keys`, once for each time that their delete may be repeated."""
     sessions = list(filter(is_session, keys))
     if not sessions:
         return []

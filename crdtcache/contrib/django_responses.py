@@ -28,7 +28,7 @@ _KINDS: Final = (
 )
 _IN_PARTS: Final = ("status_code", "_reason_phrase", "headers", "cookies", "_container")
 _NO_ATTRIBUTES: Final = frozenset((*_IN_PARTS, "text", "_resource_closers", "_handler_class", "closed"))
-"""Stored as parts of their own, computed from those, or set by the server for one request."""
+"""The attributes that are not copied: those stored separately, derived from others, or tied to one request."""
 
 
 def plain_response(response: Any) -> Any:
@@ -55,7 +55,8 @@ def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
     cookies, attributes = more or ((), {})
     response = kind.__new__(kind)
     http.HttpResponse.__init__(response, content, status=status)
-    if reason != response.reason_phrase:  # else it follows a later change of the status
+    # A standard phrase is left unset, so that Django derives it anew if the status changes.
+    if reason != response.reason_phrase:
         response.reason_phrase = reason
     response.headers = type(response.headers)(headers)  # a 304 has no Content-Type
     for line in cookie_lines:  # as release 0.2.0 wrote them

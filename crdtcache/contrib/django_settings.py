@@ -23,10 +23,11 @@ from crdtcache.contrib.outages import OPTIONS
 __all__ = ["is_session", "node_of", "node_options", "secret_keys"]
 
 _OWN_NAMES: Final = {"MAX_ENTRIES": "maxsize"}  # Django's name of an option -> ours
-_NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "SLIDING", "CULL_FREQUENCY", *OPTIONS)  # eviction is exact here
+#: The options that are not passed to `Node`. CULL_FREQUENCY is ignored, because a node evicts only what it must.
+_NOT_FOR_THE_NODE: Final = ("PICKLE", "WAIT", "SLIDING", "CULL_FREQUENCY", *OPTIONS)
 _SESSIONS: Final = "django.contrib.sessions.cache"  # the keys of `cached_db` begin with it too
 
-#: Django keeps here the settings that were read, until they change. An attribute takes as long as a hit.
+#: Django's own cache of the settings that were read. Reading `settings.NAME` would take as long as a whole hit.
 _read_settings = vars(settings)
 _prefixes: dict[str, tuple[str, ...]] = {}  # of session keys, by engine
 
@@ -61,7 +62,7 @@ def node_of(url: str, options: Mapping[str, Any], ready_timeout: float) -> First
 
 
 def _locations() -> list[Location]:
-    """Those of all aliases with this backend or with a bridge to it, the default one first."""
+    """The locations of all aliases that use this backend or a bridge to it, the default alias first."""
     aliases = sorted(settings.CACHES.items(), key=lambda alias: alias[0] != "default") if settings.configured else []
     return [
         (params.get("LOCATION", ""), node_options(params.get("OPTIONS", {})))

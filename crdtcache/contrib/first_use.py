@@ -113,7 +113,10 @@ class FirstUse:
         return note_read(key, value, default)
 
     def reach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
-        """The node, after the end of an outage. It is for a call that depends on the entries of `keys`."""
+        """Wait until the replica answers for `keys`, and return the node.
+
+        Calls that depend on the entries need that.
+        """
         node = self.node()
         block(self._lookups.reach(keys, self._in_this_thread(patience)))
         return node
@@ -125,7 +128,11 @@ class FirstUse:
         return self._node
 
     def _in_this_thread(self, patience: Patience) -> Patience:
-        """A plain call blocks an event loop during an outage, as a sync Redis client does, but not for a page."""
+        """Reduce `patience` to the waits that this thread can afford.
+
+        In an event loop, a plain call waits out an outage, as a sync Redis client does. It waits for an evicted value
+        only if it is strict, as for a session.
+        """
         if not assembly_of(self._node).waiting.can_wait():
             return patience._replace(outage_s=0, value_s=0)
         return patience if patience.strict or event_loop() is None else patience._replace(value_s=0)
@@ -143,7 +150,11 @@ class FirstUse:
             self.request(keys)
 
     def _begin(self) -> None:
-        """A forked process waits anew: its parent may have used the cache, as with `gunicorn --preload`."""
+        """Note a use of the node.
+
+        After a fork, the wait for readiness begins again, because the parent may have used it up, as with `gunicorn
+        --preload`.
+        """
         self._begun = True
         if self._process != os.getpid():
             self._process, self._end, self._over = os.getpid(), None, False
@@ -157,7 +168,10 @@ class FirstUse:
 
 @contextmanager
 def _refusal_logged() -> Iterator[None]:
-    """Let `JoinRefused` fail a deploy, but no request: a site without its cache is better than none."""
+    """Log `JoinRefused` and go on, so that requests are served without the shared cache.
+
+    During the import of `wsgi.py` it is raised instead, which stops a deploy with wrong settings.
+    """
     try:
         yield
     except JoinRefused as refusal:

@@ -146,7 +146,8 @@ class CrdtCache(Adapter, BaseCache):
                 self._wait()
             return True
         stored, is_version = self._set(own, value, ttl), isinstance(key, str) and key.endswith(_VERSION)
-        if is_version or self._is_session(key) or (ttl is not None and ttl <= 0):  # a new version deletes the results
+        # Flask-Caching invalidates a memoized function by storing a new version, so that waits as a delete does.
+        if is_version or self._is_session(key) or (ttl is not None and ttl <= 0):
             self._wait()
         return stored
 

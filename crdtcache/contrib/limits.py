@@ -59,7 +59,7 @@ class CrdtStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         return CrdtCacheError
 
     def _reach(self, key: str) -> Node[str, Any]:
-        """The node, when its replica answers for `key`. Before, each worker would count from 0."""
+        """Wait until the replica answers for `key`, and return the node. Without it, each worker would count from 0."""
         return self.first_use.reach([f"{_SPACE}:{key}"], self._patience) if self._waits else self.first_use.node()
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:

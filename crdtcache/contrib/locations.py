@@ -37,7 +37,8 @@ PRIVATE: Final = {
 }
 """The arguments that keep a cache inside its process."""
 
-_OFFSETS: Final = range(2, 202)  # 1 would be the usual web port
+#: The offsets that a further cluster may add to its ports. An offset of 1 would hit the usual web port.
+_OFFSETS: Final = range(2, 202)
 _OF_ONE_NODE: Final = (
     *("path", "durability", "max_disk_bytes", "one_copy_per_host", "maxsize", "max_bytes", "policy"),
     *("overflow", "compress", "control", "switch_interval", "sweep_interval"),
@@ -59,7 +60,8 @@ def inherited(location: Location, all_locations: Sequence[Location]) -> dict[str
         return {}
     cluster = own.get("cluster", "default")
     overridden = {*own, *(_SECURITY if _SECURITY & own.keys() else ())}
-    if any(not url for url, _ in all_locations):  # they are meant for that one
+    # A cache without a URL uses these variables, so it is no mistake that this cache ignores them.
+    if any(not url for url, _ in all_locations):
         overridden.update(_OF_ONE_CACHE)
     try:
         found = from_env("CRDTCACHE_", os.environ, overridden)

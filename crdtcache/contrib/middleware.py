@@ -79,11 +79,15 @@ class ReadYourWritesWSGI:
                 writes.wait()
         files = environ.get("wsgi.file_wrapper")
         whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
-        return body if whole else _Stream(body, writes)  # the server knows the first two, and sends them faster
+        # Lists and file wrappers are not wrapped, because the server recognizes them and sends them faster.
+        return body if whole else _Stream(body, writes)
 
 
 class _Stream:
-    """A body that may write while it is made. A generator would not close the body if it is never started."""
+    """Wraps a streamed body, which may write to the cache while it is produced.
+
+    It is a class, because a generator that is never started would not close the body.
+    """
 
     def __init__(self, body: Iterable[bytes], writes: Writes) -> None:
         self._body = body

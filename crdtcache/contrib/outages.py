@@ -22,7 +22,11 @@ ARGUMENTS: Final = ("outage_timeout", "raise_on_outage")
 """The names for adapters whose options are keyword arguments."""
 
 USUAL: Final = Patience(outage_s=20.0, value_s=3.0, far_s=0)
-"""gunicorn kills a worker after 30 s. Other regions are not asked: the application's source is probably quicker."""
+"""The default waits of an adapter.
+
+They end before gunicorn kills a worker, after 30 s. Other regions are not asked for evicted values, because the
+application's own source is probably quicker.
+"""
 
 
 def strictly(patience: Patience) -> Patience:

@@ -75,13 +75,13 @@ def follow_sessions() -> None:
 
 
 def _watch(attribute: Any) -> None:
-    """A caller that changes an object works in its session, also if it runs no statement."""
+    """Make a change of this ORM attribute join the caller to the object's transaction, before any statement runs."""
     for kind in ("set", "append", "remove", "modified"):
         event.listen(attribute, kind, _changed, raw=True)
 
 
 def _entering(method: Callable[..., None]) -> Callable[..., None]:
-    """For a method of sessions that causes no event before the flush."""
+    """Wrap a method of `Session` so that its caller joins the transaction. It has no event before the flush."""
 
     @functools.wraps(method)
     def entering(session: Any, *args: Any, **kwargs: Any) -> None:
@@ -140,7 +140,10 @@ def _connected(session: Any, _transaction: Any, connection: Any) -> None:
 
 
 def _failed(context: Any) -> None:
-    """PostgreSQL answers a later COMMIT by rolling back, without an error."""
+    """Note a failed statement, so that no write-through is stored at the commit.
+
+    PostgreSQL answers that COMMIT by rolling back, without an error.
+    """
     if context.connection is not None and (transaction := _by_connection.get(context.connection)) is not None:
         transaction.intact = False
 

@@ -143,7 +143,10 @@ class Both:
         return outcomes
 
     def _load_if_absent(self, name: str) -> bool:
-        """Copy a key that crdtcache lacks. The command may be copying it as it was before the caller's change."""
+        """Copy the key from Redis if crdtcache lacks it, and return whether it did.
+
+        Otherwise a running `copy` command could store the key as it was before the caller's change.
+        """
         with self._tolerating():
             if not self.ours.has(name):
                 self.ours.delete(name)  # beats the command's load, with which this one might tie
@@ -152,7 +155,7 @@ class Both:
         return False
 
     def _settle(self, values: Mapping[str, Any]) -> None:
-        """Rule 2, for the `values` that the caller has written to both caches."""
+        """Read the just written keys from Redis again, and copy those that another writer has changed (rule 2)."""
         with self._tolerating():
             records = zip(values, self.redis.records(list(values)), strict=True)
             overtaken = [name for name, record in records if record.data != self.redis.encoded(values[name])]
@@ -174,7 +177,10 @@ class Both:
 
     @contextmanager
     def _tolerating(self) -> Iterator[None]:
-        """The bridge's own reads fail no request: a site may ignore an outage of Redis (`IGNORE_EXCEPTIONS`)."""
+        """Count and suppress the errors of the bridge's own extra reads.
+
+        They must not fail a request, because a site may ignore an outage of Redis (`IGNORE_EXCEPTIONS`).
+        """
         try:
             yield
         except Exception as error:  # noqa: BLE001 - each client library has errors of its own

@@ -15,7 +15,8 @@ from crdtcache.contrib.bridge.sides import Record
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000
 _WAIT_S: Final = 30.0
-_BETWEEN_S: Final = 1.0  # a bridge's change of crdtcache is expected here so long after its change of Redis
+#: The time allowed between a bridge's change of Redis and the arrival of its change of crdtcache here.
+_BETWEEN_S: Final = 1.0
 
 
 class CopyFailed(CrdtCacheError):

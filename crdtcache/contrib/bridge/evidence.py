@@ -38,7 +38,7 @@ in_children(_unsent.clear)
 
 
 def share_of(given: object, name: str) -> float:
-    """The part of the reads that the setting `name` has compared."""
+    """Check the setting `name`, the share of the reads that is compared between both caches, and return it."""
     if not isinstance(given, int | float) or not 0 <= given <= 1:
         raise ConfigError(f"{name}={given!r}: the share of the reads to compare, from 0 to 1")
     return given
@@ -110,7 +110,8 @@ class Evidence:
             return "absent" if theirs is MISSING else "missing"
         if theirs is MISSING:
             return "different"
-        # The stored forms leave out what a response does not keep. But equal sets and pickles may differ in them.
+        # Either test is enough. Only the encodings match for a response, which loses attributes when it is stored. Only
+        # the objects match for sets and pickles, whose encodings may differ.
         is_equal = same(theirs, ours) or self._ours.encoded(name, theirs) == self._ours.encoded(name, ours)
         return "equal" if is_equal else "different"
 
