@@ -47,7 +47,7 @@ if TYPE_CHECKING:  # these import trio, or the packages of the web port
 
 speak_on_stderr()
 
-_ELECTION_S = 1.0  # for a confirmed SET NX, as for `add` by default
+_ELECTION_S = 1.0  # how long a confirmed SET NX waits for the region, as `add` does by default
 
 
 class Answering(NodeMapping, Protocol):
@@ -141,7 +141,7 @@ class Assembly:
         from crdtcache.server.redis.keyspace import Keyspace
 
         async def elect(key: Key, value: Value, expires_at: int) -> bool:
-            # After a pause, a free key is not refused at once.
+            # Wait for the node to catch up after a pause. Otherwise SET NX would fail even for a free key.
             await self.waiting.await_(Until(lambda: self.roles.cluster.readiness().is_authoritative), _ELECTION_S)
             election = self.roles.cluster.elect(key, value, expires_at, _ELECTION_S, counter=False)
             return await self.waiting.await_(election, _ELECTION_S)

@@ -1,6 +1,6 @@
 """Every error that this package raises on purpose.
 
-Each docstring names whose fault the error is, the state afterwards, and the cure. The message holds the wrong number or
+Each docstring says when the error is raised, what has changed, and what to do. The message holds the wrong number or
 name, and the limit. A bug of the package itself raises `AssertionError`, never one of these.
 """
 
@@ -25,9 +25,9 @@ __all__ = [
 
 
 class CrdtCacheError(Exception):
-    """Fault: see the subclass.
+    """The base class of every error that this package raises on purpose.
 
-    State: unchanged by the call that raised. Do: catch this one to catch everything the package raises on purpose.
+    Unless the subclass says otherwise, the call that raised has changed nothing.
 
     >>> try:
     ...     cache["a"] = object()
@@ -73,9 +73,9 @@ class StateError(CrdtCacheError, RuntimeError):
 
 
 class WouldBlock(CrdtCacheError, RuntimeError):
-    """Fault: the caller's: a blocking call was made inside a running event loop.
+    """Raised when a blocking call is made inside a running event loop.
 
-    State: unchanged; the call did not wait. Do: await the `a`-prefixed twin that the message names.
+    The call has not waited or changed anything. Await the async form that the message names.
 
     >>> import asyncio
     >>> async def main():
@@ -88,11 +88,11 @@ class WouldBlock(CrdtCacheError, RuntimeError):
 
 
 class EncodeError(CrdtCacheError, TypeError):
-    """Fault: the caller's: a value (or a key) has no encoding.
+    """Raised when a value or a key cannot be encoded.
 
-    State: the cache is unchanged; the old value, if any, is still there.
+    The cache is unchanged, so the old value, if any, is still there.
 
-    Do: convert the value to one of the built-in types, or `register` its class, or give the node a `pickle_key=`.
+    Convert the value to one of the built-in types, or `register` its class, or give the node a `pickle_key=`.
 
     >>> cache["a"] = object()
     Traceback (most recent call last):
@@ -102,10 +102,10 @@ class EncodeError(CrdtCacheError, TypeError):
 
 
 class ValueTooLarge(CrdtCacheError, ValueError):
-    """Fault: the caller's: a value is larger than the limit in the message.
+    """Raised when a value is larger than the limit that the message names.
 
-    State: the cache is unchanged; the old value, if any, is still there. Do: store less under one key, or raise the
-    limit that the message names. A node with a lower limit passes the value on and does not keep it.
+    The cache is unchanged, so the old value, if any, is still there. Store less under one key, or raise the limit. A
+    node with a lower limit passes the value on and does not keep it.
 
     >>> cache["a"] = "x" * 65_000_000
     Traceback (most recent call last):
@@ -124,9 +124,9 @@ class ValueTooLarge(CrdtCacheError, ValueError):
 
 
 class CounterError(CrdtCacheError, TypeError, OverflowError):
-    """Fault: the caller's, in `incr`: the key holds no whole number, or the sum would not fit 64 bits.
+    """Raised by `incr` when the key holds no whole number, or the sum would not fit 64 bits.
 
-    State: the cache is unchanged. Do: `set` a whole number first, or count under another key.
+    The cache is unchanged. `set` a whole number first, or count under another key.
 
     >>> cache["user:42"] = "Ada"
     >>> cache.incr("user:42")
@@ -137,9 +137,10 @@ class CounterError(CrdtCacheError, TypeError, OverflowError):
 
 
 class KeyTypeError(CrdtCacheError, TypeError):
-    """Fault: the caller's: keys are str, bytes, int (64 bits) and tuples of these.
+    """Raised for a key that is not a str, bytes, an int of 64 bits, or a tuple of these.
 
-    State: the cache is unchanged. Do: convert the key; `True` and `1` would be one key here and two on the wire.
+    The cache is unchanged. Convert the key. A bool is refused because `True` and `1` would be one key in this process
+    and two on the wire.
 
     >>> cache[1.5] = "a"
     Traceback (most recent call last):
@@ -173,9 +174,9 @@ class LockNotOwnedError(CrdtCacheError):
 
 
 class NoAnswer(CrdtCacheError, TimeoutError):
-    """Fault: the replica's: it was silent, or still being filled, for the whole `OUTAGE_TIMEOUT` of an adapter.
+    """Raised when the replica was silent, or still being filled, for the whole `OUTAGE_TIMEOUT` of an adapter.
 
-    State: unchanged, and the key may well exist. Do: fail the request, and do not replace the value.
+    Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)
@@ -184,9 +185,9 @@ class NoAnswer(CrdtCacheError, TimeoutError):
 
 
 class NotSaved(CrdtCacheError, OSError):
-    """Fault: the disk's, with `durability="safe"`: it is full or fails, or another process saves in this `path=`.
+    """Raised with `durability="safe"` when the disk is full or fails, or another process saves in this `path=`.
 
-    State: the change was made in memory and goes to the peers, but it is not on disk. Do: see `status()["conditions"]`.
+    The change was made in memory and goes to the peers, but it is not on disk. `status()["conditions"]` has details.
 
     >>> with Node(path="cache", listen=None) as first, Node(path="cache", durability="safe", listen=None) as second:
     ...     second["a"] = 1
@@ -197,10 +198,10 @@ class NotSaved(CrdtCacheError, OSError):
 
 
 class JoinRefused(CrdtCacheError):
-    """Fault: the configuration of one of two nodes (cluster name, secret or version differ); from `wait_ready`.
+    """Raised by `wait_ready` when this node and a peer differ in cluster name, secret or version.
 
-    State: the link is closed, nothing was exchanged but the handshake; the node goes on alone, and dials again. Do:
-    compare `cluster=` and `secret=` of both; both logs hold the same reason.
+    Nothing but the handshake was exchanged. The node goes on alone, and dials again. Compare `cluster=` and `secret=`
+    of both nodes; both logs give the same reason.
 
     >>> with Node(cluster="shop", listen="127.0.0.1:0") as shop:
     ...     with Node([shop.status()["address"]], cluster="blog", listen="127.0.0.1:0") as blog:

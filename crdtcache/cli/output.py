@@ -72,7 +72,7 @@ def _size(status: dict[str, Any]) -> str:
 
 
 def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[str]:
-    """One node with its peers, but for those that were closed. `several`: only with those that it does not reach."""
+    """The lines for one node and its peers, except closed ones. With `several`, only unreached peers are shown."""
     peers = [peer for peer in status["peers"] if peer["connected"] or peer["standing"] != "left"]
     up = sum(region["connected"] for region in status["regions"].values())
     ready = "ready" if status["ready"] else "NOT READY"

@@ -47,15 +47,17 @@ from crdtcache.process.socket_folder import listen_at
 from crdtcache.process.wait import await_until
 
 _REVIEW_S: Final = 0.25
-_STEADY_S: Final = 1.0  # between two reviews while a ready replica has workers; one that leaves causes a review itself
-_DRAIN_S: Final = 30.0  # after SIGTERM: systemd signals all processes at once, and workers finish their requests
-_REPLACE_S: Final = 2.0  # for so long no worker has had the settings of this replica
-_WAKE_S: Final = 10.0  # for the worker that has ended a rest to connect again, also on an overloaded host
+_STEADY_S: Final = 1.0  # the interval of reviews while a ready replica has workers; a leaving one triggers a review
+# How long the replica goes on serving after SIGTERM. systemd signals all processes at once, and workers must finish
+# their requests.
+_DRAIN_S: Final = 30.0
+_REPLACE_S: Final = 2.0  # the replica is replaced when no worker has had its settings for this long
+_WAKE_S: Final = 10.0  # how long the worker that woke a resting replica gets to connect again
 _RETIRE_S: Final = 100.0  # the budget of `Retirement`, which leaves a successor 30 s to start Python and be filled
-_UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for so long after its connection
-_LONGEST_CLOSE_S: Final = 3_600.0  # new workers of the host wait while the replica leaves
-_EXIT_S: Final = 1.2  # of the time for which a worker waits, so much is left to save and to end after the handover
-_SEEDS_S: Final = 4.5  # for the deputy's answer; a node waits 5 s for the function in `peers=`
+_UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for this long after its connection
+_LONGEST_CLOSE_S: Final = 3_600.0  # the limit of a handover, during which new workers of the host wait
+_EXIT_S: Final = 1.2  # the part of a closing worker's timeout that is reserved for saving and exiting
+_SEEDS_S: Final = 4.5  # how long to wait for a worker to call the function in `peers=`; a node allows 5 s
 
 
 class Verdict(Enum):
@@ -70,7 +72,7 @@ class Verdict(Enum):
 class _User(NamedTuple):
     """A process that keeps the replica alive."""
 
-    fingerprint: str  # of the release and the settings with which it would start a replica
+    fingerprint: str  # a hash of the release and the settings with which it would start a replica
     process: ProcessId
     until_s: float = 0.0  # it counts as alive until then, even if it cannot be seen
 
@@ -85,7 +87,7 @@ class _User(NamedTuple):
 
 
 class _Records(logging.Handler):
-    """Keeps log records for the deputy."""
+    """Keeps log records until they are sent to the deputy, the worker that logs for this process."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -133,7 +135,7 @@ class ReplicaProcess:
         has_sole_copy = not any(order["arguments"][name] for name in ("listen", "peers", "path"))
         while True:
             async with self._node:
-                roles.open_to_host()  # last: before, it would call keys missing that are on the disk
+                roles.open_to_host()  # last, or workers would miss keys that are still being read from the disk
                 _report("")
                 await self._serve()
                 if self._verdict is not Verdict.HAND_OVER or has_sole_copy:
@@ -223,7 +225,10 @@ class ReplicaProcess:
         return [each for each in followers if each.same_host and each.identity is not None and each not in self._left]
 
     def _review(self) -> None:
-        """Set `_verdict`. A worker that holds the GIL has no connection, so it is its process that counts."""
+        """Decide what this process does next, and set `_verdict`.
+
+        A worker counts while its process lives, because one that holds the GIL for long loses its connection.
+        """
         at_s, followers = now(), self._followers()
         self._left.intersection_update(self._roles.upstream.followers.values())
         self._joined = {each: self._joined[each] for each in followers if each in self._joined}
@@ -273,7 +278,7 @@ class ReplicaProcess:
         return Done(True)
 
     def _leave(self, follower: FollowerState) -> Wait[object]:
-        """The reply says whether the worker is to wait for this replica. If not, it comes after a save."""
+        """A worker leaves. The reply tells it whether to wait for this replica; if not, it is sent after a save."""
         assert follower.identity is not None
         self._left.add(follower)
         user = self._workers.pop(follower.identity.number, None)

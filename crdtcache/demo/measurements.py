@@ -90,8 +90,8 @@ class ServiceFigures:
     keys: int = 0
     digest: str = ""
     peers: int = 0
-    counts: dict[str, int] = field(default_factory=dict)  # of all its processes so far
-    _base: dict[str, int] = field(default_factory=dict)  # of those that have ended
+    counts: dict[str, int] = field(default_factory=dict)  # the totals of all its processes so far
+    _base: dict[str, int] = field(default_factory=dict)  # the totals of those that have ended
     _recent: deque[tuple[float, int]] = field(default_factory=deque)
 
     def report(self, at: float, fields: dict[str, Any]) -> None:

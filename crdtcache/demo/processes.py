@@ -26,7 +26,7 @@ import trio
 from crdtcache.process.platforms import apart_from_terminal
 
 MAX_LINE = 16_000_000
-"""Bytes; a longer line is a bug of the sender, not a report."""
+"""The most bytes of one line. A longer one is a bug of the sender."""
 
 _CHUNK = 65_536
 

@@ -21,7 +21,7 @@ from crdtcache import Event, Node
 MAXSIZE, MAX_BYTES = 1_200, 2_400_000
 """The limits of each service. All keys of the phases before "fill" fit into them."""
 PAGES = 5_000
-"""About so many pages fill the values and the index, so that the first round of forgetting begins."""
+"""About this many pages fill the values and the index, so that the first round of forgetting begins."""
 PAGE = "page:"
 SESSIONS = [f"session:{number}" for number in range(100)]
 

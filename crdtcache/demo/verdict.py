@@ -234,7 +234,7 @@ class Facts:
 
 
 def percentile(numbers: Iterable[float], share: float) -> float | None:
-    """The nearest-rank percentile, 0 < `share` <= 1; None of nothing."""
+    """The nearest-rank percentile, 0 < `share` <= 1; None if there are no numbers."""
     ranked = sorted(numbers)
     if not ranked:
         return None

@@ -22,9 +22,9 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.platforms import close_here, is_marked, mark
 
-RETRY_S: Final = 1.0  # between two attempts to take a port over
-_UNSERVED_CHECKS: Final = 3  # in a row, before the condition begins: a hand-over leaves a short gap
-_RELOAD_S: Final = 60.0  # between two readings of the certificate
+RETRY_S: Final = 1.0  # the pause between two attempts to take a port over
+_UNSERVED_CHECKS: Final = 3  # an unserved port is reported after this many checks, as a handover leaves a gap
+_RELOAD_S: Final = 60.0  # the interval at which the certificate's files are read again
 _FAILED_S: Final = 5.0  # the same after a reading that failed: a renewal may have been half done
 _IN_USE: Final = "another program has the port, or a node older than release 0.4"
 
@@ -46,7 +46,7 @@ class SharedPort:
         self.tls: ssl.SSLContext | None = None  # for the next connection; a renewal replaces it
         self._waits = waits
         self._argument, self._given, self._clients = argument, given, clients
-        self._fingerprint = b""  # of the files that `tls` was built from
+        self._fingerprint = b""  # a hash of the files that `tls` was built from
         self._marker: socket.socket | None = None
         self._marked_as = f"crdtcache-port-{given.address.port}"
         self._unbound = ""  # why the latest attempt to listen failed

@@ -172,7 +172,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
         logging.getLogger("crdtcache").addFilter(is_news)
         try:
-            with ThreadPoolExecutor(len(self._regions)) as aside:  # each waits a moment for its last words
+            with ThreadPoolExecutor(len(self._regions)) as aside:  # in parallel, as each waits for its handover
                 list(aside.map(lambda node: node.close(), self._nodes))
         finally:
             logging.getLogger("crdtcache").removeFilter(is_news)

@@ -30,7 +30,7 @@ __all__ = ["Relay", "named_in", "reset"]
 _HANDSHAKE_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
 _Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
-_Arrival: TypeAlias = "Callable[[int], float]"  # when a chunk of so many bytes falls due, if it comes in now
+_Arrival: TypeAlias = "Callable[[int], float]"  # when a chunk of this many bytes falls due, if it comes in now
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -75,7 +75,7 @@ class Relay:
         self._cut: Callable[[str, str], bool] = _nobody
         self._throttled: Callable[[str, str], bool] = _nobody
         self._bits_per_second = 0.0
-        self._busy_until: dict[tuple[str, str], float] = {}  # of each bottleneck, by trio's clock
+        self._busy_until: dict[tuple[str, str], float] = {}  # when each bottleneck is free again, by trio's clock
         self._connections: list[_Connection] = []
 
     async def listen(self, nursery: trio.Nursery) -> dict[str, int]:
@@ -131,7 +131,7 @@ class Relay:
                 self.counts["refused"] += 1
                 return
             far = await trio.open_tcp_stream(*address)
-            if self._cut(source, target):  # meanwhile
+            if self._cut(source, target):  # it was cut during that delay
                 self.counts["refused"] += 1
                 reset(far)
                 return

@@ -22,8 +22,8 @@ from crdtcache.server.redis.lua.runner import LuaRunner, Scripts
 from crdtcache.server.redis.protocol import bulk, push
 from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 
-_MOST_EVENTS = 10_000  # that wait to be sent
-_TURN_NS = 5_000_000  # of the thread of the network, for messages about changes
+_MOST_EVENTS = 10_000  # the most changes that may wait to be sent to clients
+_TURN_NS = 5_000_000  # the longest time that the network thread spends on such messages at once
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
 
 _C = TypeVar("_C", bound=Recipient)
@@ -56,7 +56,7 @@ class RedisServer(Generic[_C]):
         self.readers = TrackedKeys(self.clients)
         self.scripts = Scripts()
         self.lua = LuaRunner()
-        self.elections: dict[Key, trio.Event] = {}  # of each SET NX that waits for the region
+        self.elections: dict[Key, trio.Event] = {}  # by key, each SET NX that waits for the region
         self.subscribers: dict[Recipient, None] = {}
         self.writer: Recipient | None = None  # the client that is served now
         self.began_s = time.monotonic()
@@ -69,10 +69,10 @@ class RedisServer(Generic[_C]):
         self._subscribe = subscribe
         self._wake = wake
         self._subscription: Subscription | None = None
-        self.wishes_changed = False  # call `listen`
+        self.wishes_changed = False  # a client's tracking or subscriptions have changed, so `listen` is due
         self._events: deque[tuple[Key | None, str, Recipient | None]] = deque()
         self._all_changed = False  # a database was flushed, or changes were missed
-        self.thread = 0  # of the network
+        self.thread = 0  # the identifier of the network thread
         self._last = 0
 
     def is_loading(self) -> bool:
@@ -127,7 +127,8 @@ class RedisServer(Generic[_C]):
         wanted = bool(self.readers.everyone or self.subscribers)
         if wanted and self._subscription is None:
             self._subscription = self._subscribe(*_NAMES, "lost")
-            self._subscription.kinds += ("outdated",)  # a client must not keep a value until its successor has come
+            # A client must drop a replaced value at once, even if the new one is still in transit.
+            self._subscription.kinds += ("outdated",)
             self._subscription.receive = self._note
             self._subscription(self._note)
         elif not wanted and self._subscription is not None:
@@ -135,7 +136,7 @@ class RedisServer(Generic[_C]):
             self._subscription = None
 
     def end(self) -> None:
-        """Hear of no more changes, also in the child of a fork. The lock of the node must not be held."""
+        """Stop listening to changes. It also works in a forked child. Do not hold the node's lock."""
         self.readers.everyone.clear()
         self.subscribers.clear()
         self.listen()
@@ -187,7 +188,7 @@ class RedisServer(Generic[_C]):
 
 
 def _is_shortened(key: Key | None) -> bool:
-    """Whether `key` may stand for a long one. A tuple ends in a digest of 16 bytes then."""
+    """Whether `key` may be the shortened form of a long key. Such a tuple ends in a digest of 16 bytes."""
     if isinstance(key, tuple):
         return isinstance(key[1], bytes) and len(key[1]) == 16
     return SHORTENED.match(name_of(key) or b"") is not None

@@ -53,9 +53,9 @@ class Recipient:
     def __init__(self, number: int, space: Keyspace, notified: dict[Recipient, None]) -> None:
         self.number = number
         self.space = space
-        self.version = 2  # of RESP
+        self.version = 2  # the version of RESP
         self.out: list[bytes] = []
-        self.closing = False  # after the replies are sent
+        self.closing = False  # close the connection once the replies are sent
         self.tracking: Tracking | None = None
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, Callable[[bytes], object]] = {}  # each with its `glob.matcher`
@@ -73,8 +73,9 @@ class TrackedKeys:
 
     def __init__(self, clients: Mapping[int, Recipient]) -> None:
         self._clients = clients
-        self.everyone: dict[Recipient, None] = {}  # with tracking
-        self._of: dict[bytes, dict[Recipient, bytes]] = {}  # by the name in events, with the name that the client used
+        self.everyone: dict[Recipient, None] = {}  # all clients that have turned tracking on
+        # The readers of each key, by the key's name in events. Each has the name under which it read the key.
+        self._of: dict[bytes, dict[Recipient, bytes]] = {}
         self._batches: dict[tuple[Recipient, bytes], dict[bytes, None]] = {}  # names for `broadcast`, by prefix
 
     def __len__(self) -> int:

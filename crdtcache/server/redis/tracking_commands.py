@@ -55,7 +55,8 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
         prefixes = list(dict.fromkeys([*former, *(prefixes or [b""])]))  # no prefix stands for all keys
     client.tracking = Tracking(mode, prefixes, redirect, noloop=noloop)
     client.server.readers.everyone[client] = None
-    client.server.wishes_changed = client.pauses = True  # a key that is read next must not change unheard
+    # End this turn, so that the server listens to changes before the client reads its next key.
+    client.server.wishes_changed = client.pauses = True
     client.update_special()
     return OK
 
