@@ -140,7 +140,9 @@ class ReplicaProcess:
                 await self._serve()
                 if self._verdict is not Verdict.HAND_OVER or has_sole_copy:
                     lock_file = roles.close_to_host()
-                elif order["arguments"]["listen"] is not None:  # else the successor needs the disk, and at once
+                elif order["arguments"]["listen"] is not None:
+                    # Without a port, the successor cannot be filled over a link. It reads the disk, so this process
+                    # must release that at once.
                     await await_until(roles.retire(_RETIRE_S), _RETIRE_S)
                 await self._node.aclose(max(STOP_S, self._allowed_s - _EXIT_S - now()))
             if self._verdict is Verdict.HAND_OVER and has_sole_copy:

@@ -21,7 +21,7 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.process.conditions import Condition
 
-_ALL_SILENT: Final = 3  # that no other host answers is reported after this many `silent_ms`
+_ALL_SILENT: Final = 3  # a host that reaches no other one is reported after this many `silent_ms`
 _ONE_SILENT: Final = 10  # a single silent seed is reported after this many
 _MOST_NAMED: Final = 3
 

@@ -27,7 +27,8 @@ _CONTEND_S: Final = 0.025  # the pause between attempts to get the host lock fro
 class Source:
     """Finds the upstreams of `connection`. The driver's loop calls `poll`, and no method that it calls may block."""
 
-    #: How long `Node.start` waits for the first upstream, so that the first write can use a lent origin.
+    #: How long `Node.start` waits for the first upstream. The first write can then use an origin that the upstream
+    #: lends, instead of adding a new one to the cluster (N8).
     start_s = 0.25
     #: A missing upstream is reported in `status()` only after this many seconds, since a takeover needs some time.
     takeover_s = 2.0

@@ -321,7 +321,7 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
     paths = [str(Path(each).absolute()) for each in sys.path]
     if (package := str(Path(__file__).absolute().parents[2])) not in paths:  # an import hook has found it
         paths.insert(0, package)
-    with suppress(OSError):  # it has ended at once, and the end of the stream says so
+    with suppress(OSError):  # if the replica has already died, `_hear` finds the socket closed
         ours.sendall(json.dumps({**order, "sys.path": paths}).encode() + b"\n")
     with suppress(ChildProcessError):  # the application reaps all children, or ignores SIGCHLD
         os.waitpid(pid, 0)

@@ -19,8 +19,8 @@ class Journal:
         self.listening = False  # whether `changes` are collected
         self.changes: list[Change] = []
         self.replaced = 0  # how many changes of entries there were
-        # The entries that changed since the last checkpoint, with None for a forgotten key. The whole is None without a
-        # disk.
+        # The entries that changed since the last checkpoint, with None for a forgotten key. Without a disk, there is no
+        # dict.
         self.unsaved: dict[Key, Entry | None] | None = None
         # Called with each changed key, so that followers can be notified (`FollowerRelay.watch`).
         self.on_change: Callable[[Key | None], None] | None = None

@@ -237,7 +237,7 @@ class Table(ABC):
 
     @abstractmethod
     def rest(self) -> None:
-        """Empty `young`. The next lookup of each value then shows that it is used."""
+        """Make all young values old, so that `young` afterwards has only the values that were used since."""
 
     # ---- order of expiry ------------------------------------------------------------------------------------------
 
