@@ -10,21 +10,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
-from itertools import islice
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
 from crdtcache.core.components import Components
-from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, LIVE, ORIGIN, STAMP, STATE, Entry, Key, Value
+from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.replica_state import ReplicaState, recovering
-from crdtcache.core.table.python_table import PythonTable
 
 _ANY: Final = (1 << 64) - 1  # no stamp is greater
 _MOST_EVICTIONS: Final = 1_024
 # A batch needs at least this many writes to be cheaper than single ones.
-_FEWEST: Final = 16
-# `write_all` enforces the memory limits after this many writes.
-_MOST_WRITES: Final = 256
 _UNREAD: Final = Reading(0, 0)
 
 
@@ -137,41 +132,6 @@ class Batches:
     def keep(self, reading: Reading) -> None:
         """Enforce the memory limits where the permit did not allow an eviction."""
         self._memory.enforce(reading)
-
-    def write_all(self, writes: Mapping[Key, tuple[Value, int]], reading: Reading) -> bool:
-        """Write each value with its expiry, in order. False if they need `Operations.write`; then none is made.
-
-        It is for a pipeline or MSET. Commands run under the lock, and the fast path works only while that is free.
-        """
-        if len(writes) < _FEWEST or self._map.journal.listening or isinstance(self._map.table, PythonTable):
-            return False
-        permit = self.permit(evicts=False)
-        if any(keys and not keys.keys().isdisjoint(writes) for keys in (permit.counters, permit.watched)):
-            return False
-        rest = iter(writes.items())
-        while some := list(islice(rest, _MOST_WRITES)):
-            self._write(permit._replace(last=self._map.clock.last), some, reading.wall_ms)
-            self.keep(reading)
-        return True
-
-    def _write(self, permit: Permit, writes: list[tuple[Key, tuple[Value, int]]], wall_ms: int) -> None:
-        get, replace, origin = self._map.table.entries.get, self._map.table.replace, permit.origin
-        first = max((permit.last | (permit.step - 1)) + 1, wall_ms << permit.shift)
-        keys = [key for key, _ in writes]
-        olds = list(map(get, keys))
-        stamps = list(range(first, first + permit.step * len(keys), permit.step))
-        try:
-            for (key, (value, expires)), stamp, old in zip(writes, stamps, olds, strict=True):
-                replace(key, (stamp, origin, stamp, origin, expires, stamp, LIVE, value), old)
-        except BaseException:  # no memory, or a signal handler: account for the writes that were made
-            made = sum(get(key) != old for key, old in zip(keys, olds, strict=True))
-            del keys[made:], olds[made:], stamps[made:]
-            raise
-        finally:
-            pairs = zip(keys, olds, strict=True)
-            noted = {key: old for key, old in pairs if old and (old[ORIGIN] != origin or old[STATE])}
-            if keys:
-                self.flush(Batch(stamps, keys, [*noted], [*noted.values()], [], []))
 
     def flush(self, batch: Batch) -> None:
         """Account for `batch`. If a signal handler interrupts this, call it again with the same batch."""

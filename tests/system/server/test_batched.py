@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
-from crdtcache.core.batched_writes import Batches
-from crdtcache.core.entry import LIVE, VALUE
+from crdtcache.core.entry import LIVE
 from crdtcache.testing import LocalCluster
 from tests.system.server.support import Peer, door, hear, port_of
-from tests.tables import needs_native
 from tests.waiting import eventually
 
 
@@ -21,10 +17,7 @@ def check(cache):
         cache._assembly.roles.replica.check()
 
 
-@needs_native
-def test_mset_replaces_entries_of_every_kind_in_batches(monkeypatch):
-    sizes, write = [], Batches._write
-    monkeypatch.setattr(Batches, "_write", lambda *given: sizes.append(len(given[2])) or write(*given))
+def test_mset_replaces_entries_of_every_kind():
     with door() as (cache, port), Peer(port) as client:
         cache.update({"own": "v", "deleted": "v"})
         cache.set("expiring", "v", ttl=3_600)
@@ -33,7 +26,7 @@ def test_mset_replaces_entries_of_every_kind_in_batches(monkeypatch):
         foreign = cache._assembly.roles.replica.table.entries["foreign"][:2]
         values = {key: f"new {key}" for key in ["own", "deleted", "expiring", "foreign", *map(str, range(300))]}
         assert mset(client, values) == b"OK"
-        assert (dict(cache.items()), sizes) == (values, [256, 48])
+        assert dict(cache.items()) == values
         assert client.ask("TTL", "expiring") == -1
         assert cache._assembly.roles.replica.map.context.covers(*foreign)
         check(cache)
@@ -54,22 +47,3 @@ def test_the_writes_reach_a_peer_and_replace_a_counter():
             mset(client, values)
             eventually(lambda values=values: dict(second.items()) == values)
         check(first)
-
-
-@needs_native
-def test_writes_before_an_exception_are_accounted_for(monkeypatch):
-    with door() as (cache, _), cache._assembly.state.lock:
-        replica, replace = cache._assembly.roles.replica, cache._assembly.roles.replica.table.replace
-
-        def fail_at_the_fourth(key, *rest):
-            if key == 3:
-                raise MemoryError
-            replace(key, *rest)
-
-        with monkeypatch.context() as patch:
-            patch.setattr(replica.table, "replace", fail_at_the_fourth)
-            with pytest.raises(MemoryError):
-                replica.batches.write_all(dict.fromkeys(range(20), ("v", 0)), cache._assembly.state.clock.reading())
-        assert {key: entry[VALUE] for key, entry in replica.table.entries.items()} == dict.fromkeys(range(3), "v")
-        assert list(replica.map.log.records(replica.origin)[1]) == [0, 1, 2]
-        replica.check()
