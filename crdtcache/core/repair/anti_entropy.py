@@ -391,6 +391,8 @@ class Sessions:
             return
         link.session = None
         self._counts["sessions" if session.moved or session.own.adopts else "sessions_equal"] += 1
+        if session.opener and session.moved and not link.needs_session:
+            self._counts["compared_unequal"] += 1
         if not session.complete:
             self._counts["sessions_incomplete"] += 1
             # Parked entries fall due within `reject_ms`, rejected ones perhaps never. Without a longer wait each time,

@@ -36,7 +36,7 @@ _COUNTERS: Final = {
     "failed_renewals": "Renewals that stored no result",
     "handlers_failed": "Event handlers that raised",
     "begun_anew": "New origins after a clock was set back",
-    "compared_unequal": "Comparisons started because digests differed",
+    "compared_unequal": "Comparisons that had to exchange entries",
     "contexts_sent": "Contexts sent",
     "duplicates": "Entries received twice",
     "entries_received": "Entries received",

@@ -16,7 +16,7 @@ from sim.search.sweep import Outcome, one, sweep
 from tests.system.sim.many import SEEDS, TWICE, Many
 
 # Seen in sweeps only: they need logs and dots that are short and full at the wrong moment.
-RARE = {"O5 no room for a dot: not taken", "digests differed for compare_ms", "session given up: no progress"}
+RARE = {"O5 no room for a dot: not taken", "session given up: no progress"}
 
 
 @pytest.fixture(scope="module")
@@ -42,14 +42,12 @@ def test_the_same_traces_with_another_hash_seed(outcomes, many):
 def test_nearly_every_run_counts_and_everything_happens_in_them(outcomes):
     counted = [outcome.coverage for outcome in outcomes if outcome.counted]
     assert len(counted) >= 0.9 * SEEDS
-    # A step for good, a wrong clock and a local clear are in scenarios of their own. Digests that stand still
-    # and differ are nearly always met by the periodic session first. A session that stands still is rare, too.
+    # A step for good, a wrong clock and a local clear are in scenarios of their own. A stuck session is rare.
     never = {line.partition("  ")[0] for line in table(counted) if line.endswith("never")}
     assert never <= {
         "fault jump",
         "fault wrong",
         "op clear_local",
-        "rule digests differed for compare_ms",
         "rule session given up: no progress",
     }
 

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.entry import dead_entry
+from crdtcache.core.entry import live_entry
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery, Role
 from crdtcache.core.wire.messages import Ahead, MemberRow, Routes
-from sim.engine.manual import FAST, HOUR_MS, MS, World
+from sim.engine.manual import FAST, MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
 
@@ -110,15 +110,15 @@ def test_a_leaving_replica_waits_for_a_peer_that_lacks_its_write_however_long():
 
 
 @pytest.mark.parametrize("differ", [False, True])
-def test_only_digests_that_differ_count_as_stuck(differ):
+def test_only_a_comparison_that_moves_entries_counts_as_unequal(differ):
     world = linked()
-    version = world.put("a", "k", 1)
+    stamp, _ = world.put("a", "k", 1)
     world.run(100)
-    if differ:
-        world["b"].map.offer("k", dead_entry(*version), world.reading("b"), None)
-    world.run(100)
-    world["a"]._state.link_to(world["b"].origin).repairs.differ_ns -= HOUR_MS * MS
-    world.run(100)
+    if differ:  # a write that no log has
+        world["b"].map.offer("k", live_entry(stamp + 64, 7, 0, 2), world.reading("b"), None)
+    assert world["a"].links.ask_session(world["b"].origin, world.reading("a"))
+    world.carry()
+    assert world.get("a", "k") == (2 if differ else 1)
     assert world["a"].report.stats()["compared_unequal"] == differ
 
 
