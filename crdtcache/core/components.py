@@ -29,7 +29,7 @@ class Components:
         self.joining = Joining(
             state.directory, state.links, awaited.has_all, self.outbox.send_after_rows, awaited.missing
         )
-        self.forwarding = Forwarding(state, self.outbox.deferral)
+        self.forwarding = Forwarding(state)
         self.acks = AckBook(state, self.forwarding)
         self.reminders = Reminders(state, self.forwarding, self.acks, self.outbox.send_context)
         self.sessions = Sessions(state, self.outbox)

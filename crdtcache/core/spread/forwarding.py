@@ -20,7 +20,6 @@ from crdtcache.core.link_state import DIRECT, Link, Scope
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
-from crdtcache.core.spread.regional_batches import Deferral
 from crdtcache.core.spread.topology import Delivery, Receiver, Role, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
@@ -33,8 +32,7 @@ _QUICK = 64  # with this many members it takes about 10 ms
 class Forwarding:
     """Sets the cursors of one replica's `links`, and puts links with something to send into `ready`."""
 
-    def __init__(self, state: ReplicaState, deferral: Deferral) -> None:
-        self._deferral = deferral
+    def __init__(self, state: ReplicaState) -> None:
         self._map = state.map
         self._members, self._directory = state.members, state.directory
         self._links, self._gaps = state.links, state.gaps
@@ -152,8 +150,8 @@ class Forwarding:
         """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
         if link.is_paced and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
-        since, link.feed.last_announced = link.feed.last_announced, last
-        return not (link.is_paced and self._deferral.can_wait(self._map.origin, since))  # H2: a keepalive will do
+        link.feed.last_announced = last
+        return True
 
     def turn(self, origin: int) -> int:
         """X3: how many members of this region pull writes of `origin` from another one before this replica does."""

@@ -150,7 +150,7 @@ def test_no_byte_of_a_value_crosses_through_partitions_restarts_rounds_and_takeo
 
 
 @pytest.mark.parametrize(
-    ("call", "count", "gap_s", "most"), [("load", 40, 0, 200), ("load", 12, 0.5, 400), ("set", 40, 0.01, 250)]
+    ("call", "count", "gap_s", "most"), [("load", 40, 0, 400), ("load", 12, 0.5, 400), ("set", 40, 0.01, 250)]
 )
 def test_the_bytes_that_a_value_of_20_kb_costs_another_region(tap, world, call, count, gap_s, most):
     cluster, value = world(secret="regions-3fJq8ZkX1vLr7TbN5mHc2WdY9sGa"), os.urandom(20_000)

@@ -1,4 +1,4 @@
-"""Single steps of X2 to X5 and H2. Nodes a and near are in one region, b and c in another."""
+"""Single steps of X2 to X5. Nodes a and near are in one region, b and c in another."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from crdtcache.core.map.delta_slices import make_slice, without_value
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Ahead, Fetch, Pull, Push
-from crdtcache.core.wire.regional import GUARD, regional_key
-from sim.engine.manual import FAST, MS, World
+from crdtcache.core.wire.regional import regional_key
+from sim.engine.manual import FAST, World
 
 QUIET = replace(FAST, context_ms=100_000, compare_ms=1_000_000, compare_remote_ms=1_000_000, log_records=1_000)
 
@@ -131,13 +131,3 @@ def test_a_regional_value_that_its_region_has_denied_is_not_asked_for_again(worl
     world.run(300)
     assert not operations.fetch_value(key, world.reading("a"), None)
     assert world["a"]._state.fetches.due_ns == NEVER
-
-
-def test_a_loaded_guard_waits_for_a_batch_until_its_timer_or_a_pull(world):
-    replica, reading = world["a"], world.reading("a")
-    deferral, far = replica._components.outbox.deferral, link(world, "a", "b")
-    replica.operations.put_loaded("k", GUARD, 0, replica.operations.began("k", reading), reading)
-    assert deferral.holds(far, reading)
-    assert deferral.due_ns == reading.mono_ns + FAST.max_drift_ms // 5 * MS
-    world.inject("b", "a", Pull(world["near"].origin, 0))
-    assert not deferral.holds(far, reading)
