@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import filterfalse
 
 from crdtcache.core import compat
 from crdtcache.core.clock import Reading, stamp_ms
@@ -42,10 +43,14 @@ class AwaitedWrites:
 
     def missing(self) -> Callable[[Reading], bool]:
         """A function that says whether the writes that are missing now have come, with their large values."""
-        gaps, lwwmap, links = self._state.gaps, self._map, self._links.values()
-        named = {origin: gaps.target(origin) for link in links for origin in link.rows if gaps.target(origin)}
+        named = self._state.gaps.targets()
+        unnamed: Iterable[int] = list(named)
+        for link in self._links.values():  # usually the first link has the rows of all, and the others cost nothing
+            unnamed = filterfalse(link.rows.__contains__, unnamed)
+        for origin in unnamed:
+            del named[origin]
         # Not a closure, because the simulator pickles replicas.
-        return partial(self._has_come, named, max([lwwmap.clock.last, *named.values()]))
+        return partial(self._has_come, named, max([self._map.clock.last, *named.values()]))
 
     def _has_come(self, named: dict[int, int], latest: int, reading: Reading) -> bool:
         gaps, lwwmap = self._state.gaps, self._map

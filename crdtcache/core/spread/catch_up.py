@@ -132,6 +132,10 @@ class Gaps:
         gap = self._wanted.get(origin)
         return gap.target if gap is not None else 0
 
+    def targets(self) -> dict[int, int]:
+        """The `target` of each origin that has a gap."""
+        return {origin: gap.target for origin, gap in self._wanted.items()}
+
     def origins(self, reach: Callable[[int], int], now_ns: int) -> list[int]:
         """The origins with writes that are known to be missing, also if their holder has gone for up to `gc_hold`."""
         if self._open:
