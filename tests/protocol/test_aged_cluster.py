@@ -49,3 +49,13 @@ def test_a_joiner_gets_all_logs_from_a_release_that_answers_each_pull() -> None:
     joiner = world.add("new")
     assert world.calm() <= 200
     assert all(joiner.map.context.reach(origin) for origin in range(1, FORMER + 1))
+
+
+def test_a_joiner_that_several_peers_have_refused_is_caught_up_after_one_session() -> None:
+    world = aged(16)
+    joiner = world.add("new")
+    world.link_all()
+    while not joiner.report.stats()["sessions"]:
+        world.run(1, 1)
+    assert all(world[name].report.stats()["too_old"] for name in "abc")
+    assert joiner.report.caught_up()

@@ -100,10 +100,7 @@ class Sessions:
         """
         if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
             return
-        reach = self._map.context.reach
-        for origin, floor in list(link.too_old.items()):
-            if reach(origin) >= floor:
-                del link.too_old[origin]  # another peer had the log
+        self._drop_refusals(link)
         if link.hello.partial:
             return
         if not link.too_old and not (differs and link.hello.digest_version == self._map.table.digest.version):
@@ -123,6 +120,13 @@ class Sessions:
         lasts = origins.lasts(self._map, own.cutoff_ms) ^ bool(link.too_old or rows)
         root = self._map.table.digest.root()
         link.send(encode(wire.Open(number, lasts, own.cutoff_ms, own.clear_mark, root, own.size)))
+
+    def _drop_refusals(self, link: Link) -> None:
+        """Forget each TOO_OLD of this peer whose writes another peer has delivered."""
+        reach = self._map.context.reach
+        for origin, floor in list(link.too_old.items()):
+            if reach(origin) >= floor:
+                del link.too_old[origin]
 
     def _is_removing(self) -> bool:
         """Whether a clear or a key GC round is removing entries. Comparing digests is useless meanwhile."""
@@ -436,6 +440,9 @@ class Sessions:
         rowed = [origin for origin in adopts if origin in own.frontier]  # a peer may name an origin without a row here
         gone = [origin for origin in rowed if origin not in kept and own.ends(origin) <= own.prune_mark]
         origins.prune(self._map, gone, 0, self._links.values())
+        for other in self._links.values() if adopts else ():
+            if other.session is None:
+                self._drop_refusals(other)  # a joiner is not ready while it has one
 
 
 def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:
