@@ -43,7 +43,6 @@ from crdtcache.core.wire.messages import (
     Ready,
     Remind,
     Routes,
-    Row,
     Slice,
     Statement,
     TooOld,
@@ -96,9 +95,7 @@ def entries(draw: st.DrawFn, versions: st.SearchStrategy[tuple[int, int]] | None
     return (stamp, origin, touch, toucher, draw(expiries), load_time(stamp, origin), state, value)
 
 
-rows = st.builds(
-    lambda origin, last, more: Row(origin, last, min(last + more, (1 << 64) - 1)), origins, words64, words64
-)
+rows = st.builds(lambda origin, last, more: (origin, last, min(last + more, (1 << 64) - 1)), origins, words64, words64)
 marks = st.tuples(words64, words64)
 texts = st.text(max_size=10)
 members = st.builds(MemberRow, origins, words64, texts, texts, texts, texts, words64)

@@ -44,7 +44,6 @@ from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
-from crdtcache.core.wire.messages import Row
 from crdtcache.core.wire.regional import exported, home_of
 
 E = TypeVar("E", bound="Entry | None")
@@ -172,8 +171,8 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 
 def encode_accounted(accounted: Accounted) -> bytes:
     """The bytes of the context."""
-    rows = [(row.origin, row.last, row.now) for row in accounted.rows]
-    items = accounted.stamp, accounted.clear_mark, accounted.prune_mark, rows, accounted.dots, accounted.isolated
+    marks = accounted.stamp, accounted.clear_mark, accounted.prune_mark
+    items = *marks, accounted.rows, accounted.dots, accounted.isolated
     data: bytes = msgpack.packb((*items, accounted.since) if accounted.since else items)
     return data
 
@@ -185,7 +184,7 @@ def decode_accounted(data: bytes) -> Accounted:
         stamp=stamp,
         clear_mark=clear_mark,
         prune_mark=prune_mark,
-        rows=[Row(origin=origin, last=last, now=now) for origin, last, now in rows],
+        rows=[(origin, last, now) for origin, last, now in rows],
         dots=list(dots),
         isolated=more[:1] == [True],
         since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,

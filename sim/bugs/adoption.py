@@ -20,7 +20,7 @@ def c3_some_rows_only() -> list[Patch]:
     adopt = Sessions.__dict__["_adopt"]
 
     def broken(self: Sessions, link: Any, session: Session, rows: list[Any], reading: Reading) -> None:
-        adopt(self, link, session, [row for row in rows if row.origin in session.own.adopts], reading)
+        adopt(self, link, session, [row for row in rows if row[0] in session.own.adopts], reading)
 
     return [Patch(Sessions, "_adopt", broken)]
 

@@ -98,7 +98,7 @@ def c3_rows_from_the_end() -> list[Patch]:
     def broken(self: Any, link: Any, reading: Reading) -> None:
         if link.session is not None and link.session.rows is not None:
             link.session.rows = [
-                row._replace(now=max(row.now, link.rows.get(row.origin, 0), row.last)) for row in link.session.rows
+                (origin, last, max(now, link.rows.get(origin, 0), last)) for origin, last, now in link.session.rows
             ]
         settle(self, link, reading)
 
@@ -141,7 +141,7 @@ def c4_without_last() -> list[Patch]:
     apply_row = Context.apply_row
 
     def broken(self: Context, row: Row, limit: int) -> bool:
-        return apply_row(self, row._replace(last=0), limit)
+        return apply_row(self, (row[0], 0, row[2]), limit)
 
     return [Patch(Context, "apply_row", broken)]
 

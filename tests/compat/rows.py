@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.wire.messages import Row
 from crdtcache.storage.disk_format import encode_accounted, encode_changes
 
 T = 0x0194_1F29_7C00_0000
@@ -32,9 +31,7 @@ CHANGES = {
     ],
     "writers": [(n, (T, n, T, n, 0, T, 0, 0)) for n in range(1, 257)],
 }
-CONTEXT = Accounted(
-    T + 30, (T - 1, B), T - 2, [Row(A, T + 9, T + 30), Row(B, T + 1, T + 2)], [(T + 7, B)], isolated=True
-)
+CONTEXT = Accounted(T + 30, (T - 1, B), T - 2, [(A, T + 9, T + 30), (B, T + 1, T + 2)], [(T + 7, B)], isolated=True)
 
 if __name__ == "__main__":
     for name, changes in CHANGES.items():

@@ -27,7 +27,7 @@ from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.repair.anti_entropy import Sessions
 from crdtcache.core.repair.session import Session
 from crdtcache.core.timers import Timers
-from crdtcache.core.wire.messages import Row, Slice
+from crdtcache.core.wire.messages import Slice
 from tests.protocol import promises
 from tests.protocol import test_clear as clear
 from tests.protocol import test_offers as offers
@@ -59,7 +59,7 @@ def gaps_ignored(patch: Patch) -> None:
 
 def last_ignored(patch: Patch) -> None:
     apply_row = Context.apply_row
-    patch.setattr(Context, "apply_row", lambda self, row, limit: apply_row(self, Row(row.origin, 0, row.now), limit))
+    patch.setattr(Context, "apply_row", lambda self, row, limit: apply_row(self, (row[0], 0, row[2]), limit))
 
 
 def absent_items_left_out(patch: Patch) -> None:
@@ -150,7 +150,7 @@ def rows_of_the_last_message(patch: Patch) -> None:
 
     def settled(self: Sessions, link: Link, reading: Any) -> None:
         if link.session is not None and link.session.rows is not None:
-            link.session.rows = [Row(o, last, max(now, link.rows.get(o, 0))) for o, last, now in link.session.rows]
+            link.session.rows = [(o, last, max(now, link.rows.get(o, 0))) for o, last, now in link.session.rows]
         settle(self, link, reading)
 
     patch.setattr(Sessions, "settle", settled)

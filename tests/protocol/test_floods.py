@@ -19,7 +19,6 @@ from crdtcache.core.wire.messages import (
     Offer,
     Open,
     Pull,
-    Row,
     Slice,
     TooOld,
     Turn,
@@ -99,7 +98,7 @@ def test_large_entries_that_answer_a_slice_wait_as_keys() -> None:
     [link] = world["a"]._state.links.values()
     stamp = (WALL_MS + world.now_ms + 10) << 16  # above those of `a`, which wrote 2,300 entries in a millisecond
     items = [Item(stamp + i, stamp + i, None, f"big{i - 1}", live_entry(stamp + i, C, 0, 0)) for i in range(1, 301)]
-    covered = Row(C, 0, stamp + 400)
+    covered = (C, 0, stamp + 400)
     world.inject(
         "b",
         "a",
@@ -183,11 +182,11 @@ def test_of_more_origins_than_fit_a_message_those_are_sent_that_write() -> None:
     world = linked()
     world.add("c")
     world.link("a", "c")
-    world.inject("b", "a", ContextMessage([Row(i + 10, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
+    world.inject("b", "a", ContextMessage([(i + 10, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
     world.run(100)
     rows, *_ = world["a"]._components.outbox.position(world.reading("a"), {})
     assert len(rows) <= 8_000
-    assert {world[name].origin for name in "abc"} <= {row.origin for row in rows}
+    assert {world[name].origin for name in "abc"} <= {origin for origin, _, _ in rows}
 
 
 def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> None:
@@ -202,9 +201,7 @@ def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> N
 def test_rows_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_ones_still_arrive() -> None:
     world = linked()
     for start in range(10, 40_000, 8_000):
-        world.inject(
-            "b", "a", ContextMessage([Row(start + i, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0)
-        )
+        world.inject("b", "a", ContextMessage([(start + i, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
     world.inject("b", "a", *[Slice(50_000 + i, 5, 6, 0, (0, 0), (), []) for i in range(4_000)])
     assert len(world["a"].map.context.frontier) <= 16_384
     assert broken(world) == []

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable, Mapping
-from itertools import compress, repeat
+from itertools import compress
 from operator import ne
 from types import MappingProxyType
 
 from xxhash import xxh3_64_intdigest
 
-from crdtcache.core.wire.messages import Row, new_row
+from crdtcache.core.wire.messages import Row
 
 MOST_SENT = 16_384
 """With this many origins known, only a write adds another one.
@@ -135,33 +135,33 @@ class Context:
             self.last[origin] = last
 
     def apply_row(self, row: Row, limit: int) -> bool:
-        """C4: raise the frontier to `row.now` if it has reached `row.last`. Returns whether it has.
+        """C4: raise the frontier to the row's `now` if it has reached its `last`. Returns whether it has.
 
         If it has, the last write is known already. The row's `last` may be a guess of a partial member of 0.2.0.
 
         `limit` is the greatest stamp that the drift guard accepts. No frontier passes it.
         """
-        if row.origin not in self.frontier:
-            if self.prune_mark and row.now <= self.prune_mark:
+        origin, last, now = row
+        if origin not in self.frontier:
+            if self.prune_mark and now <= self.prune_mark:
                 return True  # the row was pruned here
-            if self.is_full(row.origin):
+            if self.is_full(origin):
                 return True
             # From now on the low watermark waits for this origin, even if no write of it has arrived yet.
-            self.know(row.origin)
-        frontier = self.frontier[row.origin]
-        if frontier < row.last:
+            self.know(origin)
+        frontier = self.frontier[origin]
+        if frontier < last:
             return False
-        now = min(row.now, limit)
+        now = min(now, limit)
         if now > frontier:
-            self.advance(row.origin, now)
+            self.advance(origin, now)
         return True
 
     def rows(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
         """One row per known origin, omitting each frontier that equals the one in `sent`, which the peer has."""
-        frontier = self.frontier
-        origins = list(compress(frontier, map(ne, frontier.values(), map(sent.get, frontier))))
-        lasts = map(self.last.get, origins, repeat(0))
-        return list(map(new_row, zip(origins, lasts, map(frontier.__getitem__, origins), strict=True)))
+        frontier, lasts = self.frontier, self.last
+        moved = compress(frontier.items(), map(ne, frontier.values(), map(sent.get, frontier)))
+        return [(origin, lasts.get(origin, 0), now) for origin, now in moved]
 
     def lasts(self, after: int) -> int:
         """A hash over the last write of each origin, if it is above `after`.

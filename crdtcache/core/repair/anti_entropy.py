@@ -303,10 +303,10 @@ class Sessions:
         if message.adopts:
             session.horizon = self._horizon(reading)
         reach, limit = self._map.context.reach, self._map.clock.limit(reading.wall_ms)
-        link.heard([row for row in message.rows if row.now >= link.rows.get(row.origin, 0)])
-        for row in self._gaps.unknown(message.rows, self._map.context.frontier):
-            if row.origin != self._map.origin and reach(row.origin) < row.last <= limit:
-                self._gaps.want(row.origin, row.last, reading.mono_ns, None if reach(row.origin) else 0)
+        link.heard([(origin, last, now) for origin, last, now in message.rows if now >= link.rows.get(origin, 0)])
+        for origin, last, _ in self._gaps.unknown(message.rows, self._map.context.frontier):
+            if origin != self._map.origin and reach(origin) < last <= limit:
+                self._gaps.want(origin, last, reading.mono_ns, None if reach(origin) else 0)
 
     def _horizon(self, reading: Reading) -> Iterator[Piece]:
         """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""
@@ -377,7 +377,7 @@ class Sessions:
         overtaken = self._gaps.overtaken_stamps()
         if not overtaken or session is None:
             return {}
-        theirs = {row.origin: row.now for row in session.rows or ()}
+        theirs = {origin: now for origin, _, now in session.rows or ()}
         return {origin: range(theirs.get(origin, 0) + 1, upto + 1) for origin, upto in overtaken}
 
     def brought(self, keys: list[Key], by: Session | None = None) -> None:
@@ -423,16 +423,18 @@ class Sessions:
         limit = self._map.clock.limit(reading.wall_ms)
         adopts = [origin for origin in session.own.adopts if link.too_old.pop(origin, None) is not None]
         for row in rows if adopts else ():
-            if row.origin == self._map.origin:
+            origin, last, now = row
+            if origin == self._map.origin:
                 continue
             if not own.apply_row(row, limit):  # C4 is enough where nothing was missing
-                own.advance(row.origin, min(row.now, limit))
-                own.note_last(row.origin, row.last)
-                self._map.log.cut(row.origin, own.frontier[row.origin])
-            self._map.clock.accept(own.reach(row.origin))
-            self._gaps.reached(row.origin, own.reach(row.origin))
+                own.advance(origin, min(now, limit))
+                own.note_last(origin, last)
+                self._map.log.cut(origin, own.frontier[origin])
+            reach = own.reach(origin)
+            self._map.clock.accept(reach)
+            self._gaps.reached(origin, reach)
         origins.adopt(self._map, session.prune_mark, reading)
-        named = {row.origin: None for row in rows}
+        named = {origin: None for origin, _, _ in rows}
         for origin in adopts:
             if origin not in named:
                 link.rows.pop(origin, None)  # the peer has pruned it, and has nothing more to give

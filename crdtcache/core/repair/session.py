@@ -266,7 +266,7 @@ class Session:
         """Note the peer's first message: all that follows it is at least as new as its rows."""
         self.rows, self._theirs, self.size = ready.rows, ready.adopts, max(self.size, ready.size)
         self.prune_mark = ready.prune_mark
-        self._known = {row.origin: row.now for row in ready.rows}
+        self._known = {origin: now for origin, _, now in ready.rows}
         early, self.comparison.found = list(self.comparison.found), {}
         self.brought(early)
 

@@ -81,10 +81,9 @@ class Gaps:
         if not wanted:
             return rows
         return [
-            row
-            for row in rows
-            if (gap := wanted.get(row.origin)) is None
-            or not frontier.get(row.origin, row.last) < row.last <= gap.target
+            (origin, last, now)
+            for origin, last, now in rows
+            if (gap := wanted.get(origin)) is None or not frontier.get(origin, last) < last <= gap.target
         ]
 
     def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:

@@ -4,12 +4,11 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from operator import gt
 from typing import Any, NamedTuple
 
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.table.merkle_digest import apart
-from crdtcache.core.wire.messages import MemberRow, Row, new_row
+from crdtcache.core.wire.messages import MemberRow, Row
 from crdtcache.errors import CrdtCacheError
 
 _MAX64 = (1 << 64) - 1
@@ -58,18 +57,12 @@ def as_pair(value: object) -> tuple[int, int]:
 
 
 def as_rows(value: object) -> list[Row]:
-    # Checked by columns, because the first message on a link has a row for each of thousands of former processes.
-    if not (rows := as_list(value)):
-        return []
-    if {*map(type, rows)} != {tuple} or min(map(len, rows)) < len(Row._fields):
-        raise FrameError("a row is a list of three numbers")
-    origins, lasts, nows, *_ = zip(*rows, strict=False)
-    if {*map(type, origins + lasts + nows)} != {int} or min(origins + lasts) < 0:
-        as_numbers(origins + lasts + nows)  # raises an error that names the bad field
-    as_origin(min(origins))
-    if any(map(gt, lasts, nows)):
-        raise FrameError("a row with a last write after its now")
-    return list(map(new_row, zip(origins, lasts, nows, strict=True)))
+    rows = [row[:3] if row.__class__ is tuple else as_list(row) for row in as_list(value)]
+    for origin, last, now in rows:  # without a call for each number: a new link carries thousands of rows
+        if not (type(origin) is type(last) is type(now) is int and origin > 0 and 0 <= last <= now):
+            as_numbers((as_origin(origin), last, now))  # it names the fault
+            raise FrameError("a row with a last write after its now")
+    return rows
 
 
 def as_key(key: object, limits: Limits) -> Key:

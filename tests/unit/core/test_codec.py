@@ -56,7 +56,6 @@ from crdtcache.core.wire.messages import (
     Ready,
     Remind,
     Routes,
-    Row,
     Slice,
     Statement,
     TooOld,
@@ -79,7 +78,7 @@ FIVES = (5).to_bytes(8, "big") * 2
 
 SAMPLES: dict[str, Message] = {
     "context": ContextMessage(
-        [Row(A, S + 5, S + 9), Row(B, 0, S)],
+        [(A, S + 5, S + 9), (B, 0, S)],
         1_700,
         (S, A),
         [MemberRow(B, 1_699, "n", "eu", "z", "h:2738", 250)],
@@ -89,7 +88,7 @@ SAMPLES: dict[str, Message] = {
         9,
         S,
     ),
-    "sign of life": ContextMessage([Row(A, S, S + 1)], 1_700, (0, 0), [], 0),
+    "sign of life": ContextMessage([(A, S, S + 1)], 1_700, (0, 0), [], 0),
     "slice, empty": Slice(A, S, S + 9, S, (0, 0), (), []),
     "slice, one load": Slice(A, 0, S, S, (0, 0), (), [Item(S, S, (S - 9, S, A), "k", live_entry(S, A, 0, "v", S - 9))]),
     "slice, one write": Slice(A, 0, S, S, (0, 0), (), [Item(S, S, None, "k", live_entry(S, A, 0, "v"))]),
@@ -113,7 +112,7 @@ SAMPLES: dict[str, Message] = {
     "too old": TooOld(A, S),
     "open": Open(1, 77, 1_700, (0, 0), B, 3),
     "equal": Equal(1),
-    "ready": Ready(1, [Row(B, 0, S)], 1_700, (S, A), 3, (B,), S),
+    "ready": Ready(1, [(B, 0, S)], 1_700, (S, A), 3, (B,), S),
     "busy": Busy(1, 1_000),
     "nodes": Nodes(1, (1,), tuple(range(16)), tuple(range(16, 32))),
     "nodes, none": Nodes(1, (), (), ()),

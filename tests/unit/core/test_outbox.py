@@ -61,7 +61,7 @@ def test_when_nothing_is_new_nothing_is_sent_until_a_sign_of_life_is_due() -> No
     world.now_ms += 1
     [[sign]] = take(world, "a", "b")
     assert isinstance(sign, ContextMessage)
-    assert [row.origin for row in sign.rows] == [world["a"].origin]
+    assert [origin for origin, _, _ in sign.rows] == [world["a"].origin]
     assert take(world, "a", "b") == []
 
 

@@ -11,7 +11,7 @@ from crdtcache.core.gc import origins
 from crdtcache.core.gc.origins import to_prune
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.delta_slices import apply_slice
-from crdtcache.core.wire.messages import Item, Row, Slice
+from crdtcache.core.wire.messages import Item, Slice
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, MS, WALL_MS, World
@@ -46,23 +46,23 @@ def known(world: World, name: str) -> list[int]:
 
 def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_mark() -> None:
     context = Context(4)
-    context.apply_row(Row(C, 5, 9), 1_000)
+    context.apply_row((C, 5, 9), 1_000)
     context.prune([C], 9)
     assert context.covers(9, C)
     assert context.covers(9, D), "whoever it is: nobody here could tell them apart any more"
     assert not context.covers(10, C)
-    assert context.apply_row(Row(C, 5, 9), 1_000), "nothing is missing"
+    assert context.apply_row((C, 5, 9), 1_000), "nothing is missing"
     assert context.frontier == {}, "and who still has the row does not bring it back"
-    assert not context.apply_row(Row(C, 12, 20), 1_000), "it lives, and what it wrote since is missing"
-    assert context.rows() == [Row(C, 9, 9)], "that it wrote nothing up to the mark is more than anybody knows here"
+    assert not context.apply_row((C, 12, 20), 1_000), "it lives, and what it wrote since is missing"
+    assert context.rows() == [(C, 9, 9)], "that it wrote nothing up to the mark is more than anybody knows here"
     context.leave_dot(30, D)
     assert context.covers(9, D)
-    assert context.rows()[1] == Row(D, 9, 9)
+    assert context.rows()[1] == (D, 9, 9)
 
 
 def test_a_node_that_begins_anew_accounts_for_nothing() -> None:
     context = Context(4)
-    context.apply_row(Row(C, 5, 9), 1_000)
+    context.apply_row((C, 5, 9), 1_000)
     context.prune([C], 9)
     context.clear()
     assert not context.covers(9, C)

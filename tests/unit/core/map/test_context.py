@@ -15,7 +15,7 @@ from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.replication_log import Column, Log
 from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import ContextMessage, Item, Pull, Row, Slice, TooOld
+from crdtcache.core.wire.messages import ContextMessage, Item, Pull, Slice, TooOld
 from sim.engine.manual import FAST, WALL_MS, World
 
 A, B = 0xA1B2C3D4E5F60718, 0xB1B2C3D4E5F60718
@@ -287,28 +287,28 @@ def test_whoever_could_not_tell_is_not_asked_again_and_what_nobody_has_is_not_mi
 def test_c4_a_row_moves_the_frontier_where_nothing_was_missed() -> None:
     context = Context(10)
     limit = 1_000
-    assert context.apply_row(Row(A, 0, 50), limit)  # it never wrote
+    assert context.apply_row((A, 0, 50), limit)  # it never wrote
     assert context.frontier[A] == 50
-    assert not context.apply_row(Row(A, 60, 90), limit)
+    assert not context.apply_row((A, 60, 90), limit)
     assert context.frontier[A] == 50
     context.advance(A, 60)
     context.note_last(A, 60)
-    assert context.apply_row(Row(A, 60, 90), limit)
+    assert context.apply_row((A, 60, 90), limit)
     assert (context.frontier[A], context.last[A]) == (90, 60)
-    assert context.apply_row(Row(A, 80, 90), limit)
+    assert context.apply_row((A, 80, 90), limit)
     assert context.last[A] == 60  # a partial peer names a time, not a write
-    assert context.apply_row(Row(A, 60, 70), limit)
+    assert context.apply_row((A, 60, 70), limit)
     assert context.frontier[A] == 90
-    assert context.apply_row(Row(A, 60, 5_000), limit)
+    assert context.apply_row((A, 60, 5_000), limit)
     assert context.frontier[A] == limit
-    assert context.rows() == [Row(A, 60, limit)]
+    assert context.rows() == [(A, 60, limit)]
 
 
 def test_c4_an_origin_is_known_from_its_first_row_on_so_that_the_watermark_waits_for_it() -> None:
     context = Context(10)
-    assert not context.apply_row(Row(A, 60, 90), 1_000)
+    assert not context.apply_row((A, 60, 90), 1_000)
     assert context.frontier == {A: 0}
-    assert context.rows() == [Row(A, 0, 0)]
+    assert context.rows() == [(A, 0, 0)]
 
 
 def test_rows_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> None:
@@ -317,7 +317,7 @@ def test_rows_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> 
     world.run(60)
     own = world["b"].map.context.frontier[world["b"].origin]
     far = (world.wall_ms("b") + FAST.max_drift_ms + 50) << 16
-    rows = [Row(world["b"].origin, far, far), Row(A, far, far), Row(B, 0, far)]
+    rows = [(world["b"].origin, far, far), (A, far, far), (B, 0, far)]
     world.inject("a", "b", ContextMessage(rows, world.wall_ms("a"), (0, 0), [], 0))
     context = world["b"].map.context
     assert context.frontier[world["b"].origin] == own
@@ -332,10 +332,10 @@ def test_a_node_that_is_behind_is_notified_at_once_and_not_again_and_again() -> 
     world["a"].map.put("k", 1, 0, world.wall_ms("a"))
     for link in world["a"]._state.links.values():
         link.feed.cursors[world["a"].origin] = world["a"].map.context.frontier[world["a"].origin]  # as if it was pushed
-    row = Row(world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
+    row = (world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
     reported = world["a"].report.stats()["contexts_sent"]
     members = world["b"].members.rows(0, world["b"].members.known.values())
-    message = ContextMessage([row, Row(A, 0, 1)], world.wall_ms("b"), (0, 0), members, 5)
+    message = ContextMessage([row, (A, 0, 1)], world.wall_ms("b"), (0, 0), members, 5)
     for _ in range(3):
         world.inject("b", "a", message)
     assert world["a"].report.stats()["contexts_sent"] == reported + 1

@@ -164,7 +164,7 @@ def test_a_better_entry_answers_one_that_was_offered() -> None:
 def test_rows_of_the_first_message_are_adopted_and_not_later_ones() -> None:
     world = away_beyond_the_log()
     session = until_the_session_begins(world, "b")
-    rows = {row.origin: row.now for row in session.rows or []}
+    rows = {origin: now for origin, _, now in session.rows or []}
     origin = world["a"].origin
     late = world.put("a", "late", 1)
     assert rows[origin] < late.stamp
@@ -206,8 +206,8 @@ def test_what_comes_from_another_peer_meanwhile_is_not_covered_by_what_is_adopte
     world = away_beyond_the_log()
     session = until_the_session_begins(world, "b")
     assert session.rows is not None
-    row = next(row for row in session.rows if row.origin in session.own.adopts)
-    entry = live_entry(row.now - 1 if covered else row.now + 1, row.origin, 0, "v")
+    origin, now = next((origin, now) for origin, _, now in session.rows if origin in session.own.adopts)
+    entry = live_entry(now - 1 if covered else now + 1, origin, 0, "v")
     world["b"]._components.sessions._offers(None, [("from another", entry)], world.reading("b"), None)
     assert world.held("b", "from another") is not None
     assert session.comparison.limited == covered
