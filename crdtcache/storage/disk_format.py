@@ -53,7 +53,7 @@ FORMAT: Final = 1
 
 _STORED, _FORGOTTEN = 8, 15
 _SIZED = (str, bytes)
-_PORTION_BYTES = 1_000_000  # with large values, portions of many entries would take gigabytes
+_PORTION_BYTES = 1_000_000  # a portion is also limited in bytes, or one of large values could take gigabytes
 
 Change = tuple[Key, "Entry | None"]
 """A key with its new entry; None: the key was forgotten."""
@@ -163,7 +163,7 @@ def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
 
 
 def _within(entry: Any, max_value_bytes: int) -> Any:
-    """`entry`, whose value has a length, as a node with this limit keeps it."""
+    """`entry` as a node with this limit stores it: a value above `max_value_bytes` becomes a ghost."""
     if entry[STATE] in (DEAD, GHOST):
         return (*entry[:VALUE], None)
     return entry if len(entry[VALUE]) <= max_value_bytes else (*entry[:STATE], GHOST, announced(entry[VALUE]))

@@ -31,7 +31,7 @@ from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.frames import encode
 
-_MOST_OPENS = 16  # of one peer in `busy_ms` that lead to nothing
+_MOST_OPENS = 16  # a peer that opens more sessions than this within `busy_ms`, without moving entries, gets BUSY
 
 
 class Sessions:
@@ -47,7 +47,7 @@ class Sessions:
         self._region = state.region
         self._outbox = outbox
         self._number = 0
-        # In the region, and across: when the next comparison is due, and when the last one began.
+        # When the next comparison is due, and when the last one began. Index 0 is for this region, 1 for other regions.
         self._due_ns = [0, 0]
         self._begun_ns = [0, 0]
 
@@ -78,7 +78,8 @@ class Sessions:
                 self._due_ns[remote] = 0
                 continue
             if self._gaps or (remote and any(self._outbox.lags(link, reading) for link in links)):
-                self._due_ns[remote] = now + self._map.tuning.context_ms * MS  # writes on their way are no difference
+                # Compare later: writes that are in transit would show up as differences.
+                self._due_ns[remote] = now + self._map.tuning.context_ms * MS
             else:
                 self.open(self._rng.choice(fresh or links), reading, differs=True)
 
@@ -106,17 +107,17 @@ class Sessions:
         if not link.too_old and not (differs and link.hello.digest_version == self._map.table.digest.version):
             return
         if any(other.session is not None and other.session.opener for other in self._links.values()):
-            return  # one outgoing at a time; housekeeping comes back to it
+            return  # only one outgoing session runs at a time; a timer tries again
         if not self._swept(reading):
             return
-        # The number is odd or even by the side that asks: messages of one session are not taken for the other's.
+        # One side uses odd session numbers and the other even ones, so their sessions cannot be confused.
         self._number += 1
         number = 2 * self._number + (self._map.origin > link.hello.origin)
         own = self._ready(number, reading)
         link.session = Session(
             number, own, self._map, opener=True, now_ns=reading.mono_ns, their_max_bytes=link.hello.max_bytes
         )
-        # A node that needs the rows of the peer changes this number, so that the answer is not EQUAL.
+        # If this node needs the peer's rows, it flips a bit of the hash, so that the peer cannot answer EQUAL.
         lasts = origins.lasts(self._map, own.cutoff_ms) ^ bool(link.too_old or rows)
         root = self._map.table.digest.root()
         link.send(encode(wire.Open(number, lasts, own.cutoff_ms, own.clear_mark, root, own.size)))
@@ -149,12 +150,12 @@ class Sessions:
         return not more
 
     def on_open(self, link: Link, message: wire.Open, reading: Reading) -> None:
-        """The peer asks for a session: EQUAL, BUSY, or READY and our turn."""
+        """Answer a request for a session with EQUAL or BUSY, or accept it with READY and take the first turn."""
         session = link.session
         if session is not None and session.opener:
             if session.phase is Phase.ASKED and self._map.origin < link.hello.origin:
                 return  # both asked at once: the smaller origin's session runs
-            link.session = None  # so that this one is not answered
+            link.session = None  # give up our own session in favour of the peer's
         lwwmap = self._map
         busy = self._is_removing() or self._too_many(link, reading) or self._taken(link, message, reading)
         if busy or not self._swept(reading, message.cutoff_ms):
@@ -181,7 +182,7 @@ class Sessions:
             session.comparison.stream_all()
 
     def _too_many(self, link: Link, reading: Reading) -> bool:
-        """Whether the peer asks more often than an honest one, which waits for an answer: each question costs time."""
+        """Count an OPEN, and return whether the peer sends more of them than a correct one would."""
         if reading.mono_ns - link.repairs.opens_ns >= self._map.tuning.busy_ms * MS:
             link.repairs.opens, link.repairs.opens_ns = 0, reading.mono_ns
         link.repairs.opens += 1
@@ -191,7 +192,8 @@ class Sessions:
         """Whether enough sessions are running: one incoming, two for joiners, none during an own bootstrap."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
         is_small = 4 * len(self._map.table.entries) < message.size
-        pulls = self._gaps and (is_small or self._gaps.fills)  # perhaps from a neighbour (X3)
+        # This replica is being filled by pulls, perhaps from its own region (X3).
+        pulls = self._gaps and (is_small or self._gaps.fills)
         waits = self._gaps.values_follow or self._outbox.lags(link, reading)
         if self._remote(link) and not link.needs_session and (pulls or waits):
             return True  # the session would send what slices are about to deliver
@@ -236,7 +238,8 @@ class Sessions:
             case wire.Equal():
                 self._on_equal(link, session, reading)
             case wire.Busy():
-                # At random, so that a cluster does not ask as one. Not for long: this replica may lack entries.
+                # Retry after a random wait, so that nodes do not all ask at once. It is short, as entries may be
+                # missing here.
                 link.session = None
                 wait = max(message.retry_ms, lwwmap.tuning.busy_ms) * self._rng.uniform(0.2, 2.0)
                 link.repairs.retry_ns = reading.mono_ns + round(wait * MS)
@@ -260,11 +263,12 @@ class Sessions:
             case wire.End():
                 session.their_end = True
                 session.comparison.limited = session.comparison.limited or message.limited
-                session.answers.window(session.number, [], [], message.window, session.complete)  # with what it listed
+                # END is answered like a window of offers. `complete` also covers the entries that the peer listed.
+                session.answers.window(session.number, [], [], message.window, session.complete)
         self.settle(link, reading)
 
     def _on_stray(self, link: Link, message: wire.InSession) -> None:
-        """READY shows that the peer has begun a session that was given up here. It would wait, and refuse others."""
+        """Answer BUSY to the READY of a session that was given up here. The peer would otherwise keep waiting in it."""
         if isinstance(message, wire.Ready):
             self._state.send(link, wire.Busy(message.session, self._map.tuning.busy_ms))
 
@@ -299,7 +303,8 @@ class Sessions:
             self._swept(reading, message.cutoff_ms)
         session.begin(message)
         for origin, upto in self._gaps.overtaken_stamps() if not self._remote(link) else ():
-            link.send(encode(wire.Ahead(origin, upto, [])))  # X4: the ghosts of this backlog are not evicted values
+            # X4: tell the peer that the values of these ghosts are still in transit, so that it does not fetch them.
+            link.send(encode(wire.Ahead(origin, upto, [])))
         if message.adopts:
             session.horizon = self._horizon(reading)
         reach, limit = self._map.context.reach, self._map.clock.limit(reading.wall_ms)
@@ -309,7 +314,7 @@ class Sessions:
                 self._gaps.want(origin, last, reading.mono_ns, None if reach(origin) else 0)
 
     def _horizon(self, reading: Reading) -> Iterator[Piece]:
-        """F5: the times for a peer that adopts the rows; none unless a write that is older may still be on its way."""
+        """F5: the horizon for a peer that adopts our rows. It is empty if no older write can still arrive."""
         horizon, tuning = self._map.horizon, self._map.tuning
         mark = tombstones.watermark(self._state, reading.mono_ns)
         if horizon.latest > mark + (tuning.load_ms() << COUNTER_BITS):
@@ -342,7 +347,8 @@ class Sessions:
         """Apply offers. Returns the versions to answer with GONE, and the keys of entries that have beaten others."""
         lwwmap = self._map
         gone: list[tuple[Key, int, int]] = []
-        better: dict[Key, None] = {}  # a set number, or the clear of a namespace, may beat several
+        # A dict, because one entry may beat several offers, as a counter's number or a namespace's clear does.
+        better: dict[Key, None] = {}
         died: list[tuple[Key, int, int]] = []
         taken, others = take_new(lwwmap, entries, reading)
         backlogs = self._backlogs(session)
@@ -426,7 +432,7 @@ class Sessions:
             origin, last, now = row
             if origin == self._map.origin:
                 continue
-            if not own.apply_row(row, limit):  # C4 is enough where nothing was missing
+            if not own.apply_row(row, limit):  # writes were missing, so C4 cannot raise this frontier
                 own.advance(origin, min(now, limit))
                 own.note_last(origin, last)
                 self._map.log.cut(origin, own.frontier[origin])

@@ -23,7 +23,7 @@ from crdtcache.core.wire.messages import Pull, Row
 from crdtcache.tuning import Tuning
 
 MOST_FILLS = 64
-"""C8: of so many origins at a time, all writes are pulled. A session is cheaper than more such pulls."""
+"""C8: the most origins whose whole logs are pulled at a time. Beyond that, a session is cheaper."""
 
 _TURN_DELAYS = 10
 
@@ -39,7 +39,7 @@ class _Gap:
     asked_ns: int = 0
     source: int = 0  # the link of the last pull
     quiet_ns: int = 0  # since when nothing has come; 0: it was not checked yet
-    fed: bool = False  # slices have come that left no hole, even if they were repeated
+    fed: bool = False  # a slice without a gap before it has arrived since the last pull, even if only a duplicate
     ahead: int = 0  # versions up to this stamp have overtaken their slices (X4)
     feeder: int = 0  # the link on which they came
     lo: int | None = None  # the frontier at the last check; None: no further slices are expected
@@ -56,7 +56,8 @@ class Gaps:
     ) -> None:
         self._tuning = tuning
         self._region = region
-        # X3: for so long nothing must have come before the next member of this region asks another one.
+        # X3: members of a region take turns to pull from another one. The next turn begins after this long without
+        # progress.
         self.turn_ms = min(tuning.keepalive_ms, _TURN_DELAYS * tuning.graft_delay_ms)
         self._rng = rng
         self._wanted: dict[int, _Gap] = {}
@@ -89,7 +90,7 @@ class Gaps:
     def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:
         """Versions up to `upto` have come on `link`. Their slices are on their way.
 
-        Only those of a neighbour count as progress. The slices of another region may lie behind a hole.
+        Only versions from this region count as progress. Slices from another region may follow a gap that needs a pull.
         """
         self.want(origin, upto, now_ns + self._tuning.context_ms * MS)
         gap = self._wanted[origin]
@@ -247,7 +248,7 @@ class Gaps:
         self._unfilled([(gap.target, origin)])
 
     def _active(self) -> list[tuple[int, _Gap]]:
-        """C8: the gaps that may be pulled now. Of origins of which nothing has come yet, only the first ones are."""
+        """C8: the gaps that may be pulled now. At most `MOST_FILLS` of them are of origins with no write here yet."""
         gaps = self._wanted.items()
         if len(gaps) <= MOST_FILLS:
             return list(gaps)
@@ -267,18 +268,22 @@ class Gaps:
         others = [link for link in links if link is not far]
         if gap.ahead and any(link.number == gap.feeder for link in others):
             return self._tuning.silent_ms
-        if far is None:  # without the gap, overtaken values are refetched, and cross again when a row reopens it
+        # No peer has the writes. Keep the gap for a while if versions came ahead. Otherwise their values would be
+        # fetched singly, and cross again when a row reopens the gap.
+        if far is None:
             return self._tuning.silent_ms if gap.ahead else 0
         if not _has_logged(far, origin, gap.lo or 0) and any(
             link.hello.region == far.hello.region and _has_logged(link, origin, gap.lo or 0) for link in others
         ):
-            return self._tuning.silent_ms  # by then, that neighbour has sent its row
+            return self._tuning.silent_ms  # wait for the row of another member there, which has the log
         if gap.is_gateway and reading.wall_ms - stamp_ms(gap.lo or 0) < 2 * self.turn_ms:
-            return self._tuning.graft_delay_ms  # a short hole from a change of gateways, which holds up the region
+            # A change of gateways has left a short gap. Pull soon, because the whole region waits for this gateway.
+            return self._tuning.graft_delay_ms
         pushes = any(link.hello.origin == origin and not link.too_old for link in others)
         if pushes or gap.fed:
             return max(patience_ms(origin), self.turn_ms)
-        # A recent write on an old link is no backlog of a joiner or of a partition. The gateway has failed.
+        # If a recent write is missing on an established link, the cause is a failed gateway, not a backlog. So wait
+        # much less.
         is_recent = reading.wall_ms - stamp_ms(gap.target) < self.turn_ms
         is_settled = reading.mono_ns - far.start_ns > self._tuning.silent_ms * MS
         return patience_ms(origin) // (_TURN_DELAYS if is_recent and is_settled and not gap.ahead else 1)
@@ -310,5 +315,5 @@ def _has(link: Link, origin: int, beyond: int) -> bool:
 
 
 def _has_logged(link: Link, origin: int, beyond: int) -> bool:
-    """Whether the peer was running at that stamp. A later process may need a session, which repeats a backlog."""
+    """Whether the peer's log should reach back to `beyond`, because the peer was already running then."""
     return origin not in link.too_old and link.hello.generation <= stamp_ms(beyond)

@@ -24,9 +24,9 @@ from crdtcache.core.spread.topology import Delivery, Receiver, Role, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
-_AT_ONCE = 32  # up to this many members, the view is computed at every change; with more, after a while
-_MOST_WAITING = 1_048_576  # bytes of control messages; a member that reads none gets no more versions ahead
-_QUICK = 64  # with this many members it takes about 10 ms
+_AT_ONCE = 32  # up to this many members, routes are recomputed at each change; with more, after a delay
+_MOST_WAITING = 1_048_576  # a link with this many bytes of unsent control messages gets no more AHEAD messages
+_QUICK = 64  # the delay grows with each this many members, whose routes take about 10 ms to compute
 
 
 class Forwarding:
@@ -41,7 +41,7 @@ class Forwarding:
         self._spread = TopologyWithPartial(state.map.origin, state.region, tuning.star_members, tuning.fan_out)
         self._wait_ns = tuning.graft_delay_ms * MS
         self.detours = Detours(state)
-        self.link_of: dict[int, Link] = {}  # by member, as of the last view
+        self.link_of: dict[int, Link] = {}  # the link of each member, as of the last computation of routes
         self._deliveries: dict[tuple[int, Role], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the view is computed again, after a change
@@ -54,19 +54,21 @@ class Forwarding:
 
     def changed(self, reading: Reading) -> None:
         """A link has come or gone, a member has become ready, or its standing has changed."""
-        # At once, too, when there first are too many members for a full mesh. Otherwise all would be dialled meanwhile.
+        # Routes are also recomputed at once when the cluster first outgrows a full mesh. Otherwise all members would be
+        # dialled during the delay.
         known = len(self._members.known)
         few = known < self._tuning.full_mesh and len(full_members(self._members.known.values())) == known
         if known <= _AT_ONCE or (self._members.mesh is None and not few):
             self._compute_view(reading.mono_ns)
         elif self.due_ns == NEVER:
-            # The longer it takes, the longer it waits. So no peer keeps this node busy by inventing members or regions.
+            # The delay grows with the cost of the computation, so a peer cannot keep this node busy by inventing
+            # members or regions.
             useful = len(self._members.mesh or ())  # at most 75, unless there are many regions
             slow = max(1, known // _QUICK) * min(16, 1 + useful // self._tuning.full_mesh // 2)
             self.due_ns = reading.mono_ns + self._wait_ns * slow
 
     def advance(self, reading: Reading) -> None:
-        """Compute the view if that is due."""
+        """Recompute the routes if that is due."""
         if self.due_ns <= reading.mono_ns:
             self._compute_view(reading.mono_ns)
 
@@ -110,8 +112,8 @@ class Forwarding:
     def _mesh(self, alive: list[Member], now_ns: int) -> dict[int, None] | None:
         """The members with which a link is useful, if there are too many for links with all.
 
-        This includes the useful links of the view with all members that are down. So after a cut in the middle, both
-        halves try to restore the same links.
+        This includes the links that would be needed if the members that are down came back. So after a partition, both
+        sides try to restore the same links.
         """
         most = self._tuning.full_mesh if self._members.mesh is None else self._tuning.full_mesh * 3 // 4
         full = full_members(alive)
@@ -138,7 +140,7 @@ class Forwarding:
         return self._targets(origin, Role.WRITER).get(member) in DIRECT
 
     def wrote(self) -> None:
-        """This replica has written."""
+        """Wake the links that carry own writes, after this replica has written."""
         last = self._map.context.last.get(self._map.origin, 0)
         for number, link in self._links.items():
             if link.feed.carries is not None:
@@ -170,8 +172,9 @@ class Forwarding:
     def _backlog(self) -> Iterator[tuple[int, int]]:
         """X2: the origins and stamps after which other regions lack writes.
 
-        Rows count besides cursors, because a region pulls from this replica if the writer crashes. The own region
-        lacks what is arriving late: those records are the oldest of the log before they are forwarded.
+        The log keeps these records. Peers' rows count as well as cursors, because a region pulls from this replica if
+        the writer crashes. Members of this region count while a backlog arrives, because its records are old enough to
+        be trimmed before they are forwarded.
         """
         reached: dict[tuple[str, int], int] = {}
         for link in self._links.values():
@@ -216,7 +219,7 @@ class Forwarding:
         `source`: the link on which they came. Its peer may have asked for a detour.
         """
         targets = self._targets(origin, role)
-        if role is Role.WRITER:  # for a follower
+        if role is Role.WRITER:  # these are the writes of a follower of this replica
             targets = self._keep_gateways(origin, targets)
         elif role is Role.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
             targets = targets | self._spread.onward(origin, regions, self.link_of)
