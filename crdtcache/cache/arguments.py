@@ -63,19 +63,22 @@ class ArgumentConverter:
     def __init__(self, settings: Settings, seed: int) -> None:
         self.encode: Final = encoder(settings.codec)
         self.decode: Final = decoder(settings.codec)
-        self.exact: Final = settings.codec is None  # a codec decides by itself which classes it keeps
+        #: Whether the built-in format is used. Only then may text and bytes be stored without calling the encoder.
+        self.exact: Final = settings.codec is None
         self.largest: Final = settings.max_value_bytes
         self.ttl_ms: Final = milliseconds(settings.ttl or 0, "ttl")
         self.ttl_jitter: Final = settings.ttl_jitter
         self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
         self.region: Final = settings.region
         self.source_lag_ms: Final = milliseconds(settings.source_lag, "source_lag")
-        self.longest_lag_ms = self.source_lag_ms  # of all `source_lag=` that were given to this node and its functions
+        #: The longest `source_lag` of this node and its functions. The creation of a tag is backdated by it.
+        self.longest_lag_ms = self.source_lag_ms
         self.regional_prefixes: tuple[str, ...] = ()  # of the regional namespaces, for `_warn_if_regional`
         self._warned = False
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
-        self._checked: Key = ""  # the last result of `as_key`: a load asks seven times about the same object
+        #: The last result of `as_key`. A load converts the same key about seven times, and this saves the checks.
+        self._checked: Key = ""
 
     def as_key(self, key: object) -> Key:
         """The key to use in the map: `key` itself, or a short one. Raises `KeyTypeError`, the caller's fault."""

@@ -48,7 +48,8 @@ class HandlerThread:
         """Begin without a thread and without events: in a forked child, which has neither of its parent's."""
         self.waiters = Waiters()  # the callers of `caught_up`
         self.asleep = False  # events wait, and no thread is there for them
-        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()  # safe in finalizers, too
+        #: The queued calls; None asks the thread to end. A `SimpleQueue` is safe to use in a finalizer.
+        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._starting = threading.RLock()
         self._thread: threading.Thread | None = None
         self._running: tuple[object, float] | None = None  # the handler that runs, and since when

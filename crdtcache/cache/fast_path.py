@@ -42,7 +42,10 @@ _KEEP_HOUSE: Final = 3_072
 
 
 def install(cls: type, slot: str) -> None:
-    """Put shortcuts in front of the methods of `cls`. Its objects have their `State.fast_path` in this slot."""
+    """Replace the hot methods of `cls` by C wrappers that try the fast path first.
+
+    `slot` names the attribute in which each instance keeps its `FastPath`.
+    """
     if extension is None:
         return
     own = vars(cls)
@@ -53,7 +56,7 @@ def install(cls: type, slot: str) -> None:
 
 
 class Shortcuts:
-    """Makes the fast path of one node, and answers its calls. Needs the extension."""
+    """Creates the `FastPath` of one node, and provides its callbacks into Python. It needs the extension."""
 
     def __init__(self, state: State, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms

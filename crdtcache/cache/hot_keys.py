@@ -48,7 +48,8 @@ class HotKeys:
     def __init__(self, usage: Counts) -> None:
         self._hits, self._misses = usage.hits, usage.misses
         self._counts: dict[Any, float] = {}
-        self._total = 0.0  # of all counts, also of those that were dropped
+        #: The sum of all counts, including those of dropped keys. `top` computes the shares from it.
+        self._total = 0.0
         self.mean_gap = 1
         self._samples = self._lately = 0
         self._period_s = self._halved_s = time.monotonic()

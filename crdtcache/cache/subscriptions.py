@@ -60,7 +60,8 @@ class Buffer:
         events = self._events
         try:
             while events and (len(events) >= self._most or self._bytes - events[0][0] > _MOST_BYTES):
-                self.dropped += 1  # before the gap is there, so that no reader finds it without the count
+                # Count the drop first, so that a reader never skips an event without getting "lost".
+                self.dropped += 1
                 events.popleft()
         except IndexError:  # the reader took the last one meanwhile
             pass
@@ -269,7 +270,8 @@ class Subscriptions:
                 raise ConfigError(f"on({kind!r}): there is no such event; there are {', '.join(KINDS)}")
         if prefix.__class__ not in (str, bytes, tuple):
             raise ArgumentTypeError(f"prefix={prefix!r}: text for str keys, bytes for bytes keys, a tuple for tuples")
-        hash(prefix)  # a tuple with a list in it begins no key
+        # This raises TypeError for an unhashable tuple, with which no key could begin.
+        hash(prefix)
         subscription = Subscription(self, tuple(dict.fromkeys(kinds)) or KINDS, prefix, once=scope == "one")
         if handler is not None:
             subscription(handler)

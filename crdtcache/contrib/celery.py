@@ -41,7 +41,8 @@ def use(node: N) -> N:
             first_use.node()
 
     def begin() -> None:
-        with suppress(ConfigError):  # each task logs it
+        # Each task tries the start again, and logs the error then.
+        with suppress(ConfigError):
             node.start()
 
     def start(**_: object) -> None:

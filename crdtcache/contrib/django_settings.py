@@ -55,7 +55,7 @@ def node_options(options: Mapping[str, Any]) -> dict[str, Any]:
 def node_of(url: str, options: Mapping[str, Any], ready_timeout: float) -> FirstUse:
     """The node for a LOCATION and these arguments. Each process of `manage.py test --parallel` has a private one."""
     worker = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
-    # The command line tells it before the workers exist, when modules with cached functions are imported.
+    # The command line is checked too, because modules with cached functions are imported before the workers exist.
     if worker or (sys.argv[1:2] == ["test"] and any(argument.startswith("--parallel") for argument in sys.argv)):
         return shared(url, {**options, **PRIVATE}, ready_timeout)
     return shared(url, options, ready_timeout, _locations())

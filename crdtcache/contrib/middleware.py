@@ -56,7 +56,8 @@ class ReadYourWritesASGI:
             try:
                 await self._app(scope, receive, send_later)
             except Exception:
-                await writes.await_()  # an outer layer sends the error page
+                # An outer middleware sends the error page without `send_later`, so wait here.
+                await writes.await_()
                 raise
 
 

@@ -100,7 +100,7 @@ class _Batch(Call):
         self._keys: dict[Hashable, Hashable] = {}
         #: For each key, the first id of the call that maps to it. The function is called with that id.
         self._ids: dict[Hashable, Hashable] = {}
-        #: The values of the keys that have needed no load.
+        #: The values that were found in the cache, by key.
         self._hits: dict[Hashable, Any] = {}
         #: The rows that the function has returned under other spellings of the ids.
         self._strays: dict[Hashable, Any] = {}
@@ -179,7 +179,8 @@ class CachedMany(Cached[P, R]):
 
     ids: _Ids
     is_async: bool
-    _declared: Any  # this object, or the method of which it is a bound copy
+    # The object that the decorator returned. `obj.method` is a bound copy, which finds the original here.
+    _declared: Any
 
     if TYPE_CHECKING:  # a bound copy is a `CachedMany` too
 

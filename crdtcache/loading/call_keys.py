@@ -41,7 +41,8 @@ from crdtcache.values.subclasses import scalar_of
 from crdtcache.values.type_hints import signature
 
 _PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
-_LONGEST: Final = 200  # bytes of a tuple key; beyond it the arguments become one digest
+#: The most bytes of a tuple key. In a longer one, a digest replaces the arguments.
+_LONGEST: Final = 200
 #: The most bytes that the encoding adds to each item of a tuple key.
 _MOST_OVERHEAD: Final = 9
 #: A key that is too long is shortened, but keeps at least this many of its first characters.
@@ -218,7 +219,7 @@ class _ByArguments(KeyOf):
         else:
             if len(written) <= _LONGEST:
                 return key
-        # Two parts in a tuple, the first of them empty: no argument looks like that.
+        # The arguments are replaced by their digest. It is paired with b"", a form that no real argument can have.
         return (self.first, (b"", hashlib.blake2b(written, digest_size=24).digest()))
 
     def quick(self, args: tuple[Any, ...]) -> Hashable:
@@ -252,7 +253,8 @@ class _ByArguments(KeyOf):
             return (_in_order(stored),)
         except EncodeError as error:
             if any(base.__name__ == "PurePath" for base in argument.__class__.__mro__):
-                return (class_name(argument.__class__), str(argument))  # with methods of its own, such as `trio.Path`
+                # A subclass of a path, such as `trio.Path`, has no encoding. Its class and text identify it.
+                return (class_name(argument.__class__), str(argument))
             self._refuse(name, error)
 
     def _refuse(self, name: str, error: EncodeError) -> NoReturn:
@@ -376,7 +378,8 @@ class _ByTemplate(KeyOf):
             self.after.append("")
         pattern = re.escape(self.begin) + "".join(".*" + re.escape(literal) for literal in self.after)
         self.pattern = re.compile(f"{pattern}({_MARK}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
-        #: The characters that may make a key ambiguous: the mark, and the beginning of each separator.
+        #: The characters that make a key ambiguous if a field contains them: `_MARK`, and the first character of each
+        #: text between two fields.
         self._separators = _MARK + "".join(each[:1] for each in self.after[:-1])
         self._unclear = re.compile(f"[{re.escape(self._separators)}]").search
         bare = all(_DOTTED.fullmatch(field) and not spec and not conversion for field, spec, conversion in self.fields)

@@ -107,7 +107,8 @@ def _parts(owner: Any) -> list[object]:
     kind = type(owner)
     module = f"{kind.__module__}."
     if module == "sqlalchemy.orm.state." and hasattr(kind, "session"):
-        return [owner.session]  # a row loads its lazy attributes through it
+        # An ORM object leads to its session, through which it loads lazy attributes.
+        return [owner.session]
     is_pool = kind.__name__.endswith("Pool")
     if is_pool or module.startswith(_SHARED) or issubclass(kind, type | ModuleType | FunctionType | threading.local):
         return []
@@ -143,7 +144,7 @@ def _is_thread_local(value: object) -> bool:
 def _has_tenants() -> bool:
     """Whether a database backend of Django switches schemas, as that of django-tenants does.
 
-    The present schema says nothing, because a coroutine runs its queries on the connection of another thread.
+    The caller's current schema is not checked, because a coroutine runs its queries on another thread's connection.
     """
     base = getattr(sys.modules.get("django.db.backends.base.base"), "BaseDatabaseWrapper", None)
     backends = [base] if base is not None else []
@@ -191,7 +192,9 @@ def _of_flask() -> Iterator[AbstractContextManager[object]]:
     if flask is None or not flask.has_app_context():
         return
     if babel is not None and "babel" in flask.current_app.extensions:
-        babel.get_locale()  # these two ask the request, and keep its answers in a namespace in `g`
+        # Flask-Babel reads the locale and time zone from the request, which the renewal lacks. Asking now stores them
+        # in `g`, which is copied below.
+        babel.get_locale()
         babel.get_timezone()
     context = flask.current_app.app_context()
     for name, value in _flask_globals().items():

@@ -24,7 +24,8 @@ from crdtcache.loading.transactions import Transaction, current, owner, unseen, 
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")  # its tokens tell whether two calls share a context
+#: Detects a change of context: resetting this variable fails in any context but the one that set it.
+_probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")
 
 _CURE: Final = (
     "cache.deferred() ended in another context than it began in, so the code in between did not see it. What was "

@@ -52,7 +52,8 @@ class _TransactionTracker:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self._transaction: _OfConnection | None = None
-        connection.execute_wrappers.insert(0, self)  # `with connection.execute_wrapper()` removes the last one
+        # Insert at the front, because the end of a user's `with connection.execute_wrapper()` pops the last wrapper.
+        connection.execute_wrappers.insert(0, self)
         connection.commit = self._ending(connection.commit, commits=True)
         connection.rollback = self._ending(connection.rollback, commits=False)
         if connection.in_atomic_block and (unseen := self.transaction()) is not None:
@@ -110,7 +111,8 @@ def _follower(connection: Any) -> _TransactionTracker:
 
 
 def _connected(connection: Any, **_: object) -> None:
-    _follower(connection).end(committed=False)  # the former connection was lost
+    # A reconnect means that any open transaction was lost with the former connection.
+    _follower(connection).end(committed=False)
 
 
 @functools.cache

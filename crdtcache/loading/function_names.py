@@ -144,7 +144,8 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
     elif isinstance(value, FunctionType | MethodType | functools.partial):
         parts.fixed.append(name)
         _add_function(parts, value, ignore)
-        parts.fixed.append(None)  # the end of what the function uses
+        # None ends the parts of the inner function, so that different nestings give different digests.
+        parts.fixed.append(None)
     elif has_identity(value):
         parts.fixed.append((name, identity(value)))
     else:
@@ -153,7 +154,8 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
             hash(value)
         except (EncodeError, ValueTooLarge):
             parts.others.append((name, value))
-        except TypeError:  # a list, for instance: its content now says nothing about other processes
+        # A mutable value, such as a list, may differ between processes, so it stays out of the digest.
+        except TypeError:
             parts.others.append((name, written))
         else:
             parts.fixed.append((name, written.__class__.__name__, written))

@@ -57,7 +57,8 @@ V = TypeVar("V")
 _LONGEST = 200
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
 _POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
-_REQUIRED = object()  # `pop` without a default; MISSING may be one
+#: Marks a `pop` without a default. MISSING cannot serve for that, because callers may pass it as the default.
+_REQUIRED = object()
 
 
 class SetOptions(TypedDict, total=False):
@@ -343,14 +344,16 @@ class Namespace(MutableMapping[K, V]):
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""
-        known = [] if self._cache.follows else self._loading.known_keys(below=self._prefix)  # an upstream does the work
+        # A follower lists no keys, because its upstream removes them for the `clear` below.
+        known = [] if self._cache.follows else self._loading.known_keys(below=self._prefix)
         keys = [key for key, _ in self._own(known)]
         for start in range(0, len(keys), _STEP):
             self._cache.mapping.delete_many(keys[start : start + _STEP])
             wake, asleep = sleeper()
             wake()
             await asleep()  # until the loop has come round once
-        self.clear()  # and the keys that are not known here yet
+        # This also removes the keys that have not reached this node yet.
+        self.clear()
 
     def __contains__(self, key: object) -> bool:
         return self.key(cast("K", key)) in self._cache.mapping

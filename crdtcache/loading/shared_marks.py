@@ -25,8 +25,10 @@ from crdtcache.loading.results import suppress_not_saved
 from crdtcache.loading.transactions import has_changed
 from crdtcache.values.tag_envelope import Marks
 
-MOST_COPIED: Final = 32  # a batch shares its marks if it has more ids than this, and more marks
-_SPARE_MS: Final = 60_000  # a list outlives the TTL of its results, which are stored after it
+#: A batch stores its marks as one shared list if both its ids and its marks are more than this.
+MOST_COPIED: Final = 32
+#: How much longer a list lives than its results, which are stored after it.
+_SPARE_MS: Final = 60_000
 
 Mark = tuple[Key, int, int]
 
@@ -43,7 +45,7 @@ class SharedMarks:
         self._changed: dict[Mark, bool] = {}
 
     def share(self, name: str, marks: Marks) -> Mark:
-        """The shared mark for the `marks` of the function `name`. Equal lists have one entry."""
+        """Make the shared mark that stands for `marks`. Equal lists of the function `name` get the same mark."""
         mark = SHARED, 0, xxhash.xxh3_64_intdigest(ascii((name, marks)).encode()) >> 1
         self._lists[mark] = marks
         return mark

@@ -129,7 +129,8 @@ def worker_of() -> object | None:
     scope = getattr(own, "current_cancel_scope", None)
     if scope is None:
         return None
-    # The scope is the one around the task's wait for this thread. It may be that of a task group, with other tasks.
+    # `scope` encloses the task's wait for this thread. It may belong to a task group with several waiting tasks, and
+    # then the task is unknown.
     tasks = {getattr(each, "_host_task", None) for each in list(getattr(scope, "_child_scopes", ())) or [scope]}
     return tasks.pop() if len(tasks) == 1 else None
 
@@ -207,7 +208,8 @@ class _Unseen:
         self.blocks: dict[Transaction, int] = {}
         self._numbers = itertools.count()
         self._trimming = threading.Lock()
-        self._removals: deque[tuple[int, Action]] = deque(maxlen=65_536)  # a block may never end
+        #: The calls that take the changes back, in order. They are bounded, because a block may never end.
+        self._removals: deque[tuple[int, Action]] = deque(maxlen=65_536)
 
     def watch(self, block: Transaction) -> None:
         """Note the changes until `end`."""

@@ -149,7 +149,8 @@ class Both:
         """
         with self._tolerating():
             if not self.ours.has(name):
-                self.ours.delete(name)  # beats the command's load, with which this one might tie
+                # The delete beats a running load of the `copy` command, which could otherwise tie with this load.
+                self.ours.delete(name)
                 self.load([name])
                 return True
         return False
