@@ -24,7 +24,7 @@ _MOST: Final = 3
 
 
 def similar_keys(reader: Reader, name: object, *, is_prefix: bool = False) -> list[Any]:
-    """A few visible keys that `name` may stand for, except those that a command finds by `name` itself.
+    """A few visible keys that a user may have meant by `name`, other than those that `name` matches directly.
 
     It reads all keys, but does not hold the node's lock meanwhile.
     """

@@ -65,7 +65,7 @@ def check_reach(to: object) -> None:
 
 
 def report_losses(result: Replicated, writer: FollowerState | Queue) -> Replicated:
-    """Turn a success into a failure if writes of a follower were dropped. The acks cover those, too.
+    """Turn a success into a failure if writes of a follower were dropped, which the acks do not reveal.
 
     Decision: each loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again.
     """
