@@ -511,7 +511,8 @@ class Node(MutableMapping[K, V]):
         - `if_absent`, `if_present`: store only if the key is missing, or present, on this node; else return None.
         - `keep_ttl`: keep the expiry of the entry that is replaced, if there is one.
           With any of these three, a follower whose upstream does not answer for the key stores nothing.
-        - `tags`: names by which `invalidate_tags` removes the value.
+        - `tags`: names by which `invalidate_tags` removes the value. If the upstream of a follower does not answer for
+          them within 10 s, nothing is stored, and the result is None.
         - `pin`: no replica evicts the value. It needs an expiry.
 
         Raises `KeyTypeError`, `EncodeError`, `ValueTooLarge` (also if pins fill their half of the memory) or
@@ -926,6 +927,8 @@ class Node(MutableMapping[K, V]):
             if if_absent:
                 self._waiting.take_back(key, version)
 
+        if tags:
+            await await_(self._waiting.lookups.reach_tags(reads))
         return await self._waiting.achange(store, reads, pins=pin, undo=undo)
 
     async def adelete(self, key: K) -> bool:

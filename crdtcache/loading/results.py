@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.special_marks import is_shared
+from crdtcache.cache.tags import VOID
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
@@ -147,7 +148,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool
     except Exception as error:  # noqa: BLE001 - the function has succeeded, and its caller gets the result
         wanted, ttl = False, None
         _refuse(cache, rule, load, ConfigError(f"its ttl= or cache_if= failed: {error!r}"))
-    wanted = wanted and load.until_ms > began_ms
+    wanted = wanted and load.until_ms > began_ms and VOID not in load.marks
     if (
         load.marks
         and wanted
@@ -186,7 +187,7 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool
             load.is_stored = version is not None
             if result is not None:
                 cache.note_result(rule.name, "")
-        elif load.is_refresh and cache.version_of(key) is not None and cache.latest(key) < load.as_of:
+        elif load.is_refresh and (cache.version_of(key) or cache.is_guess(key)) and cache.latest(key) < load.as_of:
             cache.mapping.delete(key)
     except NotSaved:
         with suppress_not_saved(cache, rule.name):

@@ -6,7 +6,7 @@ outage has lasted for its timeout. So a long outage delays the requests of its f
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
@@ -23,6 +23,7 @@ from crdtcache.process.steps import Poll, StepsTo
 from crdtcache.process.wait import now
 from crdtcache.runtime.roles import Roles
 
+_TAGS_S: Final = 10.0  # a write with tags waits as long as a `fetch` does by default
 _QUIET_S: Final = 5.0  # an unanswered call begins a new outage if the previous one was longer ago than this
 
 
@@ -101,6 +102,13 @@ class Lookups:
             if self.is_sure(strict=patience.strict):
                 return
         _unanswered(patience, None)
+
+    def reach_tags(self, keys: Collection[Any]) -> StepsTo[None]:
+        """As `reach`, before a write with tags. It does not wait if the entries of `keys` are known here."""
+        state = self._state
+        state.use()
+        if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._loads.forms.as_key, keys))):
+            yield from self.reach(keys, Patience(_TAGS_S, 0))
 
     def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
         """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -62,6 +63,54 @@ def test_no_condition_succeeds_on_a_guess(host):
         replica.process.send_signal(signal.SIGCONT)
         assert node.wait_replicated(timeout=30).ok
         assert replica("[cache['key'], cache.ttl('key') > 0]") == [5, True]
+
+
+def test_no_tag_is_created_on_a_guess(host, monkeypatch):
+    monkeypatch.setattr("crdtcache.runtime.lookups._TAGS_S", 0.1)
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        load = node.cached(key="{key}", tags=["user"])(lambda key, value: value)
+        replica("[cache.set(key, 'old', tags=['user']) for key in ('other', 'set', 'saved', 'refreshed')]")
+        replica.freeze()
+        load.refresh("refreshed", "new")
+        eventually(lambda: not node.wait_ready(0))
+        eventually(lambda: [load("loaded", 1), load("loaded", 2)] == [1, 1])
+        assert node.set("set", "new", tags=["user"]) is None
+        node.writes("saved", tags=["user"])(lambda: "new")()
+        replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_ready(30)
+        assert [node.wait_replicated(timeout=30).ok for _ in range(2)] == [False, True]
+        assert replica("cache.get_many(['other', 'set', 'saved', 'refreshed'])") == {"other": "old"}
+
+
+def test_writes_with_tags_wait_for_a_silent_replica(host, monkeypatch):
+    monkeypatch.setattr("crdtcache.runtime.lookups._TAGS_S", 60)
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        replica("[cache.set(key, 'old', tags=['user']) for key in ('other', 'saved')]")
+        replica.freeze()
+        with ThreadPoolExecutor() as pool:
+            pool.submit(node.set, "plain", "new", tags=["user"])
+            pool.submit(node.set, "saved", "new", tags=["user"], if_present=True)
+            pool.submit(asyncio.run, node.aset("awaited", "new", tags=["user"]))
+            eventually(lambda: not node.wait_ready(0))
+            replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_replicated(timeout=30).ok
+        assert replica("[*map(cache.get, ['other', 'plain', 'saved', 'awaited'])]") == ["old", "new", "new", "new"]
+
+
+def test_the_recipe_for_sessions_raises_if_it_stores_nothing(host, monkeypatch):
+    page = (Path(__file__).parents[3] / "docs" / "sessions.md").read_text()
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        recipe = {"cache": node}
+        exec(page[page.index("sessions = ") : page.index('log_in("')], recipe)
+        recipe["log_in"]("known", 42)
+        monkeypatch.setattr("crdtcache.runtime.lookups._TAGS_S", 0.1)
+        replica.freeze()
+        node.clear(local=True)
+        for name, *arguments in [("save", "known", {}), ("log_in", "new", 7)]:
+            with pytest.raises(recipe["NotStored"]):
+                recipe[name](*arguments)
+        replica.process.send_signal(signal.SIGCONT)
+        assert eventually(lambda: recipe["session"]("known")) == {"user": 42}
 
 
 def test_loaders_shield_their_source_in_an_outage_and_replace_no_value(host):
