@@ -54,6 +54,10 @@ class Prefetch:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        """Let the entries be evicted again."""
         if self._held:
             self._state.remote.release(self._held)
 

@@ -315,17 +315,16 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
             key = None
         if key is None:
             key = stored_key(key_of(args, kwargs))
-        value = await cache.aget(key)
-        if (
-            value is MISSING
-            or ((renews or loader.checks_saves) and loader.is_due(key))
-            or in_run()
-            or (in_transaction() and is_changing())
-        ):
-            tags = tags_of(args, kwargs) if tags_of else ()
-            return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
-        loader.hits += 1
-        return value
+        if renews or loader.checks_saves:
+            value, is_hit = await loader.alook_up(key)
+        else:
+            value = await cache.aget(key)
+            is_hit = not (value is MISSING or in_run() or (in_transaction() and is_changing()))
+            loader.hits += is_hit
+        if is_hit:
+            return value
+        tags = tags_of(args, kwargs) if tags_of else ()
+        return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
 
     return functools.wraps(function)(acall if is_async(function) else call)
 

@@ -38,8 +38,12 @@ class Loader(Source):
 
     async def aget(self, key: Hashable, produce: Callable[[], Awaitable[Any]], tags: Sequence[str] = ()) -> Any:
         """As `get`, in trio or asyncio."""
-        value = await self.cache.aget(key)
-        return value if self.is_hit(key, value) else await self.aload(key, produce, value, tags)
+        value, is_hit = await self.alook_up(key)
+        return value if is_hit else await self.aload(key, produce, value, tags)
+
+    def alook_up(self, key: Hashable) -> Awaitable[tuple[Any, bool]]:
+        """The value of `key` or MISSING, and the result of `is_hit`, which may read the entry again."""
+        return self.cache.aread(key, lambda: (value := self.cache.mapping.get(key, MISSING), self.is_hit(key, value)))
 
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:
         """As `get`, after a lookup that has `found` this value, or MISSING."""

@@ -77,16 +77,20 @@ class Call(Execution):
         # A cancelled renewal counts as a failure of the source. The cause may be the caller's deadline, and the next
         # caller would wait just as long.
         except GeneratorExit:
-            for load in () if self._is_detached else self.loads:
-                if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
-                    source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
+            self._cache.without_waiting(self._note_cancelled)
             raise
         finally:
+            self._let_go()
             for load in self.loads:
                 self._end(load)
             if self.loads and running():
                 marks = self._shared.expanded(tuple(mark for load in self.loads for mark in load.marks))
                 inherit(self._cache, marks, min(load.until_ms for load in self.loads))
+
+    def _note_cancelled(self) -> None:
+        for load in () if self._is_detached else self.loads:
+            if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
+                self._source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
 
     def _end(self, load: Load) -> None:
         self._release(load)
@@ -183,7 +187,10 @@ class Call(Execution):
         flight, cache = load.flight, self._cache
         if flight is None or self._error is not None:
             return
+        self._let_go()
         yield Joining(flight)
+        if flight.read is None or flight.learned:
+            yield from self._prefetch([load], flight.learned)
         if not flight.ended:
             load.is_alone = True
             return
@@ -317,7 +324,7 @@ class Call(Execution):
                 outages.leave_to_callers(load.key, version)
             return
         twin = copy.copy(self)
-        twin._shared = SharedMarks(source.cache)  # noqa: SLF001 - of this class
+        twin._shared, twin._held = SharedMarks(source.cache), ()  # noqa: SLF001 - of this class
         twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
 
         def end() -> None:

@@ -25,10 +25,10 @@ def refuse_stale_time(stale_ms: int) -> None:
 class ReadExtension:
     """Extends the entries of one namespace. Raises `ConfigError` for options that cannot slide."""
 
-    __slots__ = ("_achange", "_sliding", "_ttl_ms", "written_ttl")
+    __slots__ = ("_achange", "_aread", "_sliding", "_ttl_ms", "written_ttl")
 
     def __init__(self, cache: Loads, achange: AsyncChange, ttl: Seconds | Default | None, stale_ms: int) -> None:
-        self._sliding, self._achange = cache.sliding, achange
+        self._sliding, self._aread, self._achange = cache.sliding, cache.aread, achange
         self._ttl_ms = cache.forms.ttl_ms if ttl is DEFAULT else cache.forms.expiry(ttl, None, 0)
         if not self._ttl_ms:
             raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
@@ -43,5 +43,5 @@ class ReadExtension:
 
     async def aafter_read(self, key: Any) -> None:
         """As `after_read`, in trio or asyncio."""
-        if self._sliding.is_due(key, self._ttl_ms):
+        if await self._aread(key, partial(self._sliding.is_due, key, self._ttl_ms)):
             await self._achange(partial(self._sliding.extend, key, self._ttl_ms), [key])

@@ -66,6 +66,8 @@ class Run:
     until_ms = inf
     #: Whether it runs in the background.
     is_detached = False
+    #: The keys of the tags from `add_tags` that a follower awaits after the run. None if it cannot await them.
+    late_tags: list[str] | None = None
 
     def __init__(
         self, cache: Loads, name: str, produce: Callable[[], Any], flights: list[Any], began: Moment, began_s: float
@@ -93,6 +95,7 @@ class Run:
 
     async def await_(self) -> None:
         """Run a coroutine function."""
+        self.late_tags = []
         token = inside.set((*running(), self))
         try:
             with span("load", self._name):
@@ -102,6 +105,33 @@ class Run:
             self.error = error
         finally:
             self._end(token)
+        if self.late_tags:
+            await self.add_late_tags()
+
+    async def add_late_tags(self) -> None:
+        """Await the entries of `late_tags`, and add them. If that is cancelled, the result is not stored."""
+        keys, self.late_tags = self.late_tags or [], None
+        with self.cache.prefetch(keys) as prefetch:
+            try:
+                await prefetch.await_()
+            except BaseException:
+                self.learn((VOID,))
+                raise
+            self._learn_unchanged(keys)
+
+    def add_tags(self, keys: list[str]) -> None:
+        """Learn the marks of the tags with these keys; a void one if any has changed since the run began."""
+        cache, known = self.cache, self.known or {}
+        new = [key for key in keys if key not in known]
+        self.learn(tuple(known[key] for key in keys if key in known))
+        if self.late_tags is not None and any(map(cache.lacks, new)):
+            self.late_tags += new
+        else:
+            self._learn_unchanged(new)
+
+    def _learn_unchanged(self, keys: list[str]) -> None:
+        cache = self.cache
+        self.learn((VOID,) if any(cache.may_have_changed(key, self.began) for key in keys) else cache.marks_now(keys))
 
     def _end(self, token: Token[tuple[Run, ...]]) -> None:
         self.ended = True
@@ -155,15 +185,11 @@ def learning(cache: Loads) -> Iterator[Run]:
         yield run
     finally:
         run._end(token)  # noqa: SLF001 - of this module
-        inherit(cache, tuple(run.learned or ()), run.until_ms)
+        inherit(cache, (VOID,) if run.late_tags else tuple(run.learned or ()), run.until_ms)
 
 
 def add_tags(cache: Loads, tags: list[str]) -> None:
     """Give `tags` to the result of the running function. It is not stored if one has changed since the run began."""
     keys, run = cache.forms.tag_keys(tags), _innermost(cache)
-    if run is None:
-        return
-    known = run.known or {}
-    new = [key for key in keys if key not in known]
-    run.learn(tuple(known[key] for key in keys if key in known))
-    run.learn((VOID,) if any(cache.may_have_changed(key, run.began) for key in new) else cache.marks_now(new))
+    if run is not None:
+        run.add_tags(keys)

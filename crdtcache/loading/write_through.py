@@ -34,6 +34,7 @@ from crdtcache.core.entry import lacks_marks
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.after_commit import Saving
+from crdtcache.loading.awaited_changes import make
 from crdtcache.loading.cached import Cached, check_function
 from crdtcache.loading.cached_many import CachedMany
 from crdtcache.loading.call_keys import Call, KeyOf, Tags, TagsOf, Variants, explicit_key, tag_maker
@@ -71,8 +72,9 @@ def writing(
     register_result(function)
     follow_django()
 
-    prefetch = functools.partial(_prefetch_saved, cache, readers, key_of, tags_of)
+    reads = functools.partial(_read_by_save, cache, readers, key_of, tags_of)
     begin_at = functools.partial(_begin_at, cache, readers, key_of, tags_of, ttl)
+    store = functools.partial(_store, cache, key_of, begin_at)
 
     def begin(call: Call) -> _Begun | None:
         """Begin the save. Returns None if the key cannot be made yet, as when the function assigns a new id."""
@@ -81,33 +83,30 @@ def writing(
         except Exception:  # noqa: BLE001 - what is really wrong is raised when the function has run
             return None
 
-    def store(call: Call, result: Any, begun: _Begun | None, run: Run) -> None:
-        at, arguments = _key_after(key_of, call, begun), (*_arguments(call), result)
-        with suppress_not_saved(cache, key_of.name):
-            if begun is None or begun.saving.key != at:
-                if begun is not None:
-                    invalidate(cache, begun.saving.key, arguments)  # the function has changed its arguments
-                try:
-                    begun = begin_at(at, call)
-                except Exception:
-                    invalidate(cache, at, arguments)
-                    raise
-            if result is None or not _save(cache, begun, run, result, arguments):
-                invalidate(cache, at, arguments)
-
     async def finish(running: Awaitable[Any], call: Call, begun: _Begun | None) -> Any:
-        with _in_doubt(cache, begun, call), learning(cache) as run:
-            result = await running
-            await prefetch(call)
-        store(call, result, begun, run)
+        doubt = functools.partial(_doubt, cache, begun, call)
+        try:
+            with learning(cache) as run:
+                run.late_tags = []
+                result = await running
+                await run.add_late_tags()
+        except Exception:
+            await make(cache, key_of.name, reads(call, begun), doubt, doubt)
+            raise
+        except BaseException:
+            cache.without_waiting(doubt)
+            raise
+        keys = [*reads(call, begun), *(mark[0] for mark in run.learned or ())]
+        await make(cache, key_of.name, keys, functools.partial(store, call, result, begun, run), doubt)
         return result
 
     if inspect.iscoroutinefunction(function):
 
         @functools.wraps(function)
         async def awriter(*args: Any, **kwargs: Any) -> Any:
-            await prefetch((args, kwargs))
-            begun = begin((args, kwargs))
+            with cache.prefetch(reads((args, kwargs), None)) as prefetch:
+                await prefetch.await_()
+                begun = begin((args, kwargs))
             return await finish(function(*args, **kwargs), (args, kwargs), begun)
 
         return awriter
@@ -125,19 +124,41 @@ def writing(
     return writer
 
 
-async def _prefetch_saved(cache: Loads, readers: Readers, key_of: KeyOf, tags_of: TagsOf | None, call: Call) -> None:
-    """In a follower: await the entries that the save of a call's result reads."""
+def _store(
+    cache: Loads,
+    key_of: KeyOf,
+    begin_at: Callable[[Hashable, Call], _Begun],
+    call: Call,
+    result: Any,
+    begun: _Begun | None,
+    run: Run,
+) -> None:
+    """Store the result of a call that has returned, or else invalidate its key."""
+    at, arguments = _key_after(key_of, call, begun), (*_arguments(call), result)
+    with suppress_not_saved(cache, key_of.name):
+        if begun is None or begun.saving.key != at:
+            if begun is not None:
+                invalidate(cache, begun.saving.key, arguments)  # the function has changed its arguments
+            try:
+                begun = begin_at(at, call)
+            except Exception:
+                invalidate(cache, at, arguments)
+                raise
+        if result is None or not _save(cache, begun, run, result, arguments):
+            invalidate(cache, at, arguments)
+
+
+def _read_by_save(
+    cache: Loads, readers: Readers, key_of: KeyOf, tags_of: TagsOf | None, call: Call, begun: _Begun | None
+) -> list[Hashable]:
+    """In a follower: the keys whose entries the save of a call's result reads."""
+    keys = [] if begun is None else [begun.saving.key]
     if cache.follows:
         with suppress(Exception):  # the function itself may make the key; a real error is raised after its run
             at = key_of(*call)
             of_readers = [tag for each in readers.of(at, key_of, call) for tag in each.tags or ()]
-            await _prefetch(cache, [at], tags_of(*call) if tags_of else of_readers)
-
-
-async def _prefetch(cache: Loads, keys: list[Hashable], tags: list[str]) -> None:
-    if cache.follows:
-        with cache.prefetch([*keys, *cache.forms.tag_keys(tags)]) as prefetch:
-            await prefetch.await_()
+            keys += [cache.forms.as_key(at), *cache.forms.tag_keys(tags_of(*call) if tags_of else of_readers)]
+    return keys
 
 
 def _begin_at(
@@ -233,10 +254,14 @@ def _in_doubt(cache: Loads, begun: _Begun | None, call: Call) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        if begun is not None:
-            with suppress_not_saved(cache, begun.saving.name):
-                invalidate(cache, begun.saving.key, _arguments(call))
+        _doubt(cache, begun, call)
         raise
+
+
+def _doubt(cache: Loads, begun: _Begun | None, call: Call) -> None:
+    if begun is not None:
+        with suppress_not_saved(cache, begun.saving.name):
+            invalidate(cache, begun.saving.key, _arguments(call))
 
 
 def invalidate_tags(cache: Loads, tags: list[str], *, keep_stale: bool = False) -> None:
@@ -282,22 +307,42 @@ class _Remover(NamedTuple):
         except Exception:
             await self._adelete(gone)
             raise
-        except BaseException:  # a cancelled task cannot await
+        except GeneratorExit:  # a coroutine that was dropped cannot await
             self.delete(gone)
+            raise
+        except BaseException:
+            await self._adelete(gone, is_cancelled=True)
             raise
         await self._adelete(gone)
         return result
 
-    async def _adelete(self, gone: _Invalidations) -> None:
+    def reads(self, gone: _Invalidations) -> list[Hashable]:
+        """The keys whose entries the invalidations read."""
+        return [*gone.keys, *self.cache.forms.tag_keys(gone.tags)]
+
+    async def _adelete(self, gone: _Invalidations, *, is_cancelled: bool = False) -> None:
+        cache = self.cache
+        sweeps: list[Callable[[], None]] = []
+
+        def delete() -> None:
+            planned = self._delete_named(gone)
+            if cache.follows:  # each waits for the upstream's list of keys
+                sweeps.extend(planned)
+            else:
+                self._sweep(planned)
+
         try:
-            await _prefetch(self.cache, gone.keys, gone.tags)  # the lease may have ended during the run
-        except BaseException:
-            self.delete(gone)
-            raise
-        if (sweeps := self._delete_named(gone)) and self.cache.follows:  # each waits for the upstream's list of keys
-            await aside(functools.partial(copy_context().run, self._sweep, sweeps))
-        else:
+            if is_cancelled:
+                cache.without_waiting(delete)
+            else:
+                await make(cache, self.name, self.reads(gone), delete, delete)
+        except GeneratorExit:
             self._sweep(sweeps)
+            sweeps.clear()
+            raise
+        finally:
+            if sweeps:
+                await aside(functools.partial(copy_context().run, self._sweep, sweeps))
 
     def _delete_named(self, gone: _Invalidations) -> list[Callable[[], None]]:
         """Invalidate the keys and tags. Returns the calls that find and invalidate the variants."""
@@ -343,7 +388,8 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
         async def adeleter(*args: Any, **kwargs: Any) -> Any:
             args, kwargs = with_lists(args, kwargs)
             gone = aim((args, kwargs))
-            await _prefetch(cache, gone.keys, gone.tags)  # now, because a cancelled task cannot await them
+            with cache.prefetch(remover.reads(gone)) as prefetch:  # now, because a cancelled task cannot await them
+                await prefetch.await_()
             return await finish(function(*args, **kwargs), gone)
 
         return adeleter

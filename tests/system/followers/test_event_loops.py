@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import signal
+import threading
 import traceback
+from contextlib import suppress
 
 import pytest
 import trio
 
 from crdtcache import Node
 from crdtcache.followers.connection import Connection
+from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import event_loop
 from tests.extras import needed
-from tests.system.followers.support import Worker, address_of, following, led
+from tests.system.followers.support import Worker, address_of, eventually, following, led
 
 pytestmark = [pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="no SIGSTOP here"), pytest.mark.slow]
 
@@ -156,3 +160,109 @@ def test_a_load_awaits_the_tags_of_a_value_from_the_disk(tmp_path, monkeypatch):
         monkeypatch.setattr(Connection, "ask", checked)
         assert asyncio.run(node.aget_or_set("key", "loaded")) == "stored"
     assert asked == []
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    """The stack of each lookup or call in an event loop that would wait for the upstream, however soon it answers."""
+    stacks = []
+
+    def watch(name, keys_of):
+        plain = getattr(Connection, name)
+
+        def checked(connection, first, *rest, **options):
+            first = [*first] if name == "ask_all" else first
+            lacks = any(key not in connection.follower.table.entries for key in keys_of(first))
+            if lacks and event_loop() and threading.get_ident() not in connection.hurried:
+                stacks.append(" ".join(frame.name for frame in traceback.extract_stack()[-12:]))
+            return plain(connection, first, *rest, **options)
+
+        monkeypatch.setattr(Connection, name, checked)
+
+    watch("ask", lambda key: [key])
+    watch("ask_all", list)
+    watch("rpc", lambda name: [name])
+    return stacks
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("decorator", ["cached", "writes"])
+def test_added_tags_are_awaited_and_hold(asked, decorator):
+    async def load(key):
+        node.add_tags(key)
+        if key == "changed":
+            replica.invalidate_tags(key)
+        return 1
+
+    with led() as (replica, node):
+        function = getattr(node, decorator)(key="{key}")(load)
+        assert asyncio.run(function("changed")) == 1
+        eventually(lambda: asyncio.run(function("kept")) and "kept" in node)
+        assert "changed" not in node
+        node.invalidate_tags("kept")
+        assert "kept" not in node
+    assert not asked, "\n".join(asked)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_value_above_the_limit_of_a_follower_is_awaited(asked):
+    large = os.urandom(300_000)
+
+    async def load(key):
+        await asyncio.sleep(0)
+        return large
+
+    async def load_many(keys):
+        return dict.fromkeys(keys, large)
+
+    async def main():
+        page = node.cached(key="{key}", tags=["tag"], ttl=600, stale_ttl=60)(load)
+        pages, sliding = node.cached_many(key="{}")(load_many), node.namespace("n", ttl=600, sliding=True)
+        for _ in range(2):
+            assert await asyncio.gather(page("a"), page("a"), page("a")) == [large] * 3
+            assert await page("a") == await page.refresh("a") == await node.writes("{key}")(load)("a") == large
+            assert await pages(["b", "c"]) == {"b": large, "c": large}
+            assert await sliding.aget_or_set("d", large) == await sliding.afetch("d") == large
+            await node.invalidates(page, keep_stale=True)(load)("a")
+
+    with led(follower_max_bytes=100_000) as (_, node):
+        asyncio.run(main())
+        eventually(lambda: not assembly_of(node).state.backend.near.held)
+    assert not asked, "\n".join(asked)
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("ending", ["error", "asyncio", "trio"])
+def test_the_clean_up_after_a_failure_or_a_cancellation_does_not_block(asked, ending):
+    async def save(key, scope=None):
+        node.evict("__tag__:tag")
+        node.evict(key)
+        if ending == "error":
+            raise KeyError(key)
+        (scope or asyncio.current_task()).cancel()
+        await (trio if scope else asyncio).sleep(60)
+
+    async def in_trio(function, key):
+        with trio.CancelScope() as scope:
+            await function(key, scope)
+
+    with led() as (replica, node):
+        page = node.cached(key="page:{key}:{language}")(lambda key, language="en": 1)
+        replica.update(dict.fromkeys(["a", "b", "page:b:de", "other"], 1))
+        replica.set("tagged", 1, tags=["tag"])
+        for key, decorate in [("a", node.writes("{key}")), ("b", node.invalidates("{key}", page, tags=["tag"]))]:
+            with suppress(KeyError, asyncio.CancelledError):
+                trio.run(in_trio, decorate(save), key) if ending == "trio" else asyncio.run(decorate(save)(key))
+        assert node.wait_replicated(timeout=30).ok
+        assert set(replica) - {"__tag__:tag"} == {"other"}
+    assert not asked, "\n".join(asked)
+
+
+@pytest.mark.parametrize("name", ["cached", "cached_many", "aget_or_set", "writes", "invalidates"])
+def test_a_decorated_function_awaits_the_disk(tmp_path, name):
+    with Node(listen=None, path=tmp_path, durability="safe") as node:
+        state, loops = assembly_of(node).state, []
+        wait = state.saved
+        state.saved = lambda: loops.append(event_loop()) or wait()
+        asyncio.run((node.cached(row) if name == "cached" else node_calls(node)[name])("key"))
+        assert loops == [None]
