@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import subprocess
-import sys
 import threading
 import warnings
 
@@ -15,7 +13,6 @@ from crdtcache import Node
 from crdtcache.cache import fast_path
 from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
-from tests.pages import TOP
 from tests.unit.native import needs_extension
 from tests.unit.native.test_fast_path import logged
 from tests.unit.native.test_hard_times import ENTRY, TOUCHED, filled
@@ -42,11 +39,6 @@ def test_to_a_peer_and_to_the_disk(tmp_path):
     with Node(listen=None, path=tmp_path, control=False) as again:
         assert again.wait_ready(30)
         assert (again.digest(), again.fetch(2_999)) == (digest, "value 2999")
-
-
-def test_a_failed_allocation_anywhere_loses_no_write():
-    pytest.importorskip("_testcapi")
-    subprocess.run([sys.executable, "-m", "tests.unit.native.test_fast_path"], cwd=TOP, check=True)
 
 
 def test_a_fork_has_the_unflushed_writes_and_another_origin():

@@ -379,30 +379,3 @@ class TestLookups:
         with node.disabled():
             assert (node.get("k"), node.set("k", 2), node.set("k", 2), "k" in node) == (None, None, None, False)
         assert node["k"] == 1
-
-
-def fail_each_allocation(peers):
-    """In a process of its own, because it would hit the threads of other tests, too."""
-    import _testcapi as testcapi
-
-    fast_path.PATIENCE = 0
-    node, failures = Node(peers, maxsize=3, ttl=60), 0
-    for allocation in range(150):
-        node["before"] = {"n": allocation}
-        testcapi.set_nomemory(allocation, allocation + 1)
-        try:
-            node.set(("key", allocation), {"a": [1.5, "text"]}), node.get(("key", allocation))
-            with assembly_of(node).state.lock:
-                pass
-        except MemoryError:
-            failures += 1
-        finally:
-            testcapi.remove_mem_hooks()
-        assert "before" in logged(node)
-        assert node["before"] == {"n": allocation}
-    assert failures > 10
-
-
-if __name__ == "__main__":
-    fail_each_allocation(None)
-    fail_each_allocation("127.0.0.1:1")

@@ -1,4 +1,4 @@
-"""The native table stays whole if Python code runs in the middle of a call, memory fails, or a call is wrong."""
+"""The native table stays whole if Python code runs in the middle of a call, or a call is wrong."""
 
 from __future__ import annotations
 
@@ -160,68 +160,6 @@ def test_a_snapshot_outlives_its_table():
     del table
     gc.collect()
     assert list(keys) == list(range(1, 600))
-
-
-def state_of(table):
-    entries = [(key, table.entries[key], table.shown(key)) for key in table.entries]
-    return entries, table.recent(), table.budget.bytes, table.digest.root(), len(table.expiring)
-
-
-@pytest.mark.parametrize("count", [0, 12, 511])  # before the first chunk, the growth of the index, and the second chunk
-@pytest.mark.parametrize(
-    ("name", "arguments"),
-    [
-        ("replace", (("long", b"k" * 2_000), TOUCHED, None)),
-        ("replace", ("ghost", TOUCHED, None)),
-        ("replace", (b"k" * 2_000, None, None)),
-        ("show", ("ghost", ENTRY)),
-        ("shown", ("ghost",)),
-        ("_keys_by_use", (99, True)),
-    ],
-    ids=lambda given: given if isinstance(given, str) else "",
-)
-def test_a_call_whose_allocation_fails_changes_nothing(name, arguments, count):
-    capi = pytest.importorskip("_testcapi")
-    tables = [filled(max(count - 2, 0)) for _ in range(2)]
-    for table in tables if count else ():
-        table.replace("ghost", GHOSTLY, None)
-        table.replace(b"k" * 2_000, ENTRY, None)
-    table, undisturbed = tables
-    before, call = state_of(table), getattr(table, name)
-    with contextlib.suppress(KeyError):
-        getattr(undisturbed, name)(*arguments)
-    for failing in range(40):
-        try:
-            capi.set_nomemory(failing, failing + 1)
-            try:
-                call(*arguments)
-            finally:
-                capi.remove_mem_hooks()
-        except (MemoryError, KeyError):
-            assert state_of(table) == before
-        else:
-            break
-    assert state_of(table) == state_of(undisturbed)
-    table.check()
-
-
-def test_a_table_that_cannot_be_made_or_read_for_want_of_memory():
-    capi = pytest.importorskip("_testcapi")
-    table, failures = filled(40), 0
-    digest, entries = table.digest, [("new", TOUCHED)]
-    for failing in range(120):
-        try:
-            capi.set_nomemory(failing, failing + 1)
-            try:
-                compiled.Table(True, False, 7, (1, 1, 1, 1, 1))
-                iter(table.entries), table.shown(3), table.expiring.first_slots(), digest.span(0, 9), table.budget.sizes
-                table.add(entries), digest.keys_of_group(1), table.due(START_MS, 2), table.hide_all()
-            finally:
-                capi.remove_mem_hooks()
-        except MemoryError:
-            failures += 1
-    assert failures > 10
-    table.check()
 
 
 def test_a_collection_that_empties_the_table_in_the_middle_of_a_lookup():

@@ -170,6 +170,7 @@ def test_a_file_of_another_layout_is_not_read(caplog):
     with pytest.raises(ValueError, match="another release"):
         compiled.MirrorReader(other, Packed, None, None)
     host.follower.use_mirror(None)
+    shared_memory._warn_of_no_mirror.cache_clear()  # a process logs each cause once
     shared_memory._open(host.follower, other)
     assert host.follower.mirror is None
     assert "the shared memory cannot be mapped" in caplog.text
