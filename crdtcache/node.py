@@ -114,8 +114,10 @@ D = TypeVar("D")
 
 log = logging.getLogger("crdtcache")
 
-CLOSE_S = 10.0  # for the handover of entries to a peer; nearly always some ms
-_REQUIRED = object()  # `pop` without a default; MISSING may be one
+#: The default time that `close` has to hand the entries to a peer. It nearly always takes a few ms.
+CLOSE_S = 10.0
+#: Marks a `pop` without a default. MISSING cannot serve for that, because callers may pass it as the default.
+_REQUIRED = object()
 
 
 class Node(MutableMapping[K, V]):
@@ -341,13 +343,15 @@ class Node(MutableMapping[K, V]):
         countdown = state.countdown
         countdown.until_sample = left = countdown.until_sample - 1
         if left <= 0:
-            # A sample needs the outcome. So the lookup begins again, with a countdown that lets it pass.
+            # This lookup is sampled for the hot keys, which must know whether it hits. So raise the countdown, make the
+            # lookup by a nested call, and record its outcome.
             countdown.until_sample = self._reader.hot_keys.mean_gap + 1
             found = Node.get(cast("Node[K, object]", self), key, MISSING)
             self._reader.sample(key, hit=found is not MISSING)
             return default if found is MISSING else found
         try:
-            entry: Entry | None = state.young[key]  # half the time of its `get`
+            # Indexing takes half the time of `dict.get`.
+            entry: Entry | None = state.young[key]
         except KeyError:
             entry = None
         if entry is None:
@@ -760,7 +764,8 @@ class Node(MutableMapping[K, V]):
         began = self._lifecycle.driver is None
         self._flights.background.is_open = True
         self._lifecycle.start(seconds(timeout))
-        if began:  # a thread watches it: one for each start, not for each call
+        # This may start a watching thread, so it is skipped if the node was already running.
+        if began:
             close_in_supervisor(self._lifecycle)
         return self
 
@@ -780,7 +785,8 @@ class Node(MutableMapping[K, V]):
         >>> node["a"]
         1
         """
-        inside = self._lifecycle.inside  # a finalizer, or a postponed call
+        # Whether this is the node's own network thread, as in a finalizer or a postponed call.
+        inside = self._lifecycle.inside
         if not inside:
             refuse_loop("close()", "await node.aclose()")
         if self._state.interrupts():  # the network thread needs the lock that the change holds
@@ -809,7 +815,10 @@ class Node(MutableMapping[K, V]):
 
     @contextmanager
     def _ending_watches(self, handlers_s: float = 0.0) -> Iterator[None]:
-        """End the watches and the thread of the handlers after the block; it may take `handlers_s` with the block."""
+        """After the block, end the watches and the handlers' thread.
+
+        The wait for that thread ends `handlers_s` seconds after the block began.
+        """
         end = time.monotonic() + handlers_s
         try:
             yield
@@ -828,7 +837,7 @@ class Node(MutableMapping[K, V]):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
         end = time.monotonic() + CLOSE_S
-        # Also inside a loop, a notebook's: it waits for threads, not for the network.
+        # Unlike `close`, this is allowed in an event loop, such as a notebook's. It waits only for other threads.
         if self._lifecycle.end_block() and self._close_last():
             self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
 

@@ -49,7 +49,7 @@ class Call(Execution):
         self._plain = plain
 
     def calls(self, produce: functools.partial[Any]) -> list[Arguments]:
-        """The arguments from which each key is made."""
+        """For each key of this call, the arguments that make it. A batch has one set for each id."""
         return [(produce.args, produce.keywords)]
 
     def steps(self, found: Sequence[object] | None) -> Steps:
@@ -147,7 +147,10 @@ class Call(Execution):
     # ---- other callers -----------------------------------------------------------------------------------------------
 
     def _may_wait(self) -> bool:
-        """A signal handler or finalizer may not wait if its thread holds a lock: the others need it to go on."""
+        """Whether this caller may wait for others.
+
+        A signal handler or finalizer may not if the interrupted code holds a lock that they need.
+        """
         return not (self._cache.interrupts() or Flights.interrupts())
 
     def _lead_or_join(self, loads: list[Load]) -> tuple[list[Load], list[Load]]:
@@ -221,7 +224,8 @@ class Call(Execution):
         loads = self._still_needed(loads)
         shared = [load for load in loads if not load.is_private]
         if may_wait and (yield from cluster_single_flight.fetch(cache, name, shared, took_s)):
-            yield from self._prefetch(loads)  # the tags of the values that have arrived
+            # The values that have arrived may have tags, whose entries a follower must fetch too.
+            yield from self._prefetch(loads)
             loads = self._still_needed(loads)
             for load in {*shared} - {*loads}:
                 cache.usage.note_fetch(load.key)

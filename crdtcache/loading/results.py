@@ -84,11 +84,11 @@ class Rule(NamedTuple):
 
 
 class Load:
-    """One key that one caller needs. Most loads are plain misses, so their fields begin as those of the class."""
+    """The state of one key during one call. The defaults are class attributes, which keeps a plain miss cheap."""
 
     #: The caller's value, once it has one.
     value: Any = MISSING
-    #: The marks of that value. Before, those that the tags had when the function began.
+    #: The marks of that value. While the function runs, the versions that its tags had at the start.
     marks: Marks = ()
     #: When that value, and each result that is built from it, expires at the latest, in Unix ms. It is the end of the
     #: `source_lag` for a value from within one, and 0 for a stale value. An ordinary TTL sets no such limit.
@@ -108,7 +108,7 @@ class Load:
     is_doubted = False
     #: Whether the caller runs the function without waiting for any other.
     is_alone = False
-    #: The flight that the caller leads, or waits for. Its own result ends it in either case.
+    #: The flight that the caller leads or waits for. A waiter that gives up and loads by itself also ends it.
     flight: Flight | None = None
     leads = False
     #: When the caller first joined the flight of another one.
@@ -139,8 +139,8 @@ class Load:
 def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool = False) -> None:
     """Store the value of `load` unless it is outdated, and prepare copies for the callers that wait.
 
-    If it is not to be stored, only `refresh` deletes the former value: that would invalidate other regions too.
-    `is_guess`: as in `Loads.put_loaded`.
+    If the result is not to be stored, the former value stays, because a delete would reach other regions too. Only an
+    explicit `refresh` deletes it. `is_guess` is passed on to `Loads.put_loaded`.
     """
     key, result, flight = load.key, load.value, load.flight
     try:
@@ -192,7 +192,8 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool
     except NotSaved:
         with suppress_not_saved(cache, rule.name):
             raise
-    if flight is not None and flight.shared:  # also if the key has changed: the callers began to wait before that
+    # Waiters get the value even if the key has changed during the run, because their calls began before that.
+    if flight is not None and flight.shared:
         flight.read = functools.partial(cache.reader.open, stored, key)
 
 
@@ -210,7 +211,10 @@ def store_natively(cache: Loads, rule: Rule, load: Load) -> bool:
 
 
 def _refuse(cache: Loads, rule: Rule, load: Load, error: Exception) -> None:
-    """Only the log has `error`, which may quote data. `status()` may be public."""
+    """Report a result that cannot be stored.
+
+    `error` may quote data, so only the log gets it. `status()`, which may be public, gets a general reason.
+    """
     cache.not_stored(rule.name, load.key, error)
     why = "is too large" if isinstance(error, ValueTooLarge) else "cannot be encoded"
     fault = "ttl= or cache_if= fails" if isinstance(error, ConfigError) else f"a {type(load.value).__name__} {why}"
@@ -232,7 +236,10 @@ def remove(cache: Loads, keys: list[Hashable], *, keep_stale: bool) -> bool:
 
 
 class suppress_not_saved:  # noqa: N801 - used as `contextlib.suppress` is
-    """The function `name` has succeeded. If the disk does not take the change, only log that, or it would run again."""
+    """Logs and suppresses `NotSaved`, which says that a change of the cache has not reached the disk.
+
+    The user's function `name` has already succeeded, and an error could make its caller run it again.
+    """
 
     __slots__ = ("_cache", "_name")
 
@@ -258,7 +265,7 @@ def source(default_or_factory: object, loader: Callable[[Any], object] | None, k
 
 
 def plainly(produce: Callable[[], Any]) -> Callable[[], Any]:
-    """`produce`, refused if it is async."""
+    """Wrap `produce` so that it raises TypeError if it returns an awaitable."""
 
     def plain() -> Any:
         value = produce()

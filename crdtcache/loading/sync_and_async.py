@@ -135,7 +135,8 @@ class Run:
 
     def _end(self, token: Token[tuple[Run, ...]]) -> None:
         self.ended = True
-        del self._produce  # a task that the function has started keeps this run alive, but not the arguments
+        # Free the arguments. A task that the function has started may keep this run alive through its context.
+        del self._produce
         try:  # noqa: SIM105 - `suppress` takes longer, and each miss comes here
             inside.reset(token)
         except ValueError:  # a coroutine that was dropped ends in another context

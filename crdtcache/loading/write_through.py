@@ -191,7 +191,7 @@ def _begin_at(
 
 
 def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
-    """If the reader of `key` is in another program, the entry that it has loaded gives the TTL and the tags."""
+    """The TTL and tags of the current entry of `key`. They stand in for those of a reader in another program."""
     ttl, tags = cache.loaded_with(key)
     rule, entry = Rule(f"the reader of {writer.name}", ttl), cache.reader.visible(key)
     return StoreOptions(rule, None if lacks_marks(entry) else tags, cache.was_loaded_with_learned_tags(key))
@@ -239,7 +239,7 @@ def _written(function: Any, key: str | Callable[..., Hashable]) -> KeyOf:
 
 
 def _key_after(key_of: KeyOf, call: Call, begun: _Begun | None) -> Hashable:
-    """The key of a call that has ended. Its function may have taken the id out of its argument."""
+    """Make the key again after the call. If that fails, as when the id was removed, the earlier key is used."""
     try:
         return key_of(*call)
     except Exception:
@@ -285,7 +285,7 @@ class _Invalidations(NamedTuple):
     #: The cached functions that have parameters which this call lacks, each with the keys for all their values.
     variants: list[tuple[Cached[Any, Any], Variants]]
     tags: list[str]
-    #: The arguments of the call, which may name its transaction.
+    #: The arguments of the call. A session or ORM object among them leads to the caller's transaction.
     arguments: tuple[object, ...]
 
 
