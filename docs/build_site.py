@@ -1,7 +1,8 @@
 """Builds the manual as a site in build/site. It needs the extra `docs`, and fails on a warning.
 
 The pages are the repository's own Markdown files, copied with their folders so that every link stays right. Notebooks
-and linked source files become pages, too. The reference is made from the docstrings of the public names.
+and linked source files become pages, too. The reference is made from the docstrings of the names in
+reference.toml.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 import griffe
-
-import crdtcache
 
 TOP = Path(__file__).resolve().parent.parent
 BUILD = TOP / "build"
@@ -26,22 +27,31 @@ PAGES = BUILD / "pages"
 
 _LINK = re.compile(r'(\]\(|src=")(?!\w+:|#)([^)"#]+)')
 _LANGUAGES = {".py": "python", ".toml": "toml", ".yml": "yaml", ".yaml": "yaml"}
-_REFERENCE = {
-    "Node": ["crdtcache.Node"],
-    "Other classes and functions": [
-        f"crdtcache.{name}" for name in crdtcache.__all__ if name[0] != "_" and name != "Node"
-    ],
-    "Testing": ["crdtcache.testing"],
-}
+_REFERENCE = tomllib.loads((TOP / "docs" / "reference.toml").read_text(encoding="utf-8"))
 
 
-class Doctests(griffe.Extension):
-    """Shows the examples in docstrings as code. Markdown would take `>>>` for a quotation."""
+class ForUsers(griffe.Extension):
+    """Prepares the package for the reference. Griffe calls these methods while it reads the source."""
 
     def on_instance(self, *, obj: griffe.Object, **_: Any) -> None:
-        """Griffe calls this for each object that it finds."""
+        """Drop the design decisions of a docstring, and fence its examples, which Markdown takes for quotations."""
         if obj.docstring is not None:
-            obj.docstring.value = re.sub(r"(?m)^>>> .*(?:\n.+)*", r"```pycon\n\g<0>\n```", obj.docstring.value)
+            text = re.sub(r"(?m)^Decision: .*(?:\n.+)*", "", obj.docstring.value)
+            obj.docstring.value = re.sub(r"(?m)^>>> .*(?:\n.+)*", r"```pycon\n\g<0>\n```", text)
+
+    def on_attribute_instance(self, *, attr: griffe.Attribute, **_: Any) -> None:
+        """Use the comment above a field as its docstring, as for the fields of `Tuning`."""
+        if attr.docstring is None and attr.lineno:
+            above = map(str.strip, reversed(attr.module.lines[: attr.lineno - 1]))
+            if comment := [line.lstrip("#: ") for line in takewhile(lambda line: line.startswith("#"), above)]:
+                attr.docstring = griffe.Docstring("\n".join(reversed(comment)), parent=attr)
+
+    def on_package(self, *, pkg: griffe.Module, **_: Any) -> None:
+        """Remove the members and constructors that only the package uses."""
+        for name in [*_REFERENCE["internal"], *(f"{name}.__init__" for name in _REFERENCE["returned"])]:
+            path, member = name.rsplit(".", 1)
+            owner = pkg[path]
+            (owner.final_target if owner.is_alias else owner).members.pop(member, None)
 
 
 def copy_page(source: Path) -> None:
@@ -100,18 +110,17 @@ def navigation() -> str:
         topic.capitalize(): re.findall(r"\[(.+?)\]\((.+?)\)", links)
         for topic, links in re.findall(r"(?m)^\| (.+?) \| (\[.+) \|$", table)
     }
-    topics["Reference"] = [(title, reference_page(title)) for title in _REFERENCE]
+    topics["Reference"] = [(title, reference_page(title)) for title in _REFERENCE["pages"]]
     sections = [{topic: [{title: page} for title, page in pages]} for topic, pages in topics.items()]
     return json.dumps([{"Overview": "README.md"}, *sections], separators=(", ", " = "))  # that is TOML
 
 
 def reference_page(title: str) -> str:
     """Write a page of the reference. Returns its path in the site."""
-    page = PAGES / "reference" / f"{title.split(maxsplit=1)[0].lower()}.md"
+    page = PAGES / "reference" / f"{title.split(maxsplit=1)[0].rstrip(',').lower()}.md"
     page.parent.mkdir(exist_ok=True)
-    page.write_text(
-        "\n\n".join([f"# {title}", *(f"::: {name}" for name in _REFERENCE[title])]) + "\n", encoding="utf-8"
-    )
+    entries = (f"::: crdtcache.{name}" for name in _REFERENCE["pages"][title])
+    page.write_text("\n\n".join([f"# {title}", *entries]) + "\n", encoding="utf-8")
     return page.relative_to(PAGES).as_posix()
 
 
@@ -119,6 +128,7 @@ def main() -> int:
     """Build the site. Returns the exit status."""
     shutil.rmtree(PAGES, ignore_errors=True)
     copy_page(TOP / "README.md")
+    copy_page(TOP / "docs" / "site.css")
     settings = (TOP / "docs" / "zensical.toml").read_text(encoding="utf-8")
     (BUILD / "zensical.toml").write_text(settings.replace("nav = []", f"nav = {navigation()}"), encoding="utf-8")
     status = subprocess.call([sys.executable, "-m", "zensical", "build", "--clean", "--strict"], cwd=BUILD)

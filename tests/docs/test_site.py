@@ -1,0 +1,52 @@
+"""The reference of the site, as docs/reference.toml lists it, covers all that is public and nothing else."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import re
+import tomllib
+from operator import attrgetter
+
+import crdtcache
+import crdtcache.testing
+from tests.pages import PAGES, TOP
+
+REFERENCE = tomllib.loads((TOP / "docs" / "reference.toml").read_text(encoding="utf-8"))
+LISTED = [name for names in REFERENCE["pages"].values() for name in names]
+MANUAL = "\n".join(text for page, text in PAGES.items() if page.startswith("docs/"))
+EXPORTED = [name for name in crdtcache.__all__ if not name.startswith("_")]
+
+
+def test_each_exported_name_is_listed_once():
+    assert sorted(name for name in LISTED if not name.startswith("contrib.")) == sorted([*EXPORTED, "testing"])
+
+
+def test_the_listed_adapters_are_those_that_the_manual_or_an_entry_point_names():
+    project = tomllib.loads((TOP / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    named = re.findall(r"\bcrdtcache\.(contrib\.(?:bridge\.)?\w+)", MANUAL + str(project["entry-points"]))
+    modules = {name for name in named if (TOP / "crdtcache" / f"{name.replace('.', '/')}.py").exists()}
+    returned = {name.rpartition(".")[0] for name in REFERENCE["returned"] if "." in name}
+    assert {name for name in LISTED if name.startswith("contrib.")} == modules | returned
+
+
+def test_each_member_of_an_exported_class_is_offered_to_users_or_listed_as_internal():
+    """A member is offered if it is a field, or if the manual or a docstring shows it as code."""
+    unexplained = []
+    for name in [*EXPORTED, *(f"testing.{name}" for name in crdtcache.testing.__all__)]:
+        cls = attrgetter(name)(crdtcache)
+        if not inspect.isclass(cls):
+            continue
+        fields = cls.__dataclass_fields__ if dataclasses.is_dataclass(cls) else getattr(cls, "_fields", ())
+        for member, value in vars(cls).items():
+            if member.startswith("_") or member in fields or f"{name}.{member}" in REFERENCE["internal"]:
+                continue
+            if not re.search(rf"[`.]{member}\b", f"{cls.__doc__} {value.__doc__} {MANUAL}"):
+                unexplained.append(f"{name}.{member}")
+    assert unexplained == []
+
+
+def test_each_internal_member_exists_and_is_not_in_the_manual():
+    for name in REFERENCE["internal"]:
+        assert attrgetter(name)(crdtcache) is not None
+        assert name not in MANUAL
