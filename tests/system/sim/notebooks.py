@@ -1,14 +1,13 @@
 """Executes the notebooks: `python -m tests.system.sim.notebooks` writes them again with their pictures, for a commit.
 
-No times are written and the runs are functions of their seeds, so that a notebook whose pictures have not changed does
-not change. Names as arguments select notebooks. Needs `pip install -e '.[notebooks]'`.
+A simulated run depends only on its seed, so its notebook changes only if the code behaves differently. Record those
+with real nodes on an idle machine. Names as arguments select notebooks. Needs `pip install -e '.[notebooks]'`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import nbformat
@@ -23,6 +22,7 @@ METADATA = {
 
 
 COVERS = {
+    "a_slow_function": "Step 1",
     "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
     "a_slow_link": "still served",
@@ -64,8 +64,8 @@ def executed(path: Path) -> nbformat.NotebookNode:
 
 
 if __name__ == "__main__":
-    chosen = [path for path in NOTEBOOKS if path.stem in sys.argv[1:]] or NOTEBOOKS
-    with ThreadPoolExecutor(2) as pool:
-        for path, notebook in zip(chosen, pool.map(executed, chosen), strict=True):
-            nbformat.write(notebook, path)
-            (path.parent / "pictures" / f"{path.stem}.svg").write_text(cover(path, notebook) + "\n")
+    # They run one at a time, so that no simulation slows down the real nodes of another notebook.
+    for path in [TOP / f"notebooks/{name}.ipynb" for name in sys.argv[1:]] or NOTEBOOKS:
+        notebook = executed(path)
+        nbformat.write(notebook, path)
+        (path.parent / "pictures" / f"{path.stem}.svg").write_text(cover(path, notebook) + "\n")
