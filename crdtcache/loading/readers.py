@@ -42,9 +42,9 @@ class Readers:
     def add(self, function: C) -> C:
         """Note a cached function, and return it."""
         number = id(function)
-        self._functions[number] = reference = weakref.ref(function, lambda _: self._functions.pop(number, None))
+        self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
         self._names_tags = {}
-        loader = function._loader  # noqa: SLF001
+        loader, reference = function._loader, weakref.ref(function)  # noqa: SLF001
         loader.learns_tags = lambda: (reader := reference()) is not None and self.learns_tags(reader)
         loader.check_saves(on=True)  # the first hit searches the code, when the functions that it names exist
         return function
