@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from crdtcache.core.entry import Version
+from crdtcache.core.inbox import Inbox
 from crdtcache.core.report import Report
 from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.core.spread.reminders import Reminders
@@ -38,3 +39,9 @@ def c8_no_first_pull() -> list[Patch]:
     """C8: a joiner that lacks many origins waits for a session, and sends no pull that would start one."""
     active = Gaps._active  # noqa: SLF001 - a planted bug reaches inside
     return [Patch(Gaps, "_active", lambda self: [(origin, gap) for origin, gap in active(self) if gap.lo != 0])]
+
+
+@bug("aged-cluster")
+def c8_each_origin_pulled() -> list[Patch]:
+    """C8: a peer answers each pull of a joiner, however many former processes that one lacks."""
+    return [Patch(Inbox, "_lacks_many", lambda *_: False)]

@@ -14,7 +14,26 @@ from sim.checks.verdicts import Verdicts
 from sim.engine.adapter import SimNode
 from sim.engine.timeline import MS
 
-__all__ = ["UPKEEP", "FrameAge", "Readable", "Stalled", "StaysForgotten"]
+__all__ = ["UPKEEP", "FewPulls", "FrameAge", "Readable", "Stalled", "StaysForgotten"]
+
+
+class FewPulls(Check):
+    """C8: the pulls of a process do not grow with the number of former processes.
+
+    It holds in `aged-cluster`, where restarts are the only faults. Lost frames and cuts need any number of pulls.
+    """
+
+    name = "C8"
+
+    def sample(self) -> None:
+        """Allow one batch of pulls for former processes, and one pull of each member's writes from each member."""
+        plan, nodes = self.world.plan, self.world.nodes
+        if plan.scenario != "aged-cluster":
+            return
+        most = plan.thresholds["fills"] + len(nodes) ** 2
+        for node in nodes:
+            if node.replica is not None and (pulls := node.replica.report.stats()["pulls"]) > most:
+                raise self.fail(f"has sent {pulls} pulls since its start; the limit is {most}", node=node.index)
 
 
 class FrameAge(Check):
@@ -132,4 +151,4 @@ class StaysForgotten(Check):
         )
 
 
-UPKEEP: tuple[type[Check], ...] = (FrameAge, Readable, Stalled, StaysForgotten, Verdicts)
+UPKEEP: tuple[type[Check], ...] = (FewPulls, FrameAge, Readable, Stalled, StaysForgotten, Verdicts)

@@ -72,3 +72,10 @@ def test_a_checkout_without_the_history_says_so(monkeypatch):
     monkeypatch.setitem(releases.RELEASES, "9.9", "f" * 40)
     with pytest.raises(releases.NoHistory, match="git fetch --unshallow"):
         releases.archive("9.9")
+
+
+@pytest.mark.slow
+def test_the_simulator_finds_that_a_joiner_of_0_4_0_pulls_each_former_process():
+    plan = find("aged-cluster").draw(0, None)
+    machines = tuple(replace(machine, release="0.4.0", upgrade_ms=plan.calm_ms) for machine in plan.machines)
+    assert run(plan.but(machines=machines)).violation.invariant == "C8"

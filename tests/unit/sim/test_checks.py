@@ -40,7 +40,7 @@ from sim.checks.safety import (
 )
 from sim.checks.slow_links import CatchesUp, CrossesOnce, NotStale
 from sim.checks.touches import Touched
-from sim.checks.upkeep import FrameAge, Readable, Stalled, StaysForgotten
+from sim.checks.upkeep import FewPulls, FrameAge, Readable, Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.checks.verdicts import Verdicts, bound_ms
 from sim.engine.plan import Fault, Op
@@ -614,6 +614,15 @@ def test_a_session_that_outlives_its_confirmed_delete(world):
     check(world, LoggedOut).returned(wait)
     world.nodes[1].replica.operations.put(CONFIRMED, "user", 0, world.nodes[1].reading())
     expect("J12", check(world, LoggedOut).returned, wait)
+
+
+def test_a_joiner_that_pulls_each_former_process(world):
+    world.plan = world.plan.but(scenario="aged-cluster", thresholds={"fills": 3})
+    counts = world.nodes[0].replica._state.counts
+    counts["pulls"] = 7
+    check(world, FewPulls).sample()
+    counts["pulls"] = 8
+    expect("C8", check(world, FewPulls).sample)
 
 
 def test_every_check_is_made_to_fail_here():
