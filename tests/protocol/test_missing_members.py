@@ -42,3 +42,27 @@ def test_a_full_cache_keeps_an_expired_session_that_a_missing_member_extends() -
     assert world["a"].report.stats()["evicted"]
     world.calm()
     assert all("session" in world.visible(name) for name in "abc")
+
+
+def test_expired_values_that_wait_for_killed_members_evict_no_live_value() -> None:
+    world = World("ab", tuning=TUNING, max_bytes=600_000)
+    world.link_all()
+    for key in PAGES:
+        world.put("a", key, "x" * 3_000)
+    seen = []
+    for turn in range(8):
+        world.add(spot := f"spot{turn}")
+        world.calm()
+        seen += (keys := [f"session:{turn}:{number}" for number in range(25)])
+        for key in keys:
+            world.put("a", key, "x" * 3_000, ttl_ms=500)
+        world.carry()
+        world.cut_off(spot)
+        del world.nodes[spot]
+        world.run(1_000, 20)
+        world.put("a", f"unseen:{turn}", "x", ttl_ms=100)
+        world.run(1_000, 20)
+    for name, replica in world.nodes.items():
+        assert all(world.get(name, key) for key in PAGES)
+        assert sorted(replica.map.expired_entries.overdue) == sorted(seen)
+        assert replica.table.budget.bytes <= 600_000
