@@ -33,6 +33,7 @@ class Case(NamedTuple):
     together: bool = False  # all threads write in each phase; otherwise they take turns
     shares: bool = False  # the replica is a process of its own, and the writer reads each value from it
     bytes_per_s: float = BYTES_PER_S
+    maxsize: int | None = None
 
 
 SHIFTING = (16_000, 3_000, 300_000, 1_000, 60_000)
@@ -43,6 +44,8 @@ CASES = {
     "together": Case(SHIFTING, threads=4, joins=True, together=True),
     "burst": Case(SHIFTING, threads=4, joins=True, bytes_per_s=float("inf")),
     "small": Case((200, 60_000, 60_000)),
+    "small-join": Case((200, 60_000, 60_000), threads=4, joins=True),
+    "few-small": Case((200, 60_000, 60_000), threads=4, joins=True, maxsize=50_000),  # as the defaults, at 128 MB
     "process": Case(SHIFTING, shares=True),
 }
 
@@ -81,7 +84,7 @@ def write(cache: Node, case: Case, phase: int, max_bytes: int, part: int = 0, pa
 
 
 def full_peer(pipe, case: Case, max_bytes: int) -> None:
-    with Node(listen="127.0.0.1:0", max_bytes=max_bytes, control=False) as cache:
+    with Node(listen="127.0.0.1:0", max_bytes=max_bytes, maxsize=case.maxsize, control=False) as cache:
         write(cache, case, 0, max_bytes)
         pipe.send(cache.status()["address"])
         pipe.recv()
@@ -89,7 +92,7 @@ def full_peer(pipe, case: Case, max_bytes: int) -> None:
 
 def _growth(case: Case, max_bytes: int) -> Growth:
     logging.disable()
-    settings = {"listen": "127.0.0.1:0", "max_bytes": max_bytes, "maxsize": None, "control": False}
+    settings = {"listen": "127.0.0.1:0", "max_bytes": max_bytes, "maxsize": case.maxsize, "control": False}
     Node(**settings).start().close()  # for its imports
     with ExitStack() as stack:
         pid = os.getpid()
