@@ -135,7 +135,7 @@ class Call(Execution):
         """Give `load` the value that is here now: as its value if that is fresh, and else as its old one."""
         source, cache = self._source, self._cache
         value, marks, is_valid = cache.value_with_marks(load.key, found, self._shared.checked)
-        if source.rejects(load.key):
+        if value is not MISSING and source.rejects(load.key):
             return
         until_ms = cache.trusted_until_ms(load.key, marks, source.rule.lag_ms) if is_valid else inf
         if is_valid and not (source.renews and source.is_due(load.key)):
