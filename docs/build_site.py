@@ -47,7 +47,12 @@ class ForUsers(griffe.Extension):
                 attr.docstring = griffe.Docstring("\n".join(reversed(comment)), parent=attr)
 
     def on_package(self, *, pkg: griffe.Module, **_: Any) -> None:
-        """Remove the members and constructors that only the package uses."""
+        """Remove the names that a module does not export, and internal members and constructors."""
+        for names in _REFERENCE["pages"].values():
+            for module in (pkg[name] for name in names if pkg[name].is_module):
+                for name, member in list(module.members.items()):
+                    if not member.is_alias and not member.is_exported:
+                        del module.members[name]
         for name in [*_REFERENCE["internal"], *(f"{name}.__init__" for name in _REFERENCE["returned"])]:
             path, member = name.rsplit(".", 1)
             owner = pkg[path]
