@@ -20,11 +20,11 @@ class Freedom(Enum):
 
     MISS_EVICTED = "capacity.md: eviction is local, so a call that reads only memory may miss an evicted value"
     EVICT_NOTHING = "followers.md: `evict` concerns only this process, which need not have the value"
-    COUNT_INVALIDATED = "cached.md: an invalidated value stays in memory, where `len` and `delete` count it"
+    COUNT_INVALIDATED = "tags.md: an invalidated value stays in memory, where `len` and `delete` count it"
     COUNT_GUARD = "regions.md: the guard of a regional key counts as a value"
     DELETE_IN_DOUBT = "cached.md: `writes` and `put` delete the key if this process cannot know the tags"
     POP_ANY = "calls.md: `popitem` goes by the order of use on one node, and a tag is an entry too"
-    DISTRUST_RECENT = "cached.md: clocks differ, so a write just before a load may count as a change during it"
+    DISTRUST_RECENT = "tags.md: clocks differ, so a write just before a load may count as a change during it"
     TOUCH_EQUAL = "django.md: a `set` of the value that this thread has just read is a touch"
     RENEW_IN_CALLER = "renewals.md: after a renewal has stored nothing, the callers of that process take over"
     PAUSE_RENEWALS = "renewals.md: after a failure, a process serves old results for a while without a new attempt"
