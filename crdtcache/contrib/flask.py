@@ -136,7 +136,7 @@ class CrdtCache(Adapter, BaseCache):
 
     def has(self, key: Any) -> bool:
         """Whether `get` finds a value."""
-        return self._get(self._key(key), MISSING) is not MISSING
+        return (self._get_session if self._is_session(key) else self._get)(self._key(key), MISSING) is not MISSING
 
     def set(self, key: Any, value: Any, timeout: int | timedelta | None = None) -> bool:
         """Store `value` for `timeout` seconds; whether that was done."""

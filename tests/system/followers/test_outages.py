@@ -40,6 +40,9 @@ def test_an_adapter_waits_for_any_key_and_then_misses_or_raises(host):
         for call in (strict.get, strict.has, strict.get_many, strict.inc, lambda key: strict.add(key, "new")):
             with pytest.raises(NoAnswer):
                 call("visitor")
+        for call in (brief.get, brief.has):
+            with pytest.raises(NoAnswer):
+                call("session:1")
         threading.Timer(0.3, replica.process.send_signal, [signal.SIGCONT]).start()
         assert usual.get("visitor") == strict.get("visitor") == "Ada"
         assert strict.get("nobody") is None
