@@ -78,3 +78,17 @@ def test_a_follower_does_not_shorten_a_tag_that_was_extended_meanwhile():
         )
         assert follower.wait_replicated(to="region", timeout=20)
         assert replica.ttl("__tag__:team") > 30 * DAY
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_follower_does_not_take_a_counter_for_a_value_that_was_written_through():
+    with led() as (replica, node):
+
+        @node.cached(key="{key}")
+        def load(key):
+            node.add_tags("tag")
+            return "loaded"
+
+        replica.incr("visits")
+        replica.incr("visits")
+        assert (load("other"), load("visits")) == ("loaded", 2)
