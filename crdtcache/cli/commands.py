@@ -49,7 +49,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _named_socket(text: str) -> Path:
-    """The value of the deprecated `--control`."""
+    """Parse the socket path of `--control`, and warn that the option is deprecated."""
     with warnings.catch_warnings():
         if not sys.warnoptions:  # Python would hide this category from the user of a command
             warnings.simplefilter("always", DeprecationWarning)
@@ -59,7 +59,7 @@ def _named_socket(text: str) -> Path:
 
 
 class _Version(argparse.Action):
-    """Prints one line, which the action of argparse would wrap."""
+    """Prints `--version` on one line. The built-in action of argparse would wrap it."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
         from crdtcache.native import describe
@@ -119,7 +119,7 @@ def _add_asking(commands: _Commands) -> None:
     def command(
         name: str, text: str, run: Callable[[argparse.Namespace], int], node: str = ""
     ) -> argparse.ArgumentParser:
-        """`node`: which nodes are asked if `--node` is not given; "" if it cannot be given."""
+        """Add a subcommand that queries nodes. `node` describes the default of `--node`; "" omits that option."""
         parser = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         parser.add_argument(
             "--cluster",
@@ -275,7 +275,7 @@ def _get(options: argparse.Namespace) -> int:
             answer = ask(do="get", key=key)
         if answer["found"]:
             if isinstance(answer["value"], str) and not (options.json or sys.stdout.isatty()):
-                sys.stdout.write(answer["value"] + "\n")  # a file or a program gets the text itself
+                sys.stdout.write(answer["value"] + "\n")  # redirected output is not escaped, unlike a terminal's
                 sys.stdout.flush()
             else:
                 _print(options, answer, text_of(answer["value"]))
@@ -293,7 +293,7 @@ def _set(options: argparse.Namespace, ask: _Ask) -> int:
     _print(options, answer, answer["version"])
     _name_similar(ask, _key(options))
     if value in ("true", "false", "null"):
-        # Python counts every such text as true, so a flag that is "false" would be on.
+        # Warn that the word was stored as text. Python counts the text "false" as true, so such a flag would be on.
         hint = f"stored the text {value!r}, which Python counts as true; for the value {value}, add --json-value\n"
         sys.stderr.write(hint)
     return 0

@@ -20,7 +20,7 @@ from crdtcache.usage.host_table import host_table, size_text
 
 
 def prepare_output() -> None:
-    """Let every line be printed, whatever the output of this process is."""
+    """Make printing safe even if stdout or stderr is closed, or its encoding lacks a character."""
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # a process manager has closed it
             setattr(sys, name, Path(os.devnull).open("w", encoding="utf-8"))  # noqa: SIM115 - until the process ends
@@ -29,13 +29,13 @@ def prepare_output() -> None:
 
 
 def write_lines(out: TextIO, lines: Iterable[str]) -> None:
-    """Write each of `lines` as one harmless line."""
+    """Write `lines` with their control characters escaped, so that no key or value can steer the terminal."""
     out.write("".join(f"{harmless(line)}\n" for line in lines))
     out.flush()
 
 
 def text_of(value: object) -> str:
-    r"""Text as it is. Anything else as JSON, and so is text that would steer a terminal: `--json-key` takes that form.
+    r"""Format a key or value for printing: plain text as it is, all else as the JSON that `--json-key` accepts.
 
     >>> print(text_of("caf\xe9"), text_of("caf\xe9\n\x1b[2J"), text_of(["a", 1]))
     café "café\n\u001b[2J" ["a", 1]
@@ -63,7 +63,7 @@ def _count(number: int, what: str) -> str:
 
 
 def _size(status: dict[str, Any]) -> str:
-    """The size of a node. Some of its entries may have no value here."""
+    """Describe a node's keys and megabytes. Entries without a value, such as evicted ones, are counted apart."""
     keys, more = _count(status["keys"], "key"), status["stats"]["visible"] - status["keys"]
     if more > 0:
         keys += f" (and {more} evicted, expired or parts of counters)"

@@ -10,7 +10,8 @@ One worker is its deputy. That one logs for it, calls `peers=`, and runs its sha
 Decision: no idle timer. With one, two test runs shared a cache. And a quiet site lost its cache after a reload, because
 Django attaches only at the first use.
 
-Workers of earlier releases start `main` after an upgrade in place. So its order and the calls here only gain fields.
+After an upgrade in place, running workers of an earlier release start this release's `main`. So its argument `order`
+and the calls of workers may gain fields, but must never lose one.
 """
 
 from __future__ import annotations
@@ -47,15 +48,22 @@ from crdtcache.process.socket_folder import listen_at
 from crdtcache.process.wait import await_until
 
 _REVIEW_S: Final = 0.25
-_STEADY_S: Final = 1.0  # the interval of reviews while a ready replica has workers; a leaving one triggers a review
+# How often a ready replica with workers checks whether it is still needed. It also checks whenever a worker leaves.
+_STEADY_S: Final = 1.0
 # How long the replica goes on serving after SIGTERM. systemd signals all processes at once, and workers must finish
 # their requests.
 _DRAIN_S: Final = 30.0
-_REPLACE_S: Final = 2.0  # the replica is replaced when no worker has had its settings for this long
+# When no worker has had this replica's settings for this long, as after a reload, a new replica replaces it.
+_REPLACE_S: Final = 2.0
 _WAKE_S: Final = 10.0  # how long the worker that woke a resting replica gets to connect again
-_RETIRE_S: Final = 100.0  # the budget of `Retirement`, which leaves a successor 30 s to start Python and be filled
-_UNSEEN_S: Final = 60.0  # a worker in another PID namespace counts as alive for this long after its connection
-_LONGEST_CLOSE_S: Final = 3_600.0  # the limit of a handover, during which new workers of the host wait
+# The time limit for handing over to a successor. `Retirement` gives three tenths of it, 30 s, to the phase in which the
+# successor starts Python and bootstraps.
+_RETIRE_S: Final = 100.0
+# A worker in another PID namespace cannot be checked by its pid, so it counts as alive for this long after it was last
+# connected.
+_UNSEEN_S: Final = 60.0
+# The most time that a closing worker can grant for the handover. New workers of the host must wait meanwhile.
+_LONGEST_CLOSE_S: Final = 3_600.0
 _EXIT_S: Final = 1.2  # the part of a closing worker's timeout that is reserved for saving and exiting
 _SEEDS_S: Final = 4.5  # how long to wait for a worker to call the function in `peers=`; a node allows 5 s
 
@@ -74,15 +82,16 @@ class _User(NamedTuple):
 
     fingerprint: str  # a hash of the release and the settings with which it would start a replica
     process: ProcessId
-    until_s: float = 0.0  # it counts as alive until then, even if it cannot be seen
+    # For a process whose pid is invisible from here: the time until which it is assumed to live.
+    until_s: float = 0.0
 
     @property
     def is_foreign(self) -> bool:
-        """Whether it runs in another PID namespace."""
+        """Whether the process runs in another PID namespace, such as another container, so its pid is invisible."""
         return bool(self.until_s)
 
     def lives(self) -> bool:
-        """Whether it counts as alive."""
+        """Whether the process still exists, or is assumed to because `until_s` has not passed."""
         return now() <= self.until_s or is_alive(self.process)
 
 
@@ -156,7 +165,9 @@ class ReplicaProcess:
 
     async def _serve(self) -> None:
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
-        if self._woken_s > -inf:  # the worker that woke it has its time to connect now, however long the start took
+        # Restart the `_WAKE_S` in which the worker that woke this replica must connect, so that a slow start does not
+        # use them up.
+        if self._woken_s > -inf:
             self._woken_s = now()
         while self._verdict is Verdict.SERVE:
             self._notify_workers()
@@ -174,7 +185,9 @@ class ReplicaProcess:
                 while path.exists() and self._drained_s == inf and any(map(is_alive, self._supervisors)):
                     with trio.move_on_after(_REVIEW_S):
                         await trio.lowlevel.wait_readable(listener)
-                        self._woken_s = now()  # that connection ends, and the worker comes again
+                        # Closing the listener drops the worker's connection. The worker reconnects once the node has
+                        # started.
+                        self._woken_s = now()
                         return True
         path.unlink(missing_ok=True)
         return False
@@ -186,7 +199,7 @@ class ReplicaProcess:
         path, end_s = self._roles.host_lock.handover_socket, now() + _DRAIN_S
         replica, state = self._roles.replica, assembly_of(self._node).state
         assert replica is not None
-        state.keep_house()  # finishes the clears
+        state.keep_house()  # finish pending clears, so that no cleared entry is sent
         with suppress(OSError), listen_at(path) as listener:  # a successor that has ended meanwhile takes nothing
             os.close(lock_file)
             while not await_readable([listener], _REVIEW_S):
@@ -216,13 +229,15 @@ class ReplicaProcess:
     # ---- who needs the replica ------------------------------------------------------------------------------------
 
     def _add_worker(self, number: int, fingerprint: str, process: ProcessId, supervisor: ProcessId | None) -> None:
-        if supervisor is not None and number not in self._workers:  # after a reload, it stands for the new settings
+        # A supervisor takes on the settings of its newest worker. So after a reload, it no longer keeps a replica with
+        # the old settings alive.
+        if supervisor is not None and number not in self._workers:
             self._supervisors[supervisor[0], supervisor[1]] = _User(fingerprint, (supervisor[0], supervisor[1]))
         process = process[0], process[1]
         self._workers[number] = _User(fingerprint, process, 0.0 if is_alive(process) else now() + _UNSEEN_S)
 
     def _followers(self) -> list[FollowerState]:
-        """The processes of this host that are connected and stay."""
+        """The connected followers on this host, except those that have announced that they are leaving."""
         followers = self._roles.upstream.followers.values()
         return [each for each in followers if each.same_host and each.identity is not None and each not in self._left]
 
@@ -256,7 +271,7 @@ class ReplicaProcess:
             self._verdict = Verdict.REST
 
     def _has_only_foreign_workers(self) -> bool:
-        """Whether this container may end at any moment, while others need the entries."""
+        """Whether all remaining workers are in other containers. This container may then be stopped at any moment."""
         return bool(self._workers) and all(user.is_foreign for user in self._workers.values())
 
     def _has_peers(self) -> bool:
@@ -286,7 +301,8 @@ class ReplicaProcess:
         user = self._workers.pop(follower.identity.number, None)
         self._review()
         if self._verdict in (Verdict.REST, Verdict.END):
-            follower.unsafe.clear()  # or the worker would queue these writes again when this replica hangs up
+            # Mark the worker's writes as safe, or it would queue them again when this replica hangs up.
+            follower.unsafe.clear()
             follower.safe = follower.applied
             self._token.run_sync_soon(self._decided.set)
             return Done("leaving")
@@ -314,13 +330,14 @@ class ReplicaProcess:
         return self._seeds[0]
 
     def _notify_workers(self) -> None:
-        """Send the workers what only this process knows, if it has changed."""
+        """Send the workers this replica's status and conditions if they changed, and one worker its log records."""
         with self._lock:
             if not self._joined:
                 return
             facts = {**self._roles.replica_status(), **conditions_json(assembly_of(self._node).conditions.current())}
             workers = [each for each in self._followers() if each in self._joined]
-            deputy = next((each for each in workers if each.listens), next(iter(workers), None))  # the oldest
+            # The oldest worker logs and calls `peers=` for this process. One that listens for events is preferred.
+            deputy = next((each for each in workers if each.listens), next(iter(workers), None))
             waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}
             for follower in workers:
                 own = facts | duties if follower is deputy else facts
@@ -331,8 +348,8 @@ class ReplicaProcess:
 
 
 def _report(error: str) -> None:
-    """Tell the starter how the start has ended. Only the first call reaches it."""
-    with suppress(OSError):  # it may have ended
+    """Tell the worker that spawned this process why the start failed, or "" if it worked. Only one call reaches it."""
+    with suppress(OSError):  # that worker may have ended
         os.write(0, f"{error}\n".encode("utf-8", "replace"))
     with open(os.devnull) as nothing:  # noqa: PTH123
         os.dup2(nothing.fileno(), 0)

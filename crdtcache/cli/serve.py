@@ -42,7 +42,7 @@ def serve(options: argparse.Namespace) -> int:
 
 
 def _read(name: str, typed: object) -> Any:
-    """The argument that an option stands for. Its text means the same as in a variable."""
+    """Parse a command line option into an argument of `Node`, by the same rules as an environment variable."""
     try:
         return ARGUMENTS[name].from_text(typed) if isinstance(typed, str) else typed
     except ValueError as error:

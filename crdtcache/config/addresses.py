@@ -15,7 +15,7 @@ from crdtcache.config.host_defaults import WORKER
 from crdtcache.config.times_and_sizes import QUOTES
 from crdtcache.errors import ConfigError
 
-DEFAULT_PORT = 2738 + WORKER  # "CRDT" on a phone pad
+DEFAULT_PORT = 2738 + WORKER  # 2738 spells "CRDT" on a phone pad; each worker of pytest-xdist gets its own port
 ANY = "*"  # in `listen`: all addresses of both families
 _IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # no host name has these; they reveal slips such as $(POD_IP)
 _BETWEEN = re.compile(r"\s*[,;]\s*|\s+")
@@ -41,7 +41,7 @@ class Address(NamedTuple):
 
     @property
     def loopback(self) -> bool:
-        """Whether the address stays in this machine. Of names only localhost does."""
+        """Whether the address is on the loopback interface. Host names are not resolved, so only localhost counts."""
         ip = self.ip
         if ip is None:
             return self.host == "localhost" or self.host.endswith(".localhost")

@@ -52,7 +52,7 @@ def word(text: str) -> str:
 
 
 def unless_off(text: str) -> str | None:
-    """The address of a port or the path of a folder; None for a word that turns it off."""
+    """Read a setting that is an address or a folder. A word such as "false" or "off" disables it and gives None."""
     if text.lower() in ("true", "yes", "on"):
         raise ValueError("write where it shall be, or false for none")
     return None if text.lower() in _OFF else text
@@ -69,7 +69,7 @@ def files(text: str) -> TLS | None:
 
 
 def whole_number(text: str) -> int:
-    """The number in "50000", "50_000" or "5e+04". "50.000" is refused: it is fifty in some countries only."""
+    """Parse "50000", "50_000" or "5e+04". "50.000" is refused, as it means fifty or fifty thousand by country."""
     if text.isdecimal():
         return int(text)
     number = Decimal(text) if NUMBER.fullmatch(text) and not re.search(r"\.\d{3}$", text) else None
@@ -79,7 +79,7 @@ def whole_number(text: str) -> int:
 
 
 def fraction(text: str) -> float:
-    """The number, with a decimal point if it needs one."""
+    """Parse a decimal number such as "0.1"."""
     try:
         return float(text)
     except ValueError:
@@ -108,7 +108,7 @@ def peers(value: object, name: str) -> list[str] | Callable[[], Iterable[str]]:
 
 
 def label(value: object, name: str) -> str:
-    """The name of a node, cluster, region or zone."""
+    """Check the name of a node, cluster, region or zone: it must be short, printable text."""
     if not isinstance(value, str) or not value:
         raise ConfigError(f"{name}={value!r}: must be text, and not empty")
     if len(value) > _LONGEST_NAME or not value.isprintable():
@@ -117,7 +117,7 @@ def label(value: object, name: str) -> str:
 
 
 def listen(value: Any, name: str) -> str:
-    """An address to listen on, or "auto"."""
+    """Check that `listen=` is an address or "auto"."""
     if isinstance(value, str) and value.lower() == "auto":
         return "auto"
     parse(value, f"{name}={value!r}", lowest_port=0)
@@ -125,7 +125,7 @@ def listen(value: Any, name: str) -> str:
 
 
 def advertise(value: Any, name: str) -> str:
-    """An address that other nodes can call."""
+    """Check that `advertise=` is an address that other nodes can dial, and no wildcard such as 0.0.0.0."""
     if parse(value, f"{name}=").wildcard:
         raise ConfigError(f"{name}={value!r} is a place to listen, not one to call")
     return without_scheme(value)
@@ -143,19 +143,19 @@ def folder(value: Any, name: str) -> str:
 
 
 def durability(value: object, name: str) -> str:
-    """Either "fast" or "safe"."""
+    """Check that `durability=` is "fast", or "safe", which waits for the disk at each change."""
     if value not in ("fast", "safe"):
         raise ConfigError(f'{name}={value!r}: "fast", or "safe" to wait for the disk at each change')
     return str(value)
 
 
 def disk_bytes(value: object, name: str) -> int:
-    """A size, or 0."""
+    """Convert a size on disk, such as "1GB", to bytes. Zero is allowed."""
     return 0 if value == 0 else byte_count(value, name, may_be_zero=True)
 
 
 def tls(value: object, name: str) -> TLS:
-    """A `TLS`."""
+    """Check that `tls=` is a `TLS` object. Its files are not read here."""
     if not isinstance(value, TLS):
         raise ConfigError(f"{name}={value!r}: a crdtcache.TLS(ca=..., cert=..., key=...), or None")
     return value
@@ -169,14 +169,14 @@ def flag(value: object, name: str) -> bool:
 
 
 def sharing(value: object, name: str) -> bool | str:
-    """True, False or "process"."""
+    """Check that `one_copy_per_host=` is True, False or "process"."""
     if not (isinstance(value, bool) or value == "process"):
         raise ConfigError(f'{name}={value!r}: True or False, or "process" for a replica in a process of its own')
     return value if isinstance(value, bool) else "process"
 
 
 def sharing_text(text: str) -> bool | str:
-    """As `true_or_false`, or "process"."""
+    """Parse the text of `one_copy_per_host`: a word for true or false, or "process"."""
     try:
         return "process" if word(text) == "process" else true_or_false(text)
     except ValueError as error:
@@ -184,21 +184,21 @@ def sharing_text(text: str) -> bool | str:
 
 
 def maxsize(value: object, name: str) -> int:
-    """A positive number of values."""
+    """Check that `maxsize=`, the most values that a node keeps, is a positive integer."""
     if isinstance(value, int) and not isinstance(value, bool) and value > 0:
         return value
     raise ConfigError(f"{name}={value!r}: a number of values above 0, or None for no bound")
 
 
 def policy(value: object, name: str) -> str:
-    """The name of a policy of eviction."""
+    """Check that the value names one of the eviction policies in `POLICIES`."""
     if isinstance(value, str) and value in POLICIES:
         return str(value)
     raise ConfigError(f"{name}={value!r}: " + ", ".join(f'"{each}" {kind.DOES}' for each, kind in POLICIES.items()))
 
 
 def positive(value: object, name: str) -> float:
-    """A positive time, in seconds."""
+    """Convert a duration such as "5m" to seconds, and refuse zero or less."""
     span = milliseconds(value, name)
     if span <= 0:
         raise ConfigError(f"{name}={value!r}: must be positive")
@@ -206,19 +206,19 @@ def positive(value: object, name: str) -> float:
 
 
 def not_negative(value: object, name: str) -> float:
-    """A time of zero or more, in seconds."""
+    """Convert a duration such as "5m" to seconds, and refuse a negative one."""
     return span_ms(value, name) / 1_000
 
 
 def share(value: object, name: str) -> float:
-    """A number from 0 to below 1."""
+    """Check that a fraction, such as `ttl_jitter=`, is at least 0 and below 1."""
     if not isinstance(value, (int, float)) or isinstance(value, bool) or not 0 <= value < 1:
         raise ConfigError(f"{name}={value!r}: a share from 0 to below 1, such as 0.1 for up to a tenth")
     return float(value)
 
 
 def loader(value: Any, name: str) -> Callable[[Any], Any]:
-    """A function of a key."""
+    """Check that `loader=`, which computes the value of a missing key, is callable."""
     if not callable(value):
         raise ConfigError(f"{name}={value!r}: a function of the key, or None")
     return value  # type: ignore[no-any-return]
@@ -230,7 +230,7 @@ def codec(value: object, _name: str) -> object:
 
 
 def pickle_key(value: Any, name: str) -> Callable[[], Any]:
-    """A function that returns the keys for pickles. No error message repeats them."""
+    """Turn `pickle_key=` into a function that returns the signing keys. No error message quotes them."""
     if callable(value):
 
         def keys() -> Any:
@@ -245,14 +245,14 @@ def pickle_key(value: Any, name: str) -> Callable[[], Any]:
 
 
 def clock(value: object, name: str) -> object:
-    """An object with a method `reading`."""
+    """Check that `clock=` has the method `reading`, from which the node gets the time."""
     if not callable(getattr(value, "reading", None)):
         raise ConfigError(f"{name}={value!r}: an object with a reading(), such as crdtcache.testing.FakeClock()")
     return value
 
 
 def tuning(value: object, name: str) -> Tuning:
-    """A `Tuning`."""
+    """Check that `tuning=` is a `Tuning` object."""
     if not isinstance(value, Tuning):
         raise ConfigError(f"{name}={value!r}: a crdtcache.Tuning(...), or None")
     return value

@@ -34,7 +34,7 @@ _UNEXPANDED = re.compile(r"\$[({A-Z]")
 _log = logging.getLogger("crdtcache")
 
 READABLE = {name: argument for name, argument in ARGUMENTS.items() if argument.read is not None}
-"""The arguments that text can express."""
+"""The arguments of `Node` that an environment variable or a URL can set."""
 
 
 def from_env(prefix: str, environ: Mapping[str, str], overridden: Collection[str] = ()) -> dict[str, Any]:
@@ -77,7 +77,8 @@ def _check_one_assignment(name: str, typed: str, where: str, prefix: str) -> Non
     A secret or a key only gets a warning, because running nodes and stored pickles depend on it as it stands.
     """
     known = rf"{re.escape(prefix)}({'|'.join(READABLE).upper()}|SECRET_FILE)\s*="
-    if name == "secret" or not (re.search(known, bare(typed)) or _NEXT_LINE.search(typed)):  # `read_secrets` warns
+    # A secret is skipped here, because `read_secrets` gives its own warning.
+    if name == "secret" or not (re.search(known, bare(typed)) or _NEXT_LINE.search(typed)):
         return
     text = f"{where} holds the assignment of another variable: give each a line of its own, which ends in LF or CRLF"
     if name != "pickle_key":
@@ -88,7 +89,7 @@ def _check_one_assignment(name: str, typed: str, where: str, prefix: str) -> Non
 def _read_variable(name: str, typed: str, variable: str) -> Any:
     text, typed = bare(typed), typed.strip()
     if name == "secret" and text and text.lower() != "none":
-        return typed  # `read_secrets` needs both spellings
+        return typed  # keep any quotes: `read_secrets` accepts the secret both with and without them
     if name == "secret_file" and text:
         return read_file(text, f"{variable}=")
     if name == "cluster" and text and text != typed:

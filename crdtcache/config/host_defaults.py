@@ -48,7 +48,7 @@ def memory_limit(root: Path = Path("/")) -> int | None:
 
 @cache
 def beyond_limit(max_bytes: int | None, limit: int | None) -> str:
-    """The condition of a cache that may outgrow `limit`, or "". It is logged once in a process."""
+    """The warning that `max_bytes` exceeds the container's memory `limit`, or "". It is logged once in a process."""
     if max_bytes is None or limit is None or max_bytes <= limit:
         return ""
     text = (
@@ -72,5 +72,5 @@ def default_name() -> str:
 
 
 def own_cluster(cluster: str) -> str:
-    """The cluster that a node of this process belongs to, if its arguments say `cluster`."""
+    """The cluster name to use. Under pytest-xdist it ends in the worker's name, so parallel tests share no cache."""
     return f"{cluster} gw{WORKER - 1}" if WORKER else cluster

@@ -53,5 +53,6 @@ def shown_url(url: str | None) -> str | None:
 def without_password(text: str, url: str) -> str:
     """`text` with the password of `url` masked. A server quotes the arguments of a command that it does not know."""
     password = unquote(urlsplit(url).password or "")
-    text = text.partition(", with args beginning with")[0]  # there, a long password is cut short
+    # Drop the quoted arguments: the server truncates a long password there, which `replace` would then miss.
+    text = text.partition(", with args beginning with")[0]
     return text.replace(password, "***") if password else text

@@ -34,7 +34,7 @@ class PortAddress(NamedTuple):
 
     @property
     def exposed(self) -> str:
-        """Why Redis clients of other machines may not connect, with the cure; "" if they may, or cannot."""
+        """The error message if other machines could reach this Redis port without a password or TLS; else ""."""
         missing = [what for what, given in (("a password", self.password), ("TLS", self.cert)) if not given]
         if self.address.loopback or not missing:
             return ""

@@ -27,10 +27,12 @@ _REFERENCES = {
     ),
 }
 _PATH = re.compile(r"(?P<root>[@<]?(~|\.\.?|[A-Za-z]:|\$\{?\w+\}?|%\w+%?)?[/\\])?[\w. -]*([/\\][\w. -]*)*")
-# Matches changes of case that are common in base64 (a third of all places) and rare in paths.
+# Tells a base64 secret from a file path: it matches switches between small letters, capitals and digits, which are
+# common in base64 and rare in paths.
 _SCRAMBLED = re.compile(r"(?=[a-z0-9][A-Z]|[A-Z][A-Z][a-z]|[A-Z][0-9])")
 
-# Slips that make a secret another one than was meant. The = that pads base64 is followed by no other character.
+# Pasting mistakes that silently change a secret, as warning and pattern. An = counts as an assignment only if text
+# follows, so that the padding of base64 does not match.
 _SLIPS = {
     "has several lines, which count as one secret: write an old and a new secret on one line, with a comma": re.compile(
         r"[\r\n]"
@@ -68,7 +70,7 @@ class TLS:
 
     @property
     def paths(self) -> tuple[str, str, str]:
-        """The files, as text."""
+        """The paths of the authority's certificate, this node's certificate and its key, as strings."""
         return os.fspath(self.ca), os.fspath(self.cert), os.fspath(self.key)
 
 
@@ -158,14 +160,16 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
             "leave it out for none"
         )
     _warn_of_slips(clean, name)
-    # The words after a comma in a comment are no secret.
+    # Splitting at commas also splits a trailing comment. Drop the pieces without a real secret, or they would be
+    # accepted as secrets.
     spellings = [each for each in typed if any(secret in each for secret in clean)]
     return tuple(dict.fromkeys(clean + spellings))
 
 
 def _warn_of_slips(clean: list[bytes], name: str) -> None:
     """Log why a secret may differ from that of other nodes. It stays as it is, because running nodes may share it."""
-    texts = [secret.decode() for secret in clean if secret.isascii()]  # random bytes may hold a line break
+    # Skip binary secrets, where a line break is no slip.
+    texts = [secret.decode() for secret in clean if secret.isascii()]
     for slip, pattern in _SLIPS.items():
         if any(map(pattern.search, texts)):
             _log.warning("%s= or its file %s", name, slip)

@@ -1,1 +1,1 @@
-"""Figures by cached function and key prefix: what fills the cache, and how each part of it is used."""
+"""Statistics by cached function and key prefix: the memory that each takes, and its hits, misses and writes."""

@@ -22,14 +22,14 @@ _SAMPLES: Final = 4_000  # a table with no more entries is counted exactly
 
 
 class Contents:
-    """The entries of one group."""
+    """The estimated number and bytes of the entries in one group of keys, such as all with one prefix."""
 
     def __init__(self) -> None:
         #: Values in memory. A counter counts once for each process that adds to it.
         self.keys = 0.0
         #: All accounted memory, also that of tombstones and of the keys of evicted values.
         self.bytes = 0.0
-        #: The number of different keys in the sample. The group certainly has as many.
+        #: How many different keys of this group the sample held. Unlike the estimate `keys`, it is a certain minimum.
         self.seen = 0
         #: The bytes and the key of the largest value in the sample.
         self.largest: tuple[int, Any] = (0, None)
@@ -39,7 +39,8 @@ def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, Co
     """The contents of `table` by group. It takes `lock` for one short step at a time."""
     with lock:
         count, size = len(table.entries), table.budget.bytes
-        # Adding the mean size to each entry's weight makes half of the sample uniform, which the counts of keys need.
+        # Sampling by size alone would rarely pick small entries, and so count keys badly. Adding the mean size to each
+        # entry's weight makes half of the sample uniform.
         base = size // max(1, count)
         certain = (size + base * count) // _SAMPLES if count > _SAMPLES else 0
         steps = table.sample(base, certain)

@@ -18,18 +18,22 @@ from crdtcache.usage.key_groups import OTHER, Group, group_of
 Figures: TypeAlias = defaultdict[str, float]
 """The numbers of one group by name, such as "hits"."""
 
-# The sampling rate halves after this many samples. A steady load takes about half as many in a second.
+# The sampling rate halves after this many samples, so that a burst of events stays cheap. For steady traffic, `adapt`
+# aims at half this many samples a second.
 _PER_GAP: Final = 64
-_MOST_PENDING: Final = 1_024  # `tick` assigns samples to groups once a figure has more keys than this
+# When a `Tally` has samples of more keys than this, `tick` adds them to their groups, to bound the memory.
+_MOST_PENDING: Final = 1_024
 _MOST_GROUPS: Final = 1_024
-_MOST_WRITTEN: Final = 64  # keys whose own number of writes is kept
-_FEW: Final = 3  # up to this many samples of one key are not extrapolated
+# Write counts are kept for this many of the most written keys, so that a report can name them.
+_MOST_WRITTEN: Final = 64
+# With at most this many samples, a key's write count is not scaled up, because chance would make the key look hot.
+_FEW: Final = 3
 _PERIOD_S: Final = 60.0
 _SLOW_S: Final = 0.001  # each load that takes longer is counted, because a sample would miss a rare, slow one
 
 
 class Tally:
-    """The samples of one figure. `pending` has their sums by key, until the keys are assigned to groups."""
+    """Samples one kind of event, such as hits. `pending` has the estimated sum for each key until it is grouped."""
 
     __slots__ = ("_gap", "_seen", "_skip", "_taken", "pending", "times")
 
@@ -42,7 +46,10 @@ class Tally:
         self._skip = self._taken = self._seen = 0
 
     def sample(self, keys: Sequence[Any], amount: float = 1) -> None:
-        """An event has happened for each of `keys`. The work grows with the logarithm of their number."""
+        """Count one event for each of `keys`.
+
+        Only a random sample of them is visited, so a large batch costs little.
+        """
         at, count = self._skip, len(keys)
         while at < count:
             self.pending[keys[at]] += self._gap * amount
@@ -64,7 +71,7 @@ class Tally:
 
 
 class Period:
-    """The figures of a span of time."""
+    """The hits, misses, writes, evictions and load times of each group of keys, counted during one span of time."""
 
     def __init__(self) -> None:
         self.groups: defaultdict[Group, Figures] = defaultdict(lambda: defaultdict(float))
@@ -74,7 +81,7 @@ class Period:
         self.written: Counter[Any] = Counter()
 
     def trim(self) -> None:
-        """Bound the memory: the least used groups lose their detail, and if need be are merged into `OTHER`."""
+        """Bound the memory by merging the least used groups: first by their prefix, and if need be all into `OTHER`."""
         self.written = Counter(dict(self.written.copy().most_common(_MOST_WRITTEN)))
         if len(self.groups) <= _MOST_GROUPS:
             return
@@ -89,7 +96,7 @@ class Period:
 
 
 class Counts:
-    """The figures of one node: `total` since its start, and `recent` for this minute and the one before."""
+    """Counts a node's hits, misses and writes: `total` since its start, `recent` in this minute and the one before."""
 
     def __init__(self) -> None:
         self.hits, self.misses, self.fetched, self.writes, self.evictions, self._loads = (Tally() for _ in range(6))
@@ -111,7 +118,7 @@ class Counts:
         self._adapted_s = self._period_s = time.monotonic()
 
     def note_load(self, key: Any, seconds: float) -> None:
-        """A function has run for `key`."""
+        """Add `seconds` to the time that cached functions and loaders have spent on computing `key`."""
         loads = self._loads
         if seconds < _SLOW_S:
             loads.sample((key,), seconds)
@@ -127,7 +134,8 @@ class Counts:
 
     def tick(self, now_s: float) -> None:
         """Adapt the sampling, and begin a new period when it is due. Call it often, without the node's lock."""
-        if self._pid != os.getpid():  # the parent of this fork reports what was counted so far
+        # A forked child starts from zero, because its parent reports what was counted before the fork.
+        if self._pid != os.getpid():
             self.assign()
             self._begin()
         if (seconds := now_s - self._adapted_s) < 1:

@@ -1,4 +1,4 @@
-"""Combines the reports of a host's nodes into the table of `crdtcache top` and the dashboard, and finds its faults."""
+"""Merges the usage reports of a host's nodes into the table of `crdtcache top` and the dashboard, with warnings."""
 
 from __future__ import annotations
 
@@ -12,24 +12,29 @@ from crdtcache.usage.key_groups import CLEARS, INTERNAL, OTHER, TAGS, Group
 Row: TypeAlias = dict[str, Any]
 Name = TypeVar("Name")
 
-#: Each process has its own lookups and loads, so these figures add up.
+#: The columns that are summed over the processes of a host, because each process has its own lookups and loads.
 OF_PROCESS: Final = ("hits", "misses", "fetched", "load_seconds")
-#: Each replica gets every write, so a sum would count it once for each worker.
+#: The columns that are taken from one replica only. Each replica gets every write, so a sum would count it once for
+#: each worker.
 OF_REPLICA: Final = ("keys", "bytes", "writes", "evictions")
 FIGURES: Final = (*OF_REPLICA, *OF_PROCESS)
 
 _MOST_ROWS: Final = 12
-_MOST_DETAILS: Final = 24  # if a prefix has more different words after it, they are ids
-_OFTEN: Final = 50  # a key must be written this often to be named in a finding
+# If more different words than this follow a prefix, they are taken for ids, and the prefix gets a single row.
+_MOST_DETAILS: Final = 24
+_OFTEN: Final = 50  # a warning names a key only if it was written at least this many times
 _LEAST_GAP: Final = 16  # lookups that one sample stands for in a quiet process (`cache.hot_keys`)
-_SAMPLES: Final = 1_500  # the samples of lookups that a busy process takes in a minute
+# About how many lookups a busy process samples in a minute. It serves to estimate the sampling error of hits and
+# misses.
+_SAMPLES: Final = 1_500
 _LARGE_BYTES: Final = 250_000
 
 
 def combined(reports: Sequence[Sequence[Row]]) -> Iterator[Row]:
     """The rows of all `reports`, ready to be added up.
 
-    A figure that every replica counts is kept only in the report with the greatest total, and is 0 in the others.
+    A column that every replica counts, such as the writes, is kept only in the report with the greatest total, and is 0
+    in the others.
     """
     sources = {name: max(reports, key=lambda rows: _sum(rows, name), default=None) for name in OF_REPLICA}
     for rows in reports:
@@ -38,12 +43,12 @@ def combined(reports: Sequence[Sequence[Row]]) -> Iterator[Row]:
 
 
 def empty_row() -> Row:
-    """A row to which others are added."""
+    """A row with 0 in each column, as the start of a sum by `add_row`."""
     return dict.fromkeys(FIGURES, 0)
 
 
 def add_row(total: Row, row: Row) -> None:
-    """Add the figures of `row` to `total`, which keeps the most notable keys of both."""
+    """Add the counts of `row` to `total`, and keep the largest and the most written key of the two."""
     for name in FIGURES:
         total[name] += row.get(name, 0)
     for name in "largest", "most_written":
@@ -54,7 +59,7 @@ def add_row(total: Row, row: Row) -> None:
 
 
 def shares(rows: Mapping[Name, Row]) -> dict[Name, float]:
-    """The greatest share that each row has of any figure. So a group that only misses ranks with one that is large."""
+    """Score each row by its greatest share of any column's total, so that many misses rank as high as many bytes."""
     totals = {name: _sum(rows.values(), name) or 1 for name in FIGURES}
     return {group: max([row[name] / total for name, total in totals.items()]) for group, row in rows.items()}
 
@@ -95,7 +100,9 @@ def size_text(size: float) -> str:
 
 
 def _findings(group: Group, row: Row, gap: float, *, resets: bool) -> Iterator[str]:
-    """The faults of one group. A sample stands for about `gap` lookups, and chance alone must not make a finding.
+    """Yield the warnings about one group of keys, such as a huge value or a high rate of misses.
+
+    One sample stands for about `gap` lookups, so the thresholds grow with `gap` to rule out sampling noise.
 
     `resets`: a tag or a namespace is invalidated often, which may explain the misses of any group.
     """
@@ -115,7 +122,8 @@ def _findings(group: Group, row: Row, gap: float, *, resets: bool) -> Iterator[s
         return
     elif unserved >= 4 * gap and unserved > 0.8 * reads:
         yield f"{100 * unserved / reads:.0f} % of its lookups miss, {_cause_of_misses(row, unserved, resets=resets)}"
-    elif row["writes"] > 1.25 * reads + 2 * (gap * row["writes"]) ** 0.5:  # two standard deviations
+    elif row["writes"] > 1.25 * reads + 2 * (gap * row["writes"]) ** 0.5:
+        # Writes must exceed reads by a quarter, plus two standard deviations of the sampling error.
         one = f"; {_quoted(key)} about {times:,} times" if times >= _OFTEN else ""
         yield f"written more often than read on this host, and each write costs every replica CPU{one}"
 

@@ -31,12 +31,12 @@ class Group(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The group as people see it."""
+        """The name under which reports show the group, such as "shop:price"."""
         return f"{self.prefix}:{self.detail}" if self.detail else self.prefix
 
 
 OTHER: Final = Group("(other)")
-"""All groups that have no row of their own."""
+"""The catch-all group, into which a report merges the groups that are too small for a row of their own."""
 NO_PREFIX: Final = Group("(no prefix)")
 INTERNAL: Final = Group("(internal)")
 TAGS: Final = "(tags)"
@@ -44,7 +44,8 @@ CLEARS: Final = "(clears)"
 
 _EXAMINED: Final = 120  # only this many characters of a key decide its group
 _WORD: Final = r"(?![0-9a-fA-F]{8})(?:[A-Z]?[a-z]{1,19}(?:[A-Z][a-z]{2,12}){0,3}|[A-Z]{1,12}|v\d)"
-# Words with their separators. The last part of a key has no separator after it, and is usually the id.
+# Matches the leading words of a key, each with its separator. That leaves out the key's last part, which is usually an
+# id.
 _WORDS: Final = re.compile(rf"[_/]{{0,2}}(?:{_WORD}[-_./ |=?]{{1,2}}){{0,5}}(?:{_WORD}\d*:)?")
 _NUMBERED: Final = re.compile(r"(?<=[a-zA-Z])(?<!\bv)\d+$")
 _FUNCTION: Final = re.compile(r"([\w.<>-]{1,200})#[0-9a-f]{16}(?:@|$)")
@@ -87,14 +88,15 @@ def _group_of_text(text: str) -> Group:
         return Group(NO_PREFIX.prefix, after_id)
     detail = _split(rest)[0]
     if not detail and (number := _ID.match(rest)) and (kind := _split(rest[number.end() :])[0]):
-        return Group(f"{prefix}:*:{kind}")  # as with Django's KEY_PREFIX, which alone would cover all keys
+        # "shop:1:price:7" is grouped by "price" too, because "shop" may be Django's KEY_PREFIX, which all keys share.
+        return Group(f"{prefix}:*:{kind}")
     return Group(prefix, detail)
 
 
 def _split(text: str) -> tuple[str, str]:
     """The leading words of `text`, and the text after their colon. The latter is "" if they end before a colon."""
     found = _WORDS.match(text)
-    if found is None or "@" in text.partition(":")[0]:  # the words of an e-mail address are an id
+    if found is None or "@" in text.partition(":")[0]:  # an e-mail address names one user, so it is no prefix
         return "", ""
     words = found[0]
     return _NUMBERED.sub("*", words.rstrip("-_./ |=?:")), text[len(words) :] if words.endswith(":") else ""

@@ -17,21 +17,26 @@ from crdtcache.usage.key_groups import OTHER, is_from_code
 MOST_LABELS: Final = 60
 GAUGES: Final = ("keys", "bytes")
 _COUNTERS: Final = tuple(name for name in FIGURES if name not in GAUGES)
-#: A word that fewer keys share may be a user's name or a token, and is no label.
+#: A prefix becomes a Prometheus label only if this many keys share it. A rarer one may be a user's name or a token.
 _LEAST_KEYS: Final = 10
-#: A prefix takes the label of another only if its share is this many times as large. Each change starts new series.
+#: The number of labels is limited. A prefix displaces a labelled one only if its share of the usage is this many times
+#: as large, because each change starts new series in Prometheus.
 _ADVANTAGE: Final = 4
 
 
 class Labels:
-    """The labelled figures of one host. Not thread-safe."""
+    """The keys, bytes, hits and other metrics of one host, for each prefix that has a label. Not thread-safe."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Row] = {}
         self._last: dict[tuple[int, str], dict[str, Row]] = {}  # the last report of each node, by prefix
 
     def update(self, reports: Mapping[tuple[int, str], Sequence[Row]], missing: Collection[int] = ()) -> dict[str, Row]:
-        """The figures by label, after these `reports` by pid and name. The pids in `missing` did not answer."""
+        """Add the latest `reports` of the nodes, by pid and name, and return the metrics of each label.
+
+        The processes in `missing` did not answer. Their previous reports are kept, so that nothing is counted twice
+        later.
+        """
         seen: Counter[str] = Counter()
         latest = {node: last for node, last in self._last.items() if node[0] in missing}
         for node, rows in reports.items():
@@ -68,7 +73,9 @@ def _growth(rows: Mapping[str, Row], before: Mapping[str, Row]) -> list[Row]:
         for prefix, row in rows.items()
     }
     if (other := grown.get(OTHER.prefix)) is not None:
-        for name in _COUNTERS:  # the node may have merged groups into it, whose counts were added before
+        # The node may have merged small groups into "(other)" since its last report. Subtract their old counts, or they
+        # would be counted twice.
+        for name in _COUNTERS:
             merged = sum(max(0, row[name] - rows.get(prefix, {}).get(name, 0)) for prefix, row in before.items())
             other[name] = max(0, other[name] - merged)
     return [{"prefix": prefix, **row} for prefix, row in grown.items()]

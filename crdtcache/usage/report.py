@@ -1,4 +1,4 @@
-"""The figures of one node by group, as JSON types. `host_table` combines the reports of a host's nodes."""
+"""Reports one node's memory, lookups and writes by group of keys, as JSON types, for `host_table` to combine."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from crdtcache.usage.census import Contents, census
 from crdtcache.usage.counts import Counts
 from crdtcache.usage.key_groups import Group, group_of
 
-_SHARE: Final = 0.01  # the most of one core that censuses may take, however often reports are requested
+# A census samples the table. Its result is reused for so long that censuses take at most this share of a core.
+_SHARE: Final = 0.01
 _CHEAP: Final = 500  # a table with fewer entries is counted anew for each report
 
 
 class Usage(Counts):
-    """The counts of a node, and the census of its replica. `lock` is that of the node."""
+    """Reports a node's lookups and writes together with a census of its table. `lock` is the node's lock."""
 
     def __init__(self, lock: AbstractContextManager[object]) -> None:
         super().__init__()

@@ -13,27 +13,27 @@ ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION = range(4)
 
 # attrs caches an object's hash here. It is not stored, because the hash of a string differs between processes.
 _CACHED_HASH: Final = "_attrs_cached_hash"
-_ALIAS: Final = "__orig_class__"  # `Box[int](1)` leaves `Box[int]` there
+_ALIAS: Final = "__orig_class__"  # the attribute in which `Box[int](1)` records its type `Box[int]`; it is not stored
 
 
 class Layout(NamedTuple):
-    """What the extension needs to do the work of a `Codec` by itself (`crdtcache/native/objects.c`)."""
+    """Describes a class, so that `crdtcache/native/objects.c` can encode and rebuild its objects without Python."""
 
-    #: Which of the four kinds of classes this is.
+    #: The kind of class: `ATTRIBUTES`, `MODEL`, `NAMED_TUPLE` or `ENUMERATION`.
     shape: int
-    #: The class.
+    #: The class whose objects are encoded and rebuilt.
     kind: type
     #: The names that a state must have. If one is missing, the codec supplies its default.
     fields: tuple[str, ...] = ()
-    #: The descriptors of the slots.
+    #: The descriptors through which the C code reads and sets the `__slots__` of an object.
     slots: tuple[object, ...] = ()
     #: The attributes that are not stored.
     derived: tuple[str, ...] = ()
-    #: The attributes that begin as None.
+    #: The attributes that are set to None in a rebuilt object, such as the hash that attrs caches.
     blank: tuple[str, ...] = ()
-    #: The members of an enum, by their states.
+    #: For decoding an enum: maps each stored name or value to its member.
     members: Mapping[object, object] | None = None
-    #: The states of the members of an enum, by their `id`.
+    #: For encoding an enum: maps the `id` of each member to the name or value that is stored.
     states: Mapping[int, object] | None = None
     #: The extension leaves an object that lacks one of these attributes to the Python codec. For a pydantic model, they
     #: are its private attributes.
@@ -45,13 +45,14 @@ class Layout(NamedTuple):
 class Codec(NamedTuple):
     """How the objects of one class are stored."""
 
-    #: Returns the state of an object.
+    #: Turns an object into its state: the plain data that is stored, such as a dict of its attributes.
     take_apart: Callable[[Any], Any]
-    #: Returns the object of a state.
+    #: Builds an object from the data that `take_apart` returned.
     rebuild: Callable[[Any], Any]
     #: The description for the C fast path. None if the class overrides something that the two functions call.
     layout: Layout | None
-    #: Whether a process without the class may use the state: as a similar tuple, or as text or a number.
+    #: Whether a process without the class can still read the value: a named tuple as a look-alike, and an enum member
+    #: as its text or number.
     is_plain: bool = False
 
 
@@ -105,7 +106,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
 
 
 def _names_in_hash(kind: type) -> list[str]:
-    """The attributes that `hash` of an object reads."""
+    """The names that the `__hash__` methods of `kind` use. They reveal whether attrs caches the hash."""
     return [
         name for base in kind.__mro__ if inspect.isfunction(base.__hash__) for name in base.__hash__.__code__.co_names
     ]

@@ -13,7 +13,7 @@ from crdtcache.values.pydantic_models import described_fields
 
 
 def _module(kind: type) -> str:
-    # Python 3.13 has these classes in a private submodule.
+    # Python 3.13 defines paths in `pathlib._local`. Use the public module, so that all Pythons store the same name.
     return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__
 
 

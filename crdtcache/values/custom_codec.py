@@ -37,7 +37,7 @@ Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
 
 _SCALARS: Final = frozenset({type(None), bool, float})
-_LOWEST: Final = 128  # tags below are this package's own
+_LOWEST: Final = 128  # the lowest tag of a user's codec; lower ones are reserved for the built-in formats
 
 
 class Codec(Protocol):
@@ -91,7 +91,7 @@ def _checked(codec: Codec) -> int:
 
 
 def encoder(codec: Codec | None) -> Encoder:
-    """`values.encode`, or the same by `codec`. Raises `ConfigError` for what is no codec."""
+    """The function that encodes values: by `codec`, or the built-in one. Raises `ConfigError` for an invalid codec."""
     if codec is None:
         return encode
     head = bytes((_checked(codec),))
@@ -115,7 +115,7 @@ def encoder(codec: Codec | None) -> Encoder:
 
 
 def decoder(codec: Codec | None) -> Decoder:
-    """`values.decode`, or the same by `codec` for what that has written."""
+    """The function that decodes values: by `codec` if they bear its tag, else by the built-in format."""
     if codec is None:
         return decode
     tag = _checked(codec)

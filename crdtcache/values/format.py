@@ -89,7 +89,9 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
             stored = _packed(value)
             length = len(stored)
         if length > _LONG_TEXT and not stored.isascii():
-            stored = _packed(value)  # peers fetch it in parts, and a str can be cut only if each character is a byte
+            # Store long non-ASCII text as bytes. Peers fetch it in chunks, and a str can be cut at byte offsets only if
+            # it is ASCII.
+            stored = _packed(value)
     elif kind in _UNLIMITED or (kind is int and _INT_LOW <= stored <= _INT_HIGH):
         return stored, True
     elif kind is bytes:
@@ -131,7 +133,7 @@ def decode(value: Packed) -> object:
             return _Reader().read(body)
     except (EncodeError, MemoryError):
         raise
-    except Exception as error:  # foreign bytes can fail in any way, and each is one error here
+    except Exception as error:  # damaged bytes can raise anything, and callers expect only `EncodeError`
         if _is_readable(body):  # the bytes are fine, so the error came from a signal handler
             raise
         raise EncodeError(f"a packed value of {len(value)} bytes cannot be decoded: {cause_of(error)}") from error
@@ -176,7 +178,9 @@ def _substitute(part: Any) -> tuple[object, bool, bool]:
     if write is not None:
         # An unregistered named tuple comes back as an object of a look-alike class.
         return write(part), True, not (has_foreign_zone(part) if kind in WRITERS else isinstance(part, tuple))
-    if kind is msgpack.Timestamp:  # only the extension gets here, and then leaves the value to Python
+    # The msgpack package packs this type itself, so only the C encoder asks. Getting it back unchanged makes that fall
+    # back to Python.
+    if kind is msgpack.Timestamp:
         return part, False, True
     if kind is bytearray or kind is memoryview:  # the msgpack package writes them as bytes without asking
         return bytes(part), False, True
@@ -195,18 +199,19 @@ class _Packer:
         self.rich = False
         #: Whether each part of it comes back as an object of its own class.
         self.keeps_classes = True
-        #: The estimated bytes that are left of its limit; None if nothing is estimated.
+        #: About how many more bytes the value may take before it exceeds its size limit; None if that is not checked.
         self.room: int | None = None
         packer = msgpack.Packer(strict_types=True, default=self.instead, unicode_errors=errors)
         self.pack: Callable[[object], bytes] = packer.pack
 
     def instead(self, part: Any) -> object:
-        """The substitute of `part`."""
+        """Return what MessagePack packs in place of an unknown type, and charge its size to `room`."""
         kind = type(part)
         part, is_rich, keeps_class = _substitute(part)
         self.rich |= is_rich
         self.keeps_classes &= keeps_class
-        if self.room is not None and kind not in CONTAINERS:  # the first estimate missed its content
+        # The estimate before packing looked only into built-in containers, so count the content of this object now.
+        if self.room is not None and kind not in CONTAINERS:
             if type(part) is msgpack.ExtType:
                 self.room -= len(part.data)
             else:
@@ -288,8 +293,8 @@ def _pack_in_python(value: object, limit: int | None) -> tuple[Packed, bool]:
     room = packer.room = room_after(value, limit) if limit is not None and type(value) in CONTAINERS else limit
     if room is not None and room < 0:
         raise _NoRoom
-    # Wrapping the value in a list writes the format byte. It also uses up one level of nesting, of which the packer
-    # allows one more than the unpacker.
+    # Wrapping the value in a list writes the format byte without a copy. It also adds a level of nesting: the packer
+    # allows one more than the unpacker, and would otherwise accept a value that cannot be read.
     body = packer.pack([PLAIN, value])
     length = len(body) - 1
     if limit is not None and length > limit:
@@ -381,7 +386,8 @@ def _sorted_by_bytes(items: set[Any] | frozenset[Any]) -> list[Any]:
             packer = packer or _Packer(HALVES)
             packer.rich = False
             refuse_above(least_size(item, limit, packer.instead) if limit is not None else 0)
-            body = _within((None, known), packer.pack, item)  # the sets inside it are counted already
+            # Pack without a limit, because `least_size` has just checked the whole item, with its nested sets.
+            body = _within((None, known), packer.pack, item)
             packed = bytes((RICH if packer.rich else PLAIN,)) + body
         total += len(packed) - 1
         refuse_above(total)
@@ -439,7 +445,7 @@ def _parts(value: Any) -> Iterator[tuple[object, object]]:
     if isinstance(value, (list, tuple, set, frozenset, deque)):
         return iter(enumerate(value))
     write = WRITERS.get(type(value))
-    with suppress(Exception):  # the error of the whole is shown then
+    with suppress(Exception):  # if the object cannot be taken apart, the error names it as a whole
         written = write(value) if write is not None else None
         if isinstance(written, list):  # an object of a registered class
             return _parts(written[1])
@@ -528,8 +534,9 @@ register(Graph, name="crdtcache.Graph", encode=list, decode=_read_graph)
 
 def _in_c() -> compiled.Format:
     return new_format(
-        substitute=_substitute,  # for each part that it cannot write by itself
-        readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},  # for those that it cannot read
+        substitute=_substitute,  # the C code calls this for each type that it cannot encode
+        # The C code calls these for the extension codes that it cannot decode.
+        readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},
         **for_extension(),
     )
 

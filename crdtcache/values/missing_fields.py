@@ -28,18 +28,19 @@ _LIBRARIES: Final = sys.stdlib_module_names | {"pydantic", "attr"}
 class Field(NamedTuple):
     """A field or a private attribute, as its class declares it."""
 
-    #: Makes its default. None if it has none, or one that depends on other fields.
+    #: Returns the field's default. None if the field has no default, or one that depends on other fields.
     default: Callable[[], object] | None
     #: Whether the constructor always sets it. Any other field may be absent from a valid object.
     is_always_set: bool = True
-    #: Whether it begins with a default that no caller can replace, and that an initializer may fill in place.
+    #: Whether the field is no argument of the constructor, and has a default that `__post_init__` may fill in place,
+    #: such as a list. The bare default may then be wrong for a stored object that lacks the field.
     is_internal: bool = False
     #: Whether an object that lacks it finds a default in its class.
     is_in_class: bool = False
 
 
 class MissingFields:
-    """Completes the states of the objects of `kind`."""
+    """Fills in defaults for the fields that a stored object of `kind` lacks, as when the class has gained a field."""
 
     def __init__(self, kind: type, fields: Mapping[str, Field]) -> None:
         assigned, used = _names_in_initializers(kind) if fields else (set(), set())
@@ -54,11 +55,12 @@ class MissingFields:
         }
         #: A stored state that has all these names needs no completion.
         self.expected = tuple(name for name, field in fields.items() if field.default or name in self._needed)
-        #: An object that has all these attributes needs no note from `note_unset`.
+        #: The fields that an initializer computes, but may leave unset. `note_unset` records which of them an object
+        #: lacks.
         self.computed = tuple(name for name in self.expected if name in self._needed and not fields[name].is_always_set)
 
     def note_unset(self, state: dict[str, Any]) -> dict[str, Any]:
-        """The state to write. It names the computed fields that it lacks, so that no reader takes them for new."""
+        """Add to `state` the names of its unset computed fields, so that readers do not reject it as outdated."""
         unset = self.computed and [name for name in self.computed if name not in state]
         return {**state, _UNSET: unset} if unset else state
 
@@ -104,12 +106,13 @@ def _initializing_code(kind: type) -> Iterator[CodeType]:
     waiting: list[Any] = methods(*_INITIALIZERS, *validators)
     seen: set[FunctionType] = set()
     while waiting:
-        found = waiting.pop()  # `isinstance` would evaluate a lazy object
+        # The checks below use `type`, because `isinstance` would evaluate a lazy proxy, such as Django's settings.
+        found = waiting.pop()
         function = found.fset if type(found) is property else found.__func__ if type(found) is classmethod else found
         if type(function) is not FunctionType or function in seen:
             continue
         seen.add(function)
-        for cell in function.__closure__ or ():  # a decorator has the function that it wraps there
+        for cell in function.__closure__ or ():  # also inspect the function that a decorator wraps
             with suppress(ValueError):
                 waiting.append(cell.cell_contents)
         code = function.__code__

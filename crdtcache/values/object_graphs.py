@@ -18,7 +18,10 @@ from crdtcache.errors import EncodeError
 
 
 class NeedsGraph(EncodeError):
-    """The value has an object that belongs in a table. `write` makes the rows of such objects for `reader`."""
+    """Restarts the packing of a value that holds ORM objects, so that each is stored only once, in a shared table.
+
+    `write` encodes the objects of that table, and `reader` names the encoding that decodes them.
+    """
 
     def __init__(self, reader: str, write: Callable[[list[Any]], object]) -> None:
         super().__init__("an object that may share its relatives")
@@ -26,12 +29,12 @@ class NeedsGraph(EncodeError):
 
 
 class Graph(NamedTuple):
-    """The stored form of a value with a table."""
+    """The stored form of a value whose objects refer to each other: a table of these objects, and the value."""
 
     #: The name of the encoding in `values.libraries` that makes a list of objects from `rows`.
     reader: str
     rows: object
-    #: The packed value.
+    #: The packed value, in which each such object is replaced by its position in `rows`.
     body: bytes
 
 
@@ -56,7 +59,7 @@ _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", def
 
 @contextmanager
 def writing(table: Table | None) -> Iterator[None]:
-    """Inside the `with`, objects are written as positions in `table`. Without one, each has all that it reaches."""
+    """Inside the `with`, ORM objects are packed as positions in `table`. With None, each is packed in full."""
     token = _written.set(table)
     try:
         yield
@@ -75,7 +78,7 @@ def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) 
 
 @contextmanager
 def reading(objects: list[Any]) -> Iterator[None]:
-    """Inside the `with`, positions stand for `objects`. Raises `EncodeError` inside another one."""
+    """Inside the `with`, a stored position decodes to that item of `objects`. Nesting raises `EncodeError`."""
     if _read.get() is not None:
         raise EncodeError("a table of objects inside another one")
     token = _read.set(objects)

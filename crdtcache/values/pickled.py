@@ -28,7 +28,7 @@ from crdtcache.values.format import HALVES, NoEncoding, explained, pack
 
 PICKLED: Final = 4
 
-_BODY: Final = 33  # where the pickle begins
+_BODY: Final = 33  # the offset of the pickle, after the format byte and the 32 bytes of the signature
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
 _LARGE: Final = 8_192  # for a pickle of at least this many bytes, a successful check of the signature is cached
 _MOST_VERIFIED: Final = 4_096
@@ -46,7 +46,7 @@ class NotPicklable(EncodeError, pickle.PicklingError):
 
 
 class Sealed:
-    """Stands for a pickle where none may be loaded."""
+    """The placeholder that a request from outside the application gets for a pickle, which it must not load."""
 
     __slots__ = ("_size",)
 
@@ -84,7 +84,7 @@ class Pickles:
             error = explained(value, failure) if isinstance(failure, NoEncoding) else failure
             raise EncodeError(f"{error}; {self._way_out}") from error.__cause__ or failure
         if not keeps_classes and (signer := self._signer()):
-            with suppress(NotPicklable, ValueTooLarge):  # a local class, for example
+            with suppress(NotPicklable, ValueTooLarge):  # if pickle fails, as for a local class, keep the safe format
                 return _dump(value, limit, key, signer)
         return stored
 
@@ -142,7 +142,10 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Pa
 
 
 def _is_signed(packed: Packed, key: Key, secrets: list[str | bytes]) -> bool:
-    """Whether one of `secrets` has signed `packed` for `key`. SHA-256 of a large page takes longer than loading it."""
+    """Whether one of `secrets` has signed `packed` for `key`.
+
+    For a large pickle a success is cached, because its SHA-256 takes longer than unpickling it.
+    """
     fingerprint = _fingerprint(packed) if len(packed) >= _LARGE else b""
     if fingerprint and any((secret, key, fingerprint) in _verified for secret in secrets):
         return True
@@ -173,7 +176,7 @@ def _gmac() -> Callable[[bytes, bytes, bytes], bytes]:
 
 def _signature(secret: str | bytes, key: Key, body: bytes | memoryview) -> bytes:
     mac = _keyed(secret).copy()
-    mac.update(key_bytes(key))  # MessagePack says where the key ends
+    mac.update(key_bytes(key))  # no separator is needed, because a packed key includes its length
     mac.update(body)
     return mac.digest()
 

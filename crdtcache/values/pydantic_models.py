@@ -123,7 +123,8 @@ def _slots_codec(kind: Any) -> Codec:
         return model
 
     slots = tuple(inspect.getattr_static(kind, name, None) for name in _SLOTS)
-    if layout is None or set(layout.slots) != set(slots):  # a `RootModel` has only the first
+    # The C fast path needs exactly pydantic's three slots. A `RootModel` has only one, so Python handles it.
+    if layout is None or set(layout.slots) != set(slots):
         return Codec(take_apart, rebuild, None)
     layout = layout._replace(shape=MODEL, slots=slots, computed=tuple(private_names), has_extra=has_extra)
     return Codec(take_apart, rebuild, layout)

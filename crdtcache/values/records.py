@@ -75,7 +75,7 @@ def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any],
         def member_of(plain: object) -> object:
             try:
                 return members[plain] if plain in members else kind(plain)
-            except ValueError:  # a later release has this member
+            except ValueError:  # only a newer version of the application has this member, so return its value
                 return plain
 
         return scalar, member_of
@@ -84,7 +84,9 @@ def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any],
         def named(state: Any) -> object:
             if state.__class__ is list:
                 return kind[state[0]]
-            (only,) = (member for member in kind if ambiguous(member) == state)  # as release 0.4.0 stored it
+            # Release 0.4.0 stored the text or number, not the name. That is readable only if exactly one member equals
+            # it.
+            (only,) = (member for member in kind if ambiguous(member) == state)
             return only
 
         return lambda member: [member.name], named
@@ -123,7 +125,7 @@ def _code_of_make(kind: type) -> object:
 
 
 def similar_tuple(name: str, fields: dict[str, object]) -> object:
-    """A named tuple of a class that is not known here: equal, and with the same fields."""
+    """Rebuild a named tuple whose class this process lacks, as a look-alike with the same fields and values."""
     fields.pop(_OWN, None)
     return _similar_class(name, tuple(fields))(*fields.values())
 
@@ -147,7 +149,7 @@ def _dataclass_fields(kind: Any) -> dict[str, Field]:
             found = Field(None, is_always_set=False, is_in_class=True)
         else:
             found = Field(constant(field.default))
-        # A dataclass of pydantic has descriptions in place of defaults.
+        # In a pydantic dataclass, `field.default` may be a `FieldInfo`, so take the real default from pydantic.
         fields[field.name] = found._replace(default=described.get(field.name, found).default)
     return fields
 

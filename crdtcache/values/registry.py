@@ -48,7 +48,7 @@ BUILT_IN: Final[set[type]] = {
 
 
 class _Known(NamedTuple):
-    """What a stored name stands for. The extension reads the first two fields."""
+    """The class and decoder for a class name in stored bytes. The C extension reads the first two fields."""
 
     kind: type
     #: Makes an object of its state.
@@ -66,11 +66,13 @@ def _refuse(_state: object) -> object:
 _AMBIGUOUS: Final = _Known(object, _refuse)
 
 _named: Final[dict[str, _Known]] = {}
-_layouts: Final[dict[object, tuple[str, int, Layout]]] = {}  # a class's name, mark and layout, by each of its functions
+# For the C fast path: maps a class's encoding and decoding functions to its stored name, extension code and layout.
+_layouts: Final[dict[object, tuple[str, int, Layout]]] = {}
 
 # Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
 _MARKUP: Final = ("markupsafe.Markup", "django.utils.safestring.SafeString")
-_NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")  # the end marks of `values.format`
+# A packed array that ends in one of these is an object. The first needs its class to be read, and the second does not.
+_NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")
 # True inside `read_data`. It cannot be an argument, because a user's codec may lie between the calls.
 _data_only: Final = ContextVar("data_only", default=False)
 
@@ -118,12 +120,14 @@ def register(
 def _register(kind: type, name: str, codec: Codec | None, *, is_explicit: bool) -> None:
     if kind in BUILT_IN:
         raise ConfigError(f"{kind.__name__} is built in and needs no register()")
-    if codec is None and is_mapped(kind):  # it has an encoding, but the classes of its JSON columns may need one
+    # A SQLAlchemy model needs no registration, but the classes in its JSON columns may.
+    if codec is None and is_mapped(kind):
         _register_found(each for each in _hints.of_fields(kind) if not is_mapped(each))
         return
     codec = codec or codec_of(kind)
     _enter(kind, _claim(kind, name, is_explicit=is_explicit), codec, is_explicit=is_explicit)
-    short = name.replace(own_name(kind), kind.__qualname__)  # "Page[Item]", as release 0.4.0 stored it
+    # Release 0.4.0 stored a generic model under its short name, "Page[Item]". Keep those values readable.
+    short = name.replace(own_name(kind), kind.__qualname__)
     if short != name:
         holder = _named.setdefault(short, _Known(kind, codec.rebuild))
         if holder.kind is not kind and holder.writing is None:
@@ -133,7 +137,7 @@ def _register(kind: type, name: str, codec: Codec | None, *, is_explicit: bool) 
 
 
 def _claim(kind: type, name: str, *, is_explicit: bool) -> str:
-    """The name that `kind` gets if it asks for `name`. A class that loses `name` gets another one."""
+    """Choose the stored name of `kind`. If two classes want `name`, one of them gets it with a suffix."""
     holder = _named.get(name)
     if holder is None or holder.kind is kind:
         return name
@@ -180,7 +184,7 @@ def register_result(function: Callable[..., object]) -> None:
 
 def _register_late(kind: object) -> None:
     """Register the classes that annotations named before they were defined, and `kind` if it has such a name."""
-    with suppress(Exception):  # as above
+    with suppress(Exception):  # evaluating an annotation may raise anything
         _register_found(_hints.defined_since())
         if isinstance(kind, type) and _hints.awaits(kind.__name__):
             _register_found([kind])
@@ -195,7 +199,8 @@ def _loaded(name: str) -> object:
 def _register_found(kinds: Iterable[type]) -> None:
     for kind in kinds:
         if kind not in WRITERS and (is_record(kind) or is_mapped(kind)):
-            with suppress(ConfigError):  # an abstract class, for example: `set` says so if an object of it comes
+            # Skip a class that cannot be registered. `set` raises if an object of it is ever stored.
+            with suppress(ConfigError):
                 _register(kind, home(kind), None, is_explicit=False)
 
 
@@ -237,7 +242,8 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     if fields is not None:
         if adds(kind, tuple, fields):
             return None  # a look-alike class would lose the added attributes
-        name = home(kind) + "_" * (home(kind) in _named)  # it must not come back as a registered class of its name
+        # If a registered class has this name, append "_", so that the tuple is not decoded as that other class.
+        name = home(kind) + "_" * (home(kind) in _named)
         return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)
@@ -297,7 +303,7 @@ def read_like(items: list[Any]) -> object:
 
 
 class _OfLibrary:
-    """Stands for the class of an encoding in `values.libraries`."""
+    """A placeholder for `_Known.kind` when a stored name belongs to a library's encoding, not a registered class."""
 
 
 def _know_markup(name: str) -> None:

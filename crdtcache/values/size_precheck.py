@@ -22,12 +22,12 @@ from typing import Any, Final, NoReturn
 import msgpack
 
 CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
-"""The types that both functions look into."""
+"""The container types whose items `room_after` and `least_size` count."""
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
 _ITEM: Final = 16  # the estimated bytes of an item, without its text
 _DEEPEST: Final = 1_100  # the most levels to walk; the packer refuses a value before that depth
 _MANY: Final = 32  # the pickler measures only runs of about this many parts or more, as it is costly to start
-_MANY_ROWS: Final = 2  # the same, if the parts are dicts
+_MANY_ROWS: Final = 2  # the pickler pays off from this many dicts on, since each holds several parts
 _PER_PICKLED: Final = 3  # each pickled byte counts this many times, so that many tiny parts soon reach the limit
 _REMEMBERED: Final = 256  # the size of a part above this many bytes is cached; smaller ones are counted each time
 
@@ -66,11 +66,11 @@ def room_after(container: Any, room: int) -> int:
 
 
 class _Stop(Exception):
-    """Ends the work of a `_PlainPickler`."""
+    """Aborts measuring with the pickler, when the size limit is passed or an object is not plain data."""
 
 
 class _Meter:
-    """A file that only counts down its `room`."""
+    """A file for the pickler that discards the output, and only subtracts its size from `room`."""
 
     def __init__(self, room: int) -> None:
         self.room = room

@@ -59,7 +59,7 @@ def marks_in(entry: Entry | None) -> Marks:
         return ()
     try:
         return unwrap(value)[1]
-    except EncodeError:  # a lookup reports it
+    except EncodeError:  # the lookup that decodes this value reports the damage
         return ()
 
 

@@ -41,7 +41,8 @@ def _annotations(owner: Any) -> list[object]:
     if sys.version_info >= (3, 14):
         import annotationlib
 
-        # Only the first format sees local classes, and only the second one has the whole text of a hint that failed.
+        # Try both formats: only FORWARDREF finds local classes, and only STRING keeps the whole text of a hint that
+        # cannot be evaluated.
         for form in (annotationlib.Format.FORWARDREF, annotationlib.Format.STRING):
             with suppress(Exception):
                 found += annotationlib.get_annotations(owner, format=form).values()
@@ -132,7 +133,7 @@ class Hints:
             yield from self._in_hint(part, variables, inner, seen)
 
     def _evaluated(self, node: ast.expr, variables: dict[str, Any], inner: Mapping[str, Any]) -> Iterator[object]:
-        """The value of an expression; if it has none, the values of its parts."""
+        """Evaluate an annotation. If that fails, evaluate its parts, so that `dict[Unknown, Order]` yields `Order`."""
         text = ast.unparse(node)
         try:
             value = eval(text, variables, ChainMap(variables, dict(inner)))  # noqa: S307 - as `typing` does with hints

@@ -1,4 +1,4 @@
-"""The atoms that MessagePack lacks, each as an extension with a payload: written and read here, side by side.
+"""Encodes and decodes the scalar types that MessagePack lacks, such as Decimal, datetime and UUID, as extensions.
 
 A time zone is written as a fixed offset, or as its IANA key. So a zone of dateutil comes back as the `ZoneInfo` with
 the same rules. A datetime of any other zone comes back with its offset at that moment, so it is the same instant. That
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Real:
-    """The standard library's own classes. freezegun puts others in place of these names in every module."""
+    """The real `datetime` and `date` classes, kept here because freezegun replaces them in every module's globals."""
 
     datetime: Final[type[datetime]] = next(kind for kind in datetime.__mro__ if kind.__module__ == "datetime")
     date: Final[type[date]] = next(kind for kind in date.__mro__ if kind.__module__ == "datetime")
@@ -146,12 +146,12 @@ def has_foreign_zone(part: object) -> bool:
 def _is_fixed(zone: tzinfo) -> bool:
     try:
         return zone.utcoffset(None) is not None
-    except (AttributeError, TypeError):  # a class that expects a datetime
+    except (AttributeError, TypeError):  # this zone needs a datetime to tell its offset, so it is not fixed
         return False
 
 
 def zone_bytes(zone: tzinfo) -> bytes | None:
-    """How `zone` is written; None if that depends on the moment."""
+    """The stored bytes of a fixed or IANA time zone. None for any other, whose offset depends on the datetime."""
     if zone.__class__ is timezone:
         return _fixed_zone(zone.utcoffset(None), zone.tzname(None))
     import zoneinfo  # imported late, since most nodes store no zones
@@ -192,7 +192,7 @@ ATOM_WRITERS: Final[dict[type, Callable[[Any], ExtType]]] = {
     uuid.UUID: _write_uuid,
     complex: _write_complex,
 }
-"""Exact type -> its extension."""
+"""For each exact type, the function that encodes an object of it as a MessagePack extension."""
 
 ATOM_READERS: Final[dict[int, Callable[[bytes], object]]] = {
     _BIG_INT: lambda payload: int.from_bytes(payload, signed=True),
@@ -205,4 +205,4 @@ ATOM_READERS: Final[dict[int, Callable[[bytes], object]]] = {
     _COMPLEX: lambda payload: complex(*_COMPLEX_FIELDS.unpack(payload)),
     _PATH: _read_path,
 }
-"""Extension code -> what makes the atom of its payload; raises anything for a payload that it did not write."""
+"""For each MessagePack extension code, the function that decodes its payload. A damaged one may raise anything."""

@@ -83,7 +83,7 @@ def _encodings(package: str) -> dict[str, Encoding]:
 
 
 def writer_for(kind: type) -> tuple[str, Callable[[Any], object]] | None:
-    """The name under which objects of `kind` are stored, and the function that takes one apart; None for no such."""
+    """The name under which objects of `kind` are stored, and the function that takes one apart; None if unknown."""
     packages = ["sqlalchemy"] if is_mapped(kind) else [str(base.__module__).partition(".")[0] for base in kind.__mro__]
     for package in dict.fromkeys(packages):
         for name, encoding in _encodings(package).items():

@@ -10,11 +10,12 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
-_OLDEST: Final = (14, 0, 1)  # earlier releases unpickle the extension types in a stream
+_OLDEST: Final = (14, 0, 1)  # the oldest accepted pyarrow; earlier ones unpickle parts of a stream, which can run code
 
 _CONTINUATION: Final = b"\xff\xff\xff\xff"
-_SCHEMA, _DICTIONARY, _BATCH = 1, 2, 3  # the kinds of messages
-_MOST_ROWS: Final = 1 << 32  # a column of nulls has no bytes that would bound its length
+_SCHEMA, _DICTIONARY, _BATCH = 1, 2, 3  # the type codes of Arrow IPC messages
+# The most rows that a stream may announce. A column of nulls takes no bytes, so the stream's size is no bound.
+_MOST_ROWS: Final = 1 << 32
 
 
 def arrow() -> Any:
@@ -36,7 +37,7 @@ def write_table(table: Any) -> bytes:
 def read_table(stream: bytes) -> Any:
     """The `pyarrow.Table` in `stream`."""
     table = arrow().ipc.open_stream(stream).read_all()
-    table.validate(full=True)  # an offset beyond its buffer would be followed later, outside of any check
+    table.validate(full=True)  # otherwise a damaged offset would later make pyarrow read outside its buffer
     return table
 
 
@@ -101,7 +102,7 @@ class _Table:
         return number
 
     def place(self, field: int) -> int:
-        """Where the field is; 0 if it was left out."""
+        """The byte offset of the field in the data; 0 if it was left out."""
         slot = 4 + 2 * field
         offset = self._read("<H", self._fields + slot) if slot < self._read("<H", self._fields) else 0
         return offset and self._start + offset
@@ -151,7 +152,8 @@ def check_stream(stream: bytes) -> None:
 
 def _check_batch(batch: _Table, body_bytes: int) -> None:
     buffers = batch.numbers(2, 2)
-    _require(not batch.place(3))  # no writer here compresses, and the size of the result could not be checked
+    # Refuse a compressed batch (field 3). crdtcache writes none, and its unpacked size could not be checked.
+    _require(not batch.place(3))
     _require(all(0 <= rows < _MOST_ROWS for rows in (batch.number(0), *batch.numbers(1, 2))))
     _require(all(0 <= at <= at + size <= body_bytes for at, size in zip(buffers[::2], buffers[1::2], strict=True)))
     _require(all(0 <= count <= len(buffers) for count in batch.numbers(4, 1)))

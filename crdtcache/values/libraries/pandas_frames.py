@@ -20,7 +20,7 @@ from crdtcache.values.libraries import Encoding, exactly, loaded
 from crdtcache.values.libraries.arrow_frames import arrow, read_table, write_table
 from crdtcache.values.value_types import Real
 
-_WIDE: Final = 32  # a frame with more columns than this counts as wide
+_WIDE: Final = 32  # with more columns than this, those of one dtype are stored as one array, which reads faster
 
 
 # -- columns ---------------------------------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def _read_columns(written: list[Any]) -> list[Any]:
 
 
 def _read_column(form: str, details: list[Any], array: Any) -> Any:
-    """An array of numpy or pandas that the caller may change."""
+    """Decode one stored column into a numpy or pandas array that the caller may modify."""
     pandas = loaded("pandas")
     if form == "numpy":
         return array.to_numpy().astype(details[0])
@@ -114,7 +114,7 @@ def _read_zone(written: Any) -> Any:
     if not isinstance(written, list):
         return written and written.tzinfo
     library, key = written
-    zone = ZoneInfo(key)  # refuses a path to any other file
+    zone = ZoneInfo(key)  # this also validates the key, so that a stored path cannot make dateutil open another file
     if library == "pytz" and "pytz" in sys.modules:
         return loaded("pytz").timezone(key)
     return loaded("dateutil.tz").gettz(key) if library == "dateutil" else zone
@@ -134,7 +134,7 @@ def _write_index(index: Any) -> object:
 
 
 def _frequency(step: Any) -> str | None:
-    """The text of a frequency. None if no text says all of it, as of business days with a calendar of holidays."""
+    """The frequency of a time index as text, such as "D". None if text would lose a part, such as custom holidays."""
     try:
         return step.freqstr if step and loaded("pandas").tseries.frequencies.to_offset(step.freqstr) == step else None
     except ValueError:

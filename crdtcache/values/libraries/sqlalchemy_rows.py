@@ -65,7 +65,8 @@ def _write_objects(roots: list[Any]) -> object:
     table = Table()
     for root in roots:
         table.position(root)
-    return [_take_apart(obj, table.position) for obj in table.objects]  # the list grows meanwhile
+    # `position` appends each related object to the list, so this loop reaches those too.
+    return [_take_apart(obj, table.position) for obj in table.objects]
 
 
 def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
