@@ -44,7 +44,7 @@ class Argument(NamedTuple):
     show: Callable[[Any], Any] | None
 
     def checked(self, value: Any, name: str) -> Any:
-        """The value to use for `value`. Raises `ConfigError`, the caller's fault, that names the argument."""
+        """Validate `value`, and return it in the form that the package uses. Raises `ConfigError` that names it."""
         if value is None and self.none is not _REFUSED:
             return self.none
         try:
@@ -95,7 +95,8 @@ class Settings:
     cluster: str = argument(argument_checks.label)
     region: str = argument(argument_checks.label)
     zone: str = argument(argument_checks.label, none="")
-    name: str = argument(argument_checks.label, none="")  # `of` makes one from the host's name
+    # If no name is given, `Settings.of` makes one from the host's name.
+    name: str = argument(argument_checks.label, none="")
     listen: str | None = argument(argument_checks.listen, read=argument_checks.unless_off, none=None)
     advertise: str = argument(argument_checks.advertise, none="")
     secret: tuple[bytes, ...] = argument(read_secrets, none=(), show=_masked)
@@ -152,11 +153,12 @@ class Settings:
             )
         if given.follow and not given.peers:
             raise ConfigError("follow=True needs peers=, the nodes to follow")
-        beyond_limit(given.max_bytes, memory_limit())  # logs it
+        beyond_limit(given.max_bytes, memory_limit())  # warns if `max_bytes` exceeds the container's memory
         tuning = given.tuning
         if given.sweep_interval is not None:
             tuning = replace(tuning, sweep_ms=milliseconds(given.sweep_interval, "sweep_interval"))
-        source_lag_ms(given.source_lag, tuning.load_ms())  # raises above the limit
+        # Raises if `source_lag` is longer than a load may take, since deletes are not remembered much longer.
+        source_lag_ms(given.source_lag, tuning.load_ms())
         largest = given.max_value_bytes
         if given.max_bytes is not None:
             # The overhead of one entry with the longest key. Text that is not ASCII may weigh up to four times its
@@ -180,12 +182,12 @@ class Settings:
 
     @property
     def exposed(self) -> str:
-        """Why this node may not talk to other machines, with the cure; "" if it may."""
+        """The error message if this node has neither a strong secret nor TLS to talk to other machines; else ""."""
         return exposed(self.secret, insecure=self.insecure or self.tls is not None)
 
     @property
     def conditions(self) -> list[str]:
-        """The problems that the settings have on this machine."""
+        """The warnings about the settings for `status()`: that `max_bytes` exceeds the container's memory limit."""
         return list(filter(None, [beyond_limit(self.max_bytes, memory_limit())]))
 
     def shown(self) -> dict[str, Any]:
@@ -198,7 +200,7 @@ ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] fo
 
 
 def digest_seed(cluster: str, secret: bytes | None) -> int:
-    """The 64-bit seed of the digest. Other programs cannot know it.
+    """The 64-bit seed of the digest's hashes, derived from the secret so that outsiders cannot predict them.
 
     Nodes of one cluster share it, except during a rotation of secrets. `Digest.version` detects a mismatch.
     """

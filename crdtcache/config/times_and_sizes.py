@@ -26,14 +26,14 @@ QUOTES = "\"'\u201c\u201d\u201e\u2018\u2019"
 
 _QUOTED = re.compile(
     r"""(?:"([^"]*)"|'([^']*)'|[\u201c\u201e]([^\u201c\u201d]*)[\u201c\u201d]|\u2018([^\u2019]*)\u2019)(?:\s*#.*)?"""
-    r"""|"(\[.*\])"(?:\s*#.*)?""",  # a JSON list has quotes of its own
+    r"""|"(\[.*\])"(?:\s*#.*)?""",  # a quoted JSON list, which has further quotes inside
     re.DOTALL,
 )
-_COMMENT = re.compile(r"(?:^#\s|\s#(?!\d)).*")  # "web #2" is a name
+_COMMENT = re.compile(r"(?:^#\s|\s#(?!\d)).*")  # a trailing comment; a # before a digit is none, as in "web #2"
 
 
 class _Sentinel(Enum):
-    """Values that no user can store, so that a stored None stays a value. One member each, for type checkers."""
+    """The base of the markers MISSING and DEFAULT. Each is a one-member enum, so type checkers can narrow it."""
 
     def __repr__(self) -> str:
         return self.name
@@ -60,7 +60,7 @@ DEFAULT: Final = Default.DEFAULT
 """`ttl=DEFAULT`, the same as leaving it out: the node's own `ttl=`."""
 
 MAX_MS = 1 << 53
-"""The last Unix ms that an expiry may name: every language that reads the wire holds it exactly."""
+"""The latest expiry, in Unix ms. Up to 2**53, even a language that has only floats holds an integer exactly."""
 
 _TIME_UNITS = {
     name: ms
@@ -84,7 +84,7 @@ _DECIMAL = r"\d+(?:_\d+)*(?:\.\d+)?"
 NUMBER: Final = re.compile(rf"{_DECIMAL}(?:[eE][+-]?\d{{1,3}})?", re.ASCII)
 """A number in text: 90, 0.5, 50_000 as in Python, or 2.56e+08 as Helm prints a large one."""
 _TIME = re.compile(rf"({_DECIMAL})\s*([a-z]+)\s*", re.ASCII)
-# A capital M means months in many programs. After a larger unit, or before seconds, it can only mean minutes.
+# Matches a time such as "6M", to warn that it means minutes and not months. "6M30s" is unambiguous, and does not match.
 _MONTHS = re.compile(rf"({_DECIMAL})\s*M(?![A-Za-z])(?!\s*{_DECIMAL}\s*(?i:s|ms|milli))", re.ASCII)
 _SIZE = re.compile(rf"({NUMBER.pattern})\s*([a-z]*)", re.ASCII)
 
@@ -103,7 +103,8 @@ def milliseconds(time: object, name: str) -> int:
     """
     if time.__class__ is int:
         ms = time * 1_000
-    elif type(time) is float and time.is_integer() and -1e9 < time < 1e9:  # as the adapters pass most times
+    elif type(time) is float and time.is_integer() and -1e9 < time < 1e9:
+        # A fast path for whole seconds given as a float, which is how the adapters pass most TTLs.
         ms = int(time) * 1_000
     elif isinstance(time, str):
         ms = _parsed.get(time) or _parse_time(time, name)
@@ -115,7 +116,7 @@ def milliseconds(time: object, name: str) -> int:
             raise ConfigError(f"{name}={time!r}: not a time; {name}=None means never")
         # Rounded first: 1.1 * 1000 is 1100.0000000000002, which would become 1101.
         ms = -int(-round(time * 1_000, 6) // 1) or int(time > 0)
-    elif isinstance(time, (Real, Decimal)) and not isinstance(time, bool):  # of numpy, or of a database
+    elif isinstance(time, (Real, Decimal)) and not isinstance(time, bool):  # such as numpy's numbers
         ms = milliseconds(float(time), name)
     else:
         raise ArgumentTypeError(f"{name}={time!r}: a number of seconds, a timedelta, or text such as '1h30m'")
@@ -125,7 +126,7 @@ def milliseconds(time: object, name: str) -> int:
 
 
 def seconds(time: Seconds | None, name: str = "timeout") -> float:
-    """`time` in seconds, as the user may write it; None is for ever, and a negative time is 0.
+    """Convert a timeout such as "1m30s" to seconds. None becomes infinity, and a negative time 0.
 
     >>> seconds("1m30s"), seconds(None), seconds(-5)
     (90.0, inf, 0.0)
@@ -142,7 +143,7 @@ def span_ms(time: object, name: str) -> int:
 
 
 def source_lag_ms(lag: object, most_ms: int) -> int:
-    """The ms of a `source_lag=`, up to `Tuning.load_ms`. Raises `ConfigError`, the caller's fault."""
+    """Convert `source_lag=` to milliseconds. Raises `ConfigError` above `most_ms`, which is `Tuning.load_ms`."""
     lag_ms = span_ms(lag, "source_lag")
     if lag_ms > most_ms:
         raise ConfigError(
@@ -159,7 +160,7 @@ def _parse_time(text: str, name: str) -> int:
     total = 0.0
     at = 0
     stripped = text.strip().lower()
-    if NUMBER.fullmatch(stripped):  # seconds, as a variable or a command line has them
+    if NUMBER.fullmatch(stripped):  # a number without a unit means seconds
         total, at = float(stripped) * 1_000, len(stripped)
     while at < len(stripped):
         part = _TIME.match(stripped, at)
@@ -199,7 +200,7 @@ def moment(ms: int) -> datetime:
     """
     try:
         return datetime.fromtimestamp(ms / 1_000, UTC)
-    except (ValueError, OverflowError, OSError):  # which of them depends on the system
+    except (ValueError, OverflowError, OSError):  # each operating system raises another one for too late a date
         return datetime.max.replace(tzinfo=UTC)
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class PortCounts:
-    """The lookups and writes of Redis clients and web clients. They outlast the ports, which are new at each start.
+    """Counts the lookups and writes of Redis and web clients. It is kept across restarts, which recreate the ports.
 
     They change under the lock of the node. `Node.stats` adds them to its own.
     """

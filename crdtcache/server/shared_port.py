@@ -23,9 +23,11 @@ from crdtcache.network.status_conditions import Conditions
 from crdtcache.process.platforms import close_here, is_marked, mark
 
 RETRY_S: Final = 1.0  # the pause between two attempts to take a port over
-_UNSERVED_CHECKS: Final = 3  # an unserved port is reported after this many checks, as a handover leaves a gap
+# A port that no worker serves is reported only after this many checks in a row, because a short gap is normal while
+# another worker takes it over.
+_UNSERVED_CHECKS: Final = 3
 _RELOAD_S: Final = 60.0  # the interval at which the certificate's files are read again
-_FAILED_S: Final = 5.0  # the same after a reading that failed: a renewal may have been half done
+_FAILED_S: Final = 5.0  # the shorter interval after the files were unusable, as in the middle of a renewal
 _IN_USE: Final = "another program has the port, or a node older than release 0.4"
 
 _log = logging.getLogger("crdtcache")
@@ -73,7 +75,7 @@ class SharedPort:
         if self._waits():
             raise OSError(errno.EADDRINUSE, "the replica of this host is to have the port")
         host, port = self._given.address
-        port = port or self.port  # after a failure, the same one again
+        port = port or self.port  # if the system chose the port, keep that one when listening again
         if self._given.address.wildcard:
             both = socket.has_dualstack_ipv6() and host in ("*", "::")
             places = [(socket.AF_INET6, "::")] if both else [(socket.AF_INET, "")]
@@ -101,7 +103,9 @@ class SharedPort:
 
     def _mark(self) -> None:
         if self.sockets and self._marker is None and self._given.address.port:
-            self._marker = mark(self._marked_as)  # it fails while a node has the same port at another address
+            # Tell the other workers that a node has this port. That fails while another node has the same port number
+            # at another address, so `watch` retries.
+            self._marker = mark(self._marked_as)
 
     async def watch(self, conditions: Conditions) -> None:
         """Until cancelled, renew the certificate, and report a port that no worker serves."""
@@ -132,12 +136,15 @@ class SharedPort:
     def _load_certificate(self) -> str:
         """Replace `tls` if the files have changed. Returns the problem, if there is one.
 
-        OpenSSL takes the certificate into a context before it reads the key. So a context in use is never changed.
+        A new context is built each time. Loading into the one in use would break it if the key turned out unreadable,
+        because OpenSSL replaces the certificate first.
         """
         cert, key = self._given.cert, self._given.key
         try:
             fingerprint = hashlib.sha256(Path(cert).read_bytes() + Path(key).read_bytes()).digest()
-            if fingerprint != self._fingerprint:  # a new context cannot resume the TLS sessions of the old one
+            # Rebuild the context only if the files changed, because clients cannot resume their TLS sessions with a new
+            # one.
+            if fingerprint != self._fingerprint:
                 tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
                 tls.load_cert_chain(cert, key, password=_refuse_password)
                 self.tls, self._fingerprint = tls, fingerprint

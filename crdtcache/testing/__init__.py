@@ -42,7 +42,7 @@ from crdtcache.testing.proxy import Relay
 __all__ = ["FakeClock", "LocalCluster", "Place"]
 
 Place: TypeAlias = "Node[Any, Any] | int | str"
-"""A node of a cluster, its number, its name, or a region: then all nodes there."""
+"""Selects nodes of a `LocalCluster`: a node, its index, its name, or a region for all nodes in it."""
 
 _MEET_S = 10.0
 _OWN = {"peers", "name", "region", "listen", "advertise", "clock"}  # arguments that the cluster sets itself
@@ -65,7 +65,7 @@ class FakeClock:
         self._ticked_ms = 0
 
     def reading(self) -> Reading:
-        """The time as the test wants it: Unix ms, monotonic ns."""
+        """The fake time, with all ticks so far: Unix milliseconds and monotonic nanoseconds."""
         gone_ns = self._ticked_ms * 1_000_000 + (time.monotonic_ns() - self._began_ns if self._running else 0)
         return Reading(self._start_ms + gone_ns // 1_000_000, self._began_ns + gone_ns)
 
@@ -160,14 +160,16 @@ class LocalCluster(Sequence[Node[Any, Any]]):
     def _meet(self) -> None:
         if not wait_until(self._have_met, _MEET_S):
             raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
-        # Two nodes first hear of each other from a third one. In a large cluster some never link (W4): no error.
+        # Wait a little for direct links, since nodes may so far know each other only by gossip. A timeout is no error:
+        # in a large cluster, some pairs never link (W4).
         wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
         self._close()
 
     def _close(self) -> None:
-        def is_news(record: logging.LogRecord) -> bool:  # the entries of a test are meant to be lost
+        # Hide the last node's warning that its entries are lost, which is expected at the end of a test.
+        def is_news(record: logging.LogRecord) -> bool:
             return not str(record.msg).startswith("closing as the last")
 
         logging.getLogger("crdtcache").addFilter(is_news)
@@ -253,7 +255,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         running = [node for node in self._nodes if node.running]
         if len({node.digest() for node in running}) > 1:
             return False
-        # A digest does not tell whether a large value is still on its way, or the delete of a counter.
+        # Equal digests are not enough: a large value or the delete of a counter may still be in transit. So also check
+        # that each node has seen the last write of every node.
         last = [assembly_of(node).state.written() for node in running]
         parts = [*map(assembly_of, running)]
         return all(part.waiting.wait(part.roles.cluster.seen(each, 0), 0) for part in parts for each in last)

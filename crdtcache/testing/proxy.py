@@ -30,7 +30,8 @@ __all__ = ["Relay", "named_in", "reset"]
 _HANDSHAKE_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
 _Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
-_Arrival: TypeAlias = "Callable[[int], float]"  # when a chunk of this many bytes falls due, if it comes in now
+# Takes the size of a chunk that enters the relay now, and returns the time at which to deliver it.
+_Arrival: TypeAlias = "Callable[[int], float]"
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -88,7 +89,7 @@ class Relay:
         return ports
 
     def cut(self, between: Callable[[str, str], bool]) -> tuple[int, int]:
-        """Let nothing through from one place to another where `between` says so, and nothing else is cut.
+        """Cut the links for which `between(source, target)` is true. That replaces all earlier cuts.
 
         Returns (connections reset, bytes in flight that were dropped).
         """
@@ -122,16 +123,16 @@ class Relay:
             handshake = await _read_handshake(near)
             source, target = named_in(handshake, self._field), self._places[name]
             if source is None or source not in self._known:
-                return  # not one of ours
+                return  # the caller is no node of this cluster
             if not self._cut(source, target):
-                # SYN, its answer, and the HELLO that rides with the ACK.
+                # Imitate the delay of TCP's handshake: SYN there, SYN-ACK back, and the ACK with the HELLO there again.
                 await trio.sleep(2 * self._delay(source, target) + self._delay(target, source))
             address = self._target(name)
             if address is None or self._cut(source, target):
                 self.counts["refused"] += 1
                 return
             far = await trio.open_tcp_stream(*address)
-            if self._cut(source, target):  # it was cut during that delay
+            if self._cut(source, target):  # the link was cut while this connection was being opened
                 self.counts["refused"] += 1
                 reset(far)
                 return
@@ -150,7 +151,7 @@ class Relay:
             reset(near)
 
     def status(self) -> dict[str, int]:
-        """The counters, those of established connections included."""
+        """The numbers of connections and of relayed and dropped bytes, including the connections that are open now."""
         relayed = self.counts["relayed_bytes"] + sum(each.relayed for each in self._connections)
         return {**self.counts, "open": len(self._connections), "relayed_bytes": relayed}
 
@@ -160,7 +161,7 @@ def _nobody(source: str, target: str) -> bool:  # noqa: ARG001 - as `cut` asks
 
 
 class _Connection:
-    """Two streams and the bytes between them."""
+    """One relayed connection: the caller's stream, the target's stream, and the delayed bytes between them."""
 
     def __init__(self, source: str, target: str, near: trio.SocketStream, far: trio.SocketStream) -> None:
         self.source = source
@@ -181,7 +182,7 @@ class _Connection:
                     nursery.start_soon(self._carry, self._near, self._far, there)
                     nursery.start_soon(self._carry, self._far, self._near, back)
         except* _GONE:
-            pass  # the caller resets what is left
+            pass  # one end has gone, and `Relay._serve` resets both streams
 
     async def _carry(self, source: trio.SocketStream, target: trio.SocketStream, arrival: _Arrival) -> None:
         send, receive = trio.open_memory_channel[tuple[float, bytes]](_QUEUE)

@@ -50,7 +50,7 @@ class Gatekeeper:
         self._local = local
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Refuse one request or pass it to the app, and add the security headers to the response."""
 
         async def send_safely(message: Message) -> None:
             if message["type"] == "http.response.start":

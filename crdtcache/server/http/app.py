@@ -58,7 +58,8 @@ def web_app(ask: Ask, keys: KeyResource, token: bytes, *, local: bool) -> ASGIAp
                 key = json.loads(request.query_params["json_key"])
             except (ValueError, RecursionError):
                 return _answer({"error": 'json_key= is JSON, such as ["user",42] for a tuple'})
-        answer = await run_in_threadpool(ask, {"do": "inspect", "key": key})  # it may read all keys
+        # Run it in a thread, because it may scan all keys and would block the event loop.
+        answer = await run_in_threadpool(ask, {"do": "inspect", "key": key})
         if "error" not in answer:
             others = await run_in_threadpool(ask_workers, ask({"do": "status"}), {"do": "inspect", "key": key})
             answer["workers"] = {name: other["sentence"] for name, other in others.answers.items()}

@@ -24,8 +24,9 @@ from crdtcache.usage.host_table import host_table
 
 _EVERY_S: Final = 1.0  # the least time between two requests of one tab
 _APART_S: Final = 0.4  # the least time between two requests of any tabs
-_MOST_S: Final = 60.0  # the longest wait of a tab, since many of those before it may be closed by now
-_STALE_S: Final = 5.0  # the other workers are asked again after this time, even if one of them was slow
+# The longest that a tab is told to wait. Tabs take turns, and those that hold earlier turns may have been closed.
+_MOST_S: Final = 60.0
+_STALE_S: Final = 5.0  # the other workers' statistics are refreshed at least this often, even beyond `_SHARE`
 _SHARE: Final = 0.02  # the share of time that may be spent on asking the other workers
 
 
@@ -34,7 +35,8 @@ class Dashboard:
 
     def __init__(self, ask: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
         self._ask = ask
-        self._page = files(__package__).joinpath("dashboard.html").read_text(encoding="utf-8")  # also from a zipapp
+        # `importlib.resources` also finds the file if the package is inside a zip archive.
+        self._page = files(__package__).joinpath("dashboard.html").read_text(encoding="utf-8")
         scripts = re.findall(r"<script>(.*?)</script>", self._page, re.DOTALL)
         allowed = " ".join(
             f"'sha256-{base64.b64encode(hashlib.sha256(s.encode()).digest()).decode()}'" for s in scripts
@@ -43,10 +45,10 @@ class Dashboard:
             f"default-src 'none'; script-src {allowed}; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; "
             "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
         )
-        self._next_s = 0.0  # when the last tab that was answered asks again
+        self._next_s = 0.0  # the latest turn given to a browser tab; the next tab's turn comes after it
         self._workers = Workers({}, {})  # the last answers of the other workers
-        self._round = 0  # how often they were asked
-        self._ask_workers_s = 0.0  # when they are asked again
+        self._round = 0  # counts the polls of the other workers, so the page can tell when their data is new
+        self._ask_workers_s = 0.0  # when the other workers are next polled for their statistics
 
     async def page(self, _request: Request) -> Response:
         """The page itself, without any data."""
@@ -62,7 +64,7 @@ class Dashboard:
         self._next_s = min(max(now + _EVERY_S, self._next_s + _APART_S), now + _MOST_S)
         own = await run_in_threadpool(self._ask, {"do": "top"})
         if now >= self._ask_workers_s:
-            self._ask_workers_s = now + 60  # meanwhile, other tabs get the previous answers
+            self._ask_workers_s = now + 60  # keeps other tabs from starting a second poll while this one runs
             self._workers = await run_in_threadpool(ask_workers, own, {"do": "top"})
             self._round += 1
             self._ask_workers_s = now + min((time.monotonic() - now) / _SHARE, _STALE_S)
@@ -70,10 +72,13 @@ class Dashboard:
         conflicts = sorted((each for node in all_here for each in node["conflicts"]), key=lambda each: each["ago"])
         others = [f"{name}: {text}" for name, node in self._workers.answers.items() for text in node["conditions"]]
         fullest = max(all_here, key=lambda node: (not node["partial"], node["bytes"]))
-        first = min(all_here, key=lambda node: node["partial"])  # a rate needs the same replica each time
+        # Always take the count of writes from the same replica, because the page computes a rate from successive
+        # counts.
+        first = min(all_here, key=lambda node: node["partial"])
         shown = {
             "missing": list(self._workers.missing),
-            # The page takes a rate only between two rounds of asking, or the workers would seem idle in between.
+            # The page computes rates only when this number changes. In between, the workers' counts are cached and
+            # would suggest that they are idle.
             "round": self._round if self._workers.answers else None,
             "writes": first["stats"]["entries_received"]
             + sum(node["stats"]["writes"] for node in all_here if node["partial"] or node is first),

@@ -1,4 +1,4 @@
-"""The metrics that cover all workers of a host: the figures by function and key prefix, and the missing workers."""
+"""The Prometheus metrics of a whole host: usage by function and key prefix, and workers that did not answer."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ class HostMetrics:
     def scrape(self) -> tuple[list[dict[str, Any]], list[Metric]]:
         """The status of each node, the own one first, and the metrics of the host. It blocks."""
         request = {"do": "status", "usage": True}
-        with self._lock:  # an older report after a newer one would be counted twice
+        # One scrape at a time. Counters grow by the difference between reports, so reports out of order would count
+        # events twice.
+        with self._lock:
             own = self._ask(request)
             answers, missing = ask_workers(own, request)
             nodes = [own, *answers.values()]

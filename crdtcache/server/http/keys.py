@@ -43,7 +43,7 @@ _DISABLED: Final = "this process has disabled its cache for now\n"
 
 
 class KeyResource:
-    """Answers requests for one key. `change` calls a function of the clocks under the lock of the node."""
+    """Answers requests for one key. `change(f, ...)` calls `f` with the current time under the node's lock."""
 
     def __init__(self, space: Keyspace, change: Callable[[Callable[[Reading], Response], Response], Response]) -> None:
         self._space = space
@@ -152,7 +152,7 @@ class KeyResource:
                 return _said(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
             expires = self._space.now_ms + int(found[1]) * 1_000
         self._space.put(name, body, expires)
-        tag = self._tag(name)  # with max-age=0 there is none
+        tag = self._tag(name)  # empty if max-age=0 has expired the value at once
         return Response(status_code=201 if is_new and tag else 204, headers={"etag": tag} if tag else None)
 
 

@@ -80,7 +80,7 @@ class WebPort:
     async def _converse(self, conditions: Conditions, accepted: trio.SocketStream) -> None:
         tls = self._port.tls
         stream = accepted if tls is None else trio.SSLStream(accepted, tls, server_side=True, https_compatible=True)
-        # Most of the file descriptors are for the rest of the process.
+        # Web clients get at most a quarter of the file descriptors, so that the application does not run out.
         most = min(_MOST_CLIENTS, open_files() // 4)
         with trio.CancelScope() as scope:
             self._clients[scope] = None
@@ -103,7 +103,7 @@ class WebPort:
 
 
 async def _close_at_end(stream: trio.SocketStream) -> None:
-    """Close the socket once this task is cancelled. Hypercorn shields what it sends, and the client may never read."""
+    """Close the socket on cancellation. Hypercorn's sends ignore that, and would hang if the client never reads."""
     close_in_children(stream.socket)
     try:
         await trio.sleep_forever()

@@ -13,7 +13,7 @@ from crdtcache.process.conditions import KINDS, conditions_in
 
 
 class Metric(NamedTuple):
-    """`kind`: "counter" or "gauge". `samples`: labels and value of each."""
+    """One Prometheus metric. `kind` is "counter" or "gauge", and `samples` has the labels and value of each series."""
 
     name: str
     kind: str

@@ -39,8 +39,8 @@ _WHILE_LOADING = (
 _FOR_SUBSCRIBERS = (*_SUBSCRIPTIONS, "ping", "quit", "reset")
 _AT_ONCE = ("exec", "discard", "multi", "watch", "quit", "reset")  # these are never queued by MULTI
 _LARGE = 65_536  # a reply above this many bytes is sent at once, so that a pipeline cannot fill the memory
-_FEW = 16  # commands between two readings of the clock
-_PART = 64  # the memory of a queued argument, without its text
+_FEW = 16  # a pipeline checks its time limit once in this many commands, to save readings of the clock
+_PART = 64  # the bytes charged for each argument that MULTI queues, on top of its length
 _ATTACKS = (b"post", b"host:")  # these show that a web page has made a browser send HTTP to this port
 
 _log = logging.getLogger("crdtcache")
@@ -97,13 +97,13 @@ class Client(Recipient):
         self.elsewhere = False  # it has selected a database that does not exist
         self.queue: list[tuple[Command, list[bytes]]] | None = None  # the commands since MULTI; None outside one
         self.queued = 0  # the bytes that `queue` takes
-        self.spoiled = False  # a command of the transaction was wrong
+        self.spoiled = False  # a command after MULTI was refused, so EXEC will abort
         self.watched: dict[tuple[int, bytes], object] = {}  # the version of each key at WATCH, by database and name
         self.mute = 0  # how many replies CLIENT REPLY suppresses; -1 for all
         self.update_special()
 
     def update_special(self) -> None:
-        """Compute `special` again. Call it after a change of what it depends on."""
+        """Recompute `special`, which sends commands down the slow path. Call it after AUTH, MULTI and the like."""
         subscribed = self.version == 2 and (self.channels or self.patterns)
         self.special = bool(
             self.stranger
@@ -151,7 +151,7 @@ class Client(Recipient):
         return count
 
     def keys_to_read(self, commands: list[list[bytes]]) -> list[Key]:
-        """The keys that `commands` will probably look up. It needs no lock."""
+        """The keys that `commands` will probably read, so that a follower can fetch them before it takes the lock."""
         names: list[bytes] = []
         for args in commands if not self.stranger else ():
             with suppress(CommandError):
@@ -166,16 +166,16 @@ class Client(Recipient):
         self.database = self.space.database = database
 
     def wait(self, task: Task) -> bytes:
-        """Let `task` finish the current command, without the lock of the node. The command returns the result."""
+        """Let `task` finish the current command later, without the node's lock. Returns an empty reply for now."""
         assert not self.atomic, "the command has looked at it"
         self.task, self.pauses = task, True
         return b""
 
     def waits_for_lua(self, args: list[bytes]) -> bool:
-        """Whether the command `args` cannot run scripts now. Then it returns at once, and is run again later."""
-        if self.atomic:  # EXEC has already checked that
+        """Whether the Lua process is not ready for a script. If so, the command `args` is run again once it is."""
+        if self.atomic:  # inside a transaction, EXEC has already waited for the Lua process
             return False
-        self.pauses = True  # a script takes as long as many commands
+        self.pauses = True  # a script is slow, so other clients get a turn after it
         if self.server.lua.begin():
             return False
 
@@ -213,7 +213,7 @@ class Client(Recipient):
             return
         before = self.mute
         reply = self.answer(args)
-        self.update_special()  # the node may have been filled meanwhile
+        self.update_special()  # return to the fast path if the node has finished its bootstrap
         if self.task is None:
             self._reply(reply, before)
 
@@ -257,7 +257,8 @@ class Client(Recipient):
         if command.name.partition("|")[0] not in _WHILE_LOADING:
             if self.server.is_loading():
                 raise CommandError(LOADING)
-            if self.elsewhere:  # some clients go on after that error, and a FLUSHDB would delete everything
+            # Some clients ignore a failed SELECT. Refuse their commands, or a FLUSHDB would empty the wrong database.
+            if self.elsewhere:
                 raise CommandError("ERR this client has selected a database that does not exist; there are 0 to 15")
         subscribed = self.version == 2 and (self.channels or self.patterns)
         if subscribed and command.name not in _FOR_SUBSCRIBERS:
@@ -271,7 +272,7 @@ class Client(Recipient):
     def call(self, command: Command, args: list[bytes]) -> bytes:
         """Run one command, and note which keys the client has read if it is tracked."""
         try:
-            if self.elsewhere:  # perhaps since an earlier command of the same transaction
+            if self.elsewhere:  # a SELECT earlier in this transaction may have failed since this command was queued
                 self._check(command)
             reply = command.run(self, args)
         except CommandError as refused:

@@ -16,9 +16,9 @@ from typing import Any, Final, TypeAlias
 from crdtcache.server.redis.protocol import CommandError, whole_number
 
 Run: TypeAlias = Callable[[Any, list[bytes]], bytes]
-"""The function of a command. The table passes the client on, and knows nothing of it."""
+"""A command's function: it takes the client and the command's arguments, and returns the encoded reply."""
 Keys: TypeAlias = tuple[int, int, int]
-"""The first key among the parts, the last one (-1: the last part), and the step from one to the next."""
+"""Where a command's keys are among its arguments: the first index, the last one (-1: the end), and the step."""
 
 ONE_KEY: Final = (1, 1, 1)
 

@@ -49,7 +49,7 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
 
 
 def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """The regular expression for the choice that begins at `at`, and where it ends."""
+    """Translate the glob class, such as `[a-c]`, at the index `at`. Returns its regex and the index after it."""
     negated = pattern[at : at + 1] == b"^"
     at += negated
     ranges = b""

@@ -167,7 +167,7 @@ def _conditions(args: list[bytes]) -> list[bytes]:
 
 
 def _allowed(options: list[bytes], current: int, moment: int) -> bool:
-    """Whether the conditions allow a new expiry. An entry that never expires has `current` 0, and counts as last."""
+    """Whether the options NX, XX, GT and LT of EXPIRE allow the new expiry. A `current` of 0 means never."""
     return not (
         (b"nx" in options and current)
         or (b"xx" in options and not current)
@@ -284,7 +284,8 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
         client.space.clear_database()
     elif (keys := keyspace_walk.apart_from_others(client.space)) is None:
         client.space.clear()
-    elif client.atomic or len(keys) <= _STEP:  # database 0 is no namespace, so no clear covers it alone
+    elif client.atomic or len(keys) <= _STEP:
+        # Database 0 is no namespace, so a clear would empty the other databases too. Delete its keys one by one.
         client.space.delete_keys(keys)
     else:
         return client.wait(partial(_delete_in_steps, client, keys))

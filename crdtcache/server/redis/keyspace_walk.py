@@ -25,14 +25,15 @@ def sizes(space: Keyspace) -> Counter[int]:
 
 
 def names(space: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
-    """The names in the selected database. `each` goes through the keys, and may end that by an error."""
+    """The key names in the selected database. `each` wraps the iteration, so a script's time limit can abort it."""
     return _each_name(space, each(_candidates(space)))
 
 
 def any_name(space: Keyspace) -> bytes | None:
     """A random name in the selected database, or None."""
     keys = _candidates(space)
-    # A key may have expired, be no text, or be in another database.
+    # Try ten random keys before listing all, since a key may have expired, have no Redis name, or be in another
+    # database.
     found = _names(space, rng.sample(keys, min(len(keys), 10)))
     found = [name for name in found if name in space] or _names(space, keys)
     return rng.choice(found) if found else None

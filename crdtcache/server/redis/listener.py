@@ -80,7 +80,7 @@ class ClientSocket:
         self.client = client
         self.requests = Requests(stranger=client.stranger)
         self.waiting: list[list[bytes]] = []  # commands that have not run yet
-        self.unparsed = bytearray()  # later bytes, which arrived while the socket took no replies
+        self.unparsed = bytearray()  # bytes received while the client read no replies; they are parsed later
         self.unsent = memoryview(b"")
         self.blocked = False  # the socket takes no more bytes for now
         self.events = 0  # the events for which the socket is registered with the selector
@@ -113,7 +113,7 @@ class ClientSocket:
         return bool(data)
 
     def hold(self) -> None:
-        """Take bytes of a client that takes no replies. Most clients send a whole pipeline before they read one."""
+        """Buffer the input of a client that reads no replies yet, or one that sends a long pipeline would deadlock."""
         try:
             data = self.socket.recv(READ_BYTES)
         except _LATER:
@@ -152,7 +152,7 @@ class ClientSocket:
 
 
 class RedisPort:
-    """The port of one node. `change` calls a function of the clocks under the lock of the node (`LocalState`).
+    """The Redis port of one node. `change(f, ...)` calls `f` with the current time under the node's lock.
 
     `waits`: as in `SharedPort`. `is_bootstrapping`: as in `RedisServer`.
     """
@@ -177,7 +177,8 @@ class RedisPort:
         self._token: trio.lowlevel.TrioToken | None = None
         self._full = False  # there are no file descriptors for new connections
         self._again_s = inf  # when to retry accepting clients or taking over the port, in monotonic seconds
-        self._served: dict[ClientSocket, None] = {}  # their commands have run, and their replies are not sent yet
+        # The connections whose commands have run, and whose replies are not sent yet.
+        self._served: dict[ClientSocket, None] = {}
         self._nursery: trio.Nursery | None = None  # for the tasks of commands that wait
         self._idle = trio.CancelScope()  # cancelling it ends the wait for the sockets
 
@@ -198,7 +199,8 @@ class RedisPort:
     def _listen(self) -> None:
         for listener in self._port.sockets:
             self._selector.register(listener, READ)
-        # The other half of the file descriptors is for the rest of the process, replication included.
+        # Redis clients get at most half of the file descriptors, so that replication and the application do not run
+        # out.
         self._server.most_clients = min(_MOST_CLIENTS, open_files() // 2, self._selector.most_sockets)
         self._server.port = self._port.port
 
@@ -249,7 +251,7 @@ class RedisPort:
                     self._again_s = min(self._again_s, time.monotonic() + RETRY_S)
                 with trio.move_on_after(max(0.0, self._again_s - time.monotonic())) as self._idle:
                     await self._selector.wait()
-            if time.monotonic() >= self._again_s:  # also while clients are busy all the time
+            if time.monotonic() >= self._again_s:  # checked on each pass, so that busy clients cannot put off the retry
                 self._again_s = inf
                 self._try_again()
             self._turn(time.perf_counter_ns() + _TURN_NS)
@@ -279,7 +281,9 @@ class RedisPort:
                     self._flush(connection)
                     self._go_on(connection)
             elif connection.client.task is not None:
-                connection.watch(0)  # until `_finish`, or the selector would report it again and again
+                # Its command is waiting. Stop watching the socket until `_finish`, or unread input would make this loop
+                # spin.
+                connection.watch(0)
             elif not connection.waiting:
                 alive = connection.read()
                 if connection.waiting or connection.requests.fault:
@@ -334,7 +338,7 @@ class RedisPort:
     # ---- one client -----------------------------------------------------------------------------------------------
 
     def _go_on(self, connection: ClientSocket) -> None:
-        """Let the commands run that wait, unless the client has to take its replies first."""
+        """Schedule this connection's queued commands, unless it has unsent replies or a command that still waits."""
         if connection.blocked or connection.client.task is not None or connection.client not in self._connections:
             return
         connection.parse_rest()
@@ -442,5 +446,6 @@ class RedisPort:
                 continue
             if not client.closing and not connection.blocked:
                 self._flush(connection)
-            elif client.closing or len(client.out) > _MOST_UNSENT:  # by CLIENT KILL, or it does not read
+            elif client.closing or len(client.out) > _MOST_UNSENT:
+                # Disconnect a client that CLIENT KILL has named, or whose messages pile up because it does not read.
                 self._close(connection)

@@ -34,12 +34,17 @@ READ_BYTES: Final = 65_536
 _MOST_PARTS: Final = 1 << 20  # the most arguments of one command
 _LARGEST: Final = 1 << 26  # the most bytes of one command
 _MOST_OF_A_STRANGER: Final = 10  # the most arguments before a client has given the password
-_LARGEST_OF_A_STRANGER: Final = 16_384  # the most bytes before that, since 10,000 such clients may connect
+# The most bytes of a command before a client has given the password. It is small, since 10,000 such clients may
+# connect.
+_LARGEST_OF_A_STRANGER: Final = 16_384
 _LONGEST_LINE: Final = 65_536
-# `hiredis` reserves memory for all the parts that an array, a set, a map, a push or an attribute announces.
+# These two find the element counts that the input announces. `hiredis` reserves memory for each count at once, so it
+# gets no input that announces more elements than it has bytes.
 _AS_ARRAYS: Final = bytes.maketrans(b"~%>|", b"****")
 _LONG_ARRAY: Final = re.compile(rb"\*([0-9]{3,20})\r")
-_END: Final = b":1\r\n"  # follows the data; `hiredis` returns it as 1 if no command is incomplete
+# A sentinel that is fed to `hiredis` after the data. It comes back as the number 1 only if the data ended with a
+# complete command.
+_END: Final = b":1\r\n"
 
 _ARRAY: Final = ord("*")
 _SIZES: Final = {b"$%d" % size: size for size in range(64)}  # precomputed headers of short arguments
@@ -93,11 +98,11 @@ class Requests:
         self.paused = False
         self._reader: Any = hiredis.Reader() if hiredis is not None and not exact else None
         self._rest: list[bytes] = []  # bytes that are not parsed yet
-        self._buffered = 0  # their number
+        self._buffered = 0  # the total length of `_rest`
         self._least = 0  # parsing goes on once this many bytes are buffered
         self._command: list[bytes] = []  # the parts so far of an incomplete command
-        self._missing = 0  # the number of parts that it still lacks
-        self._size = 0  # bytes of its parts
+        self._missing = 0  # the number of parts that `_command` still lacks
+        self._size = 0  # the bytes of `_command` so far, which are checked against the size limit
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Take bytes from the socket, and return the commands that are complete now."""
@@ -123,7 +128,7 @@ class Requests:
         return commands
 
     def _whole(self, data: bytes) -> list[list[bytes]] | None:
-        """The commands in `data`; None if it holds anything else than whole commands."""
+        """The fast path: parse `data` with `hiredis`. None if it holds anything but complete commands."""
         reader = self._reader
         commands: list[list[bytes]] = []
         announced = _LONG_ARRAY.findall(data.translate(_AS_ARRAYS))
@@ -293,7 +298,7 @@ class CommandError(Exception):
 
 
 def bulk(value: bytes) -> bytes:
-    r"""A text of any bytes.
+    r"""Encode any bytes as a bulk string of RESP.
 
     >>> bulk(b"abc")
     b'$3\r\nabc\r\n'
@@ -302,36 +307,36 @@ def bulk(value: bytes) -> bytes:
 
 
 def number(value: int) -> bytes:
-    """A whole number."""
+    """Encode an integer reply."""
     return b":%d\r\n" % value
 
 
 def simple(text: str) -> bytes:
-    """A short text without line ends, such as a type."""
+    """Encode a status reply, such as that of TYPE. The text must have no line ends."""
     return b"+%b\r\n" % text.encode()
 
 
 def error(text: str) -> bytes:
-    """An error. Line ends would end it too early, so they become spaces."""
+    """Encode an error reply. Line ends would end it too early, so they become spaces."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("utf-8", "surrogateescape")
 
 
 def array(parts: list[bytes]) -> bytes:
-    """A list of replies."""
+    """Join replies that are already encoded into an array reply."""
     return b"*%d\r\n%b" % (len(parts), b"".join(parts))
 
 
 def bulks(values: Iterable[bytes]) -> bytes:
-    """A list of texts."""
+    """Encode `values` as an array of bulk strings."""
     return array([bulk(value) for value in values])
 
 
 def table(version: int, items: Items) -> bytes:
-    """Names with replies: a map in RESP3, a flat list in RESP2."""
+    """Encode pairs of a name and an encoded reply: as a map in RESP3, and as a flat array in RESP2."""
     parts = [bulk(name.encode()) + reply for name, reply in items]
     return b"%b%d\r\n%b" % (b"*" if version == 2 else b"%", len(parts) * (2 if version == 2 else 1), b"".join(parts))
 
 
 def push(version: int, parts: list[bytes]) -> bytes:
-    """A message that no command asked for. RESP2 has only lists for it."""
+    """Encode a message that no command asked for, such as an invalidation: a push in RESP3, an array in RESP2."""
     return b"%b%d\r\n%b" % (b"*" if version == 2 else b">", len(parts), b"".join(parts))

@@ -20,7 +20,7 @@ from crdtcache.server.redis.protocol import NOTHING, OK, ONE, ZERO, CommandError
 from crdtcache.server.redis.string_commands import integer
 
 _GROUPS: Final = ("string", "key")  # a script may call the commands of these groups
-_OTHERS: Final = ("echo", "info", "ping", "select", "time")  # single commands that it may call too
+_OTHERS: Final = ("echo", "info", "ping", "select", "time")  # the commands outside `_GROUPS` that a script may call too
 _SHEBANG: Final = re.compile(rb"#!lua(?: +flags=([a-z,-]*))? *\r?(?=\n)")
 
 
@@ -66,14 +66,14 @@ def _run(client: Client, source: bytes, digest: bytes, lists: list[list[bytes]],
         reply = client.server.lua.run([code, digest, version, *lists], partial(_call, client, version, read_only))
     finally:
         client.atomic = atomic
-        client.select(database)  # SELECT in a script ends with it
+        client.select(database)  # undo any SELECT of the script
     if not reply.startswith(b"-ERR Error compiling script"):
         client.server.scripts.add(digest, source)
     return reply
 
 
 def _call(client: Client, version: int, read_only: bool, spoken: int, args: list[bytes]) -> bytes:
-    """The reply to a command of a script, in the protocol `spoken`. That of the client is `version`."""
+    """Run a `redis.call` of a script. It is answered in the script's RESP version `spoken`, not the client's."""
     try:
         found = find(args)
     except CommandError as refused:

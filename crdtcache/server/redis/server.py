@@ -23,7 +23,7 @@ from crdtcache.server.redis.protocol import bulk, push
 from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 
 _MOST_EVENTS = 10_000  # the most changes that may wait to be sent to clients
-_TURN_NS = 5_000_000  # the longest time that the network thread spends on such messages at once
+_TURN_NS = 5_000_000  # the longest time that the network thread spends at once on notifying clients of changes
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
 
 _C = TypeVar("_C", bound=Recipient)
@@ -61,7 +61,8 @@ class RedisServer(Generic[_C]):
         self.writer: Recipient | None = None  # the client that is served now
         self.began_s = time.monotonic()
         self.connections = self.commands = self.refused = 0
-        #: Hits and misses until this start or CONFIG RESETSTAT; the metrics of the node go on counting.
+        #: The hits and misses at this start or the last CONFIG RESETSTAT. INFO subtracts them, so that the node's own
+        #: metrics need no reset.
         self.before_reset = space.counts.hits, space.counts.misses
         self._is_bootstrapping = is_bootstrapping
         self._change = change
@@ -82,7 +83,7 @@ class RedisServer(Generic[_C]):
         return self._loading
 
     def under_lock(self, step: Callable[[], object]) -> bool:
-        """Call `step` as a command is called, for the task of a command. Returns False if the cache is disabled."""
+        """Call `step` under the node's lock, for a command that works in steps. False if the cache is disabled."""
 
         def change(reading: Reading) -> int:
             self.space.begin(reading)
@@ -95,7 +96,7 @@ class RedisServer(Generic[_C]):
         return bool(self._change(change, False))
 
     def connect(self, make: Callable[[int], _C]) -> _C:
-        """A new client. `make` gets its number."""
+        """Create and register a client. `make` builds it from the next connection number."""
         self._last += 1
         self.connections += 1
         client = self.clients[self._last] = make(self._last)
@@ -142,7 +143,7 @@ class RedisServer(Generic[_C]):
         self.listen()
 
     def _note(self, event: Event) -> None:
-        """Called with each change, under the lock of the node, in any thread."""
+        """Queue a change of a key for the clients. It is called under the lock of the node, in any thread."""
         if len(self._events) < _MOST_EVENTS and event.kind != "lost":
             writer = self.writer if threading.get_ident() == self.thread else None
             self._events.append((event.key, event.kind, writer))

@@ -86,7 +86,8 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {"used_cpu_sys": f"{times.system:.6f}", "used_cpu_user": f"{times.user:.6f}"}
         case "cluster":
             return {"cluster_enabled": 0}
-        case "keyspace":  # keys that expire are counted for the node only, so each database gets its share
+        case "keyspace":
+            # Only the node's total of expiring keys is known, so it is split among the databases by their sizes.
             sizes = keyspace_walk.sizes(space)
             share = min(1, space.expiring / (sizes.total() or 1))
             return {

@@ -17,7 +17,7 @@ _NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _OVERFLOW: Final = "ERR increment or decrement would overflow"
 _MOST: Final = (1 << 63) - 1
 _DECIMAL: Final = re.compile(rb"[+-]?(\d{1,3000}(\.\d{0,3000})?|\.\d{1,3000})(e[+-]?\d{1,3})?", re.IGNORECASE)
-_ELECTION_S: Final = 2.0  # longer than any election takes
+_ELECTION_S: Final = 2.0  # how long a SET NX waits for another one of its key; a confirmation never takes longer
 _LAST = (1, -1, 1)
 _PAIRS = (1, -1, 2)
 
@@ -145,7 +145,8 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
 def _waits_for_election(client: Client, args: list[bytes]) -> bool:
     """Whether another client's SET NX of this key is not confirmed yet. Then `args` run again after its reply.
 
-    As with Redis, no loser hears before the winner. aiocache's losers look for the winner in their own process.
+    As with Redis, the winner gets its reply first. The locks of aiocache need that: a loser waits on an event that the
+    winner creates in the same process.
     """
     elections = client.server.elections
     if not elections or client.atomic or (key := client.space.key(args[1])) not in elections:
@@ -155,7 +156,8 @@ def _waits_for_election(client: Client, args: list[bytes]) -> bool:
     async def again() -> list[bytes]:
         with trio.move_on_after(_ELECTION_S):
             await decided.wait()
-        if elections.get(key) is decided:  # the port has failed before its task began
+        # Remove a stale entry: if the port failed before the other SET NX began to wait, nothing else would.
+        if elections.get(key) is decided:
             del elections[key]
         return args
 
@@ -222,7 +224,7 @@ def mget(client: Client, args: list[bytes]) -> bytes:
     for name in client.server.lua.in_time(args[1:]):
         try:
             value = client.space.get(name)
-        except CommandError:  # it has a value that is no text
+        except CommandError:  # MGET answers nil for a value that has no Redis form
             value = None
         size += len(value or b"")
         if size > LARGEST:
@@ -348,7 +350,7 @@ def _decimal(text: bytes) -> Fraction:
 
 
 def _rounded(value: Fraction) -> Fraction:
-    """The nearest number with 64 binary digits, as the processor computes it for Redis."""
+    """Round to a mantissa of 64 bits, like the `long double` of Redis, so INCRBYFLOAT gives the same digits."""
     size = abs(value)
     if not size:
         return value
@@ -360,7 +362,7 @@ def _rounded(value: Fraction) -> Fraction:
 
 
 def _written(value: Fraction) -> bytes:
-    """The number with up to 17 decimals."""
+    """Format a result of INCRBYFLOAT as Redis does: up to 17 decimals, without trailing zeros."""
     units = round(abs(value) * 10**17)
     whole, decimals = divmod(units, 10**17)
     text = f"{whole}.{decimals:017}".rstrip("0").rstrip(".")

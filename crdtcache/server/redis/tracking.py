@@ -24,7 +24,7 @@ from crdtcache.server.redis.keyspace import Keyspace
 from crdtcache.server.redis.protocol import NOTHING, bulk, bulks, push
 
 CHANNEL: Final = b"__redis__:invalidate"
-"""Where a client of RESP2 hears of changes."""
+"""The pub/sub channel on which RESP2 clients get invalidations, since RESP2 has no push messages."""
 _MOST_KEYS: Final = 1_000_000
 
 
@@ -58,7 +58,8 @@ class Recipient:
         self.closing = False  # close the connection once the replies are sent
         self.tracking: Tracking | None = None
         self.channels: dict[bytes, None] = {}
-        self.patterns: dict[bytes, Callable[[bytes], object]] = {}  # each with its `glob.matcher`
+        # The patterns of PSUBSCRIBE, each with the function that matches channel names against it.
+        self.patterns: dict[bytes, Callable[[bytes], object]] = {}
         self._notified = notified
 
     def send(self, message: bytes) -> None:
@@ -76,7 +77,8 @@ class TrackedKeys:
         self.everyone: dict[Recipient, None] = {}  # all clients that have turned tracking on
         # The readers of each key, by the key's name in events. Each has the name under which it read the key.
         self._of: dict[bytes, dict[Recipient, bytes]] = {}
-        self._batches: dict[tuple[Recipient, bytes], dict[bytes, None]] = {}  # names for `broadcast`, by prefix
+        # The changed keys that `broadcast` has yet to send, by client and prefix.
+        self._batches: dict[tuple[Recipient, bytes], dict[bytes, None]] = {}
 
     def __len__(self) -> int:
         return len(self._of)
@@ -91,7 +93,7 @@ class TrackedKeys:
     def _add(self, name: bytes, client: Recipient) -> None:
         readers = self._of.setdefault(client.space.event_name(name), {})
         readers[client] = name
-        if len(readers) > 2 * len(self.everyone):  # most of them have gone
+        if len(readers) > 2 * len(self.everyone):  # most of these readers no longer track keys, so drop those
             for each in [each for each in readers if each.tracking is None]:
                 del readers[each]
         if len(self._of) > _MOST_KEYS:
@@ -123,7 +125,7 @@ class TrackedKeys:
         self._batches.clear()
 
     def forget_keys(self) -> None:
-        """Forget which keys were read, because `cleared` follows."""
+        """Forget which keys clients have read, so that a flush sends one message (`cleared`) and not one per key."""
         self._of.clear()
 
     def cleared(self) -> None:

@@ -52,7 +52,8 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     _check_prefixes(former, prefixes)
     mode = next(iter(modes), "")
     if mode == "bcast":
-        prefixes = list(dict.fromkeys([*former, *(prefixes or [b""])]))  # no prefix stands for all keys
+        # Without a PREFIX, the empty prefix is used, which matches all keys.
+        prefixes = list(dict.fromkeys([*former, *(prefixes or [b""])]))
     client.tracking = Tracking(mode, prefixes, redirect, noloop=noloop)
     client.server.readers.everyone[client] = None
     # End this turn, so that the server listens to changes before the client reads its next key.

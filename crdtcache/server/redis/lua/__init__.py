@@ -16,7 +16,7 @@ from typing import Final
 
 # The limits of scripts, which the node and the child process both know.
 TIME_S: Final = 0.7
-"""The time limit of one script, or of all in one transaction. Peers probe a node that is silent for a second."""
+"""The time limit of a script or a transaction's scripts. They block the node, and after a second peers probe it."""
 MEMORY_BYTES: Final = 64 << 20
 """The memory limit of all values in Lua."""
 SOURCE_BYTES: Final = 1 << 20

@@ -36,7 +36,7 @@ class _Child:
 
     def __init__(self) -> None:
         self._messages = msgpack.Unpacker(max_buffer_size=4 * MEMORY_BYTES)
-        self._cpu_s = 0.0  # when the last message came
+        self._cpu_s = 0.0  # the CPU time at the node's last message; the time since is charged to the script
         self._lua = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -76,7 +76,7 @@ class _Child:
                 for answer in self._messages:
                     self._cpu_s = time.process_time()
                     return answer
-        os._exit(0)  # a script could catch SystemExit
+        os._exit(0)  # the node has gone; `sys.exit` would not do, because a script could catch it
 
     def _ask(self, version: int, parts: Any) -> Any:
         return self._exchange([version, *parts.values()])
@@ -111,5 +111,7 @@ def main() -> NoReturn:
     """Give up the right to open files and sockets, in case Lua has a flaw, and serve the node."""
     child = _Child()
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
-    confine(8 * MEMORY_BYTES)  # more than Lua's limit, for the copies in Python and for `cjson.decode`
+    # Limit the process to eight times Lua's memory, which leaves room for Python's copies of values and for
+    # `cjson.decode`.
+    confine(8 * MEMORY_BYTES)
     child.serve()

@@ -27,7 +27,7 @@ from crdtcache.server.redis.protocol import CommandError
 
 T = TypeVar("T")
 
-_STEP_S: Final = 0.05  # the longest wait for the child before the time is looked at
+_STEP_S: Final = 0.05  # while the node waits for the child, it checks the script's time limit this often
 _QUICK_MS: Final = 2  # how long to wait for the child while keeping the GIL; it usually needs a tenth of that
 _SHORT_BYTES: Final = 2_048  # a message up to this size fits into any socket buffer, so writing it cannot block
 _MOST_WAITS: Final = 10  # a script also ends after this many `TIME_S` of wall time, since it holds the node's lock
@@ -56,8 +56,8 @@ class LuaRunner:
         self._failure = ""  # why the child could not be started
         self._until_s = 0.0  # when the pause after a long script or a failed start ends, in monotonic seconds
         self._spent_s = 0.0  # the time charged to scripts since `begin`
-        self._passed_s = 0.0  # the wall time that they have taken since then
-        # The wall and CPU clocks when those two were last updated; None between scripts.
+        self._passed_s = 0.0  # the wall time that scripts have taken since `begin`
+        # The wall and CPU clocks at the last update of `_spent_s` and `_passed_s`; None between scripts.
         self._marks: tuple[float, float] | None = None
 
     def begin(self) -> bool:
@@ -77,7 +77,7 @@ class LuaRunner:
             if not self._is_running():
                 self.stop()
                 failure = await self._start()
-                if failure and failure != self._failure:  # some clients hide the error from their users
+                if failure and failure != self._failure:  # log it too, as some Redis clients swallow error replies
                     _log.warning("a Redis client has sent a script, and got an error: %s", failure)
                 self._failure = failure
             if self._failure:
@@ -104,7 +104,8 @@ class LuaRunner:
                 self._process = subprocess.Popen(  # noqa: ASYNC220, S603 - it returns at once; no client has a say in it
                     command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, env=environment, **apart_from_terminal()
                 )
-            # Timeouts of the kernel: those of Python need two system calls, and each gives up the GIL.
+            # Use the kernel's socket timeouts. With `settimeout`, each read takes two system calls, and each gives up
+            # the GIL.
             os.set_blocking(self._socket.fileno(), True)
             for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
                 self._socket.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", 0, int(_STEP_S * 1e6)))
@@ -117,7 +118,7 @@ class LuaRunner:
         return "" if self._ready else f"the process for scripts did not start with {command[0]}; see its standard error"
 
     def run(self, script: list[object], answer: Callable[[int, list[bytes]], bytes]) -> bytes:
-        """The reply of `script`, a message as in `child`. `answer` runs a command, in a version of the protocol.
+        """Run `script` in the child, and return its reply. `answer` executes each Redis command that it calls.
 
         Raises `CommandError` if the script cannot run, or has to be ended.
         """
@@ -129,7 +130,7 @@ class LuaRunner:
             while message.__class__ is list:
                 message = self._exchange(answer(message[0], message[1:]))
         except BaseException as failure:
-            self.stop()  # it may be in the middle of the script
+            self.stop()  # kill the child, which may be in the middle of the script
             if isinstance(failure, TimeoutError):
                 reason = f"the script was ended after {TIME_S} seconds{_WRITES_STAY}"
             elif isinstance(failure, OSError | msgpack.UnpackException):
@@ -168,9 +169,10 @@ class LuaRunner:
                 self._spent_s += _STEP_S
 
     def is_overdue(self) -> bool:
-        """Add the time since the last call. Returns whether a script runs, and its time is up.
+        """Charge the running script with the time since the last call, and return whether its limit is reached.
 
-        A pause of this whole process counts as two steps. Otherwise it would end a script between INCR and EXPIRE.
+        A pause of this whole process is charged with at most twice `_STEP_S`. Otherwise it could abort a quick script
+        halfway, such as between INCR and EXPIRE.
         """
         if self._marks is None:
             return False
@@ -180,7 +182,7 @@ class LuaRunner:
         return self._spent_s >= TIME_S or self._passed_s >= _MOST_WAITS * TIME_S
 
     def in_time(self, items: Sequence[T]) -> Iterator[T]:
-        """`items`, for a command that looks at each. Raises `CommandError` if that overruns the time of a script."""
+        """Yield `items`, and raise `CommandError` if the script that runs this command reaches its time limit."""
         for start in range(0, len(items), 64):
             if self.is_overdue():
                 raise CommandError("ERR the time of the script is up")
@@ -202,7 +204,8 @@ class LuaRunner:
         if self._socket is not None:
             close_here(self._socket)
         if self._process is not None:
-            self._process.poll()  # after a fork this finds no such child, and `Popen` does not warn of it later
+            # In a forked process, `poll` marks the child as ended, so `Popen` does not warn that it is still running.
+            self._process.poll()
         self._process, self._socket, self._ready = None, None, False
 
 
