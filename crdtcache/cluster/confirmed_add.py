@@ -36,7 +36,7 @@ from crdtcache.errors import NotSaved
 
 
 class Bid(NamedTuple):
-    """The write of one candidate, made at `wall_ms`. `counted`: its increment, if it begins a counter."""
+    """One node's write in a confirmed `add`, made at `wall_ms`. `counted`: its increment, if it begins a counter."""
 
     key: Key
     version: Version
@@ -77,7 +77,8 @@ def bid_count(
     replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
 ) -> Bid | None:
     """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
-    # An entry here has an invalidated tag. Only a value can replace it; an increment would add to it.
+    # If the key still has an entry, as one with an invalidated tag, write a plain value to replace it. An increment
+    # would add to the old number.
     if as_value or replica.operations.entry(key, reading) is not None:
         bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
         return bid and bid._replace(counted=number)
@@ -96,7 +97,7 @@ def expire_version(backend: Backend, key: Key, version: Version, reading: Readin
 
 
 def retract(replica: Replica, bid: Bid, reading: Reading) -> bool:
-    """Take back a bid whose candidate has gone, unless others have added to its counter. Call it under the lock."""
+    """Undo the write of an `add` whose caller gave up, unless others have added to its counter. Hold the lock."""
     key, operations = bid.key, replica.operations
     if not bid.in_register:
         return key not in replica.table.sums and expire_version(operations, key, bid.version, reading)
@@ -108,7 +109,7 @@ def retract(replica: Replica, bid: Bid, reading: Reading) -> bool:
 
 
 class Election:
-    """The wait of one candidate: call `step` until it returns True or the time is over, then `result`.
+    """Waits to learn whether a confirmed `add` has won: call `step` until True or a timeout, then `result`.
 
     `acks` begins a wait for the acks of the region. `change` runs a function under the lock.
     """
@@ -132,7 +133,7 @@ class Election:
         self._won: bool | None = None
 
     def step(self) -> bool:
-        """Whether the election is decided, and the region knows of an increment that was taken back."""
+        """Whether the wait is over: the winner is known, and a loser's undoing of its increment is acknowledged."""
         if self._won is not None:
             return self._acks.step()
         if not (self._acks.step() and self._acks.has_their_writes()):
@@ -150,7 +151,7 @@ class Election:
         return self._decide()
 
     def cancel(self) -> None:
-        """Take the bid back, because the candidate will not learn whether it has won."""
+        """Undo this node's write, because the caller of `add` will not learn whether it has won."""
         with suppress(NotSaved):  # a disk error must not mask the caller's cancellation
             self._change(partial(retract, self._replica, self._bid), False)
 
@@ -172,7 +173,7 @@ class Election:
         key, version, wall_ms, counted, _ = self._bid
         ranks = sorted(map(_rank, self._replica.report.summands(key, wall_ms)))
         own = (True, *version)
-        if own not in ranks:  # deleted, or expired during the wait
+        if own not in ranks:  # this node's increment was deleted, or expired during the wait
             return not ranks and self._replica.operations.latest(key) < version.stamp
         if ranks[0] != own and counted and self._replica.operations.entry(key, reading) is not None:
             self._replica.operations.add(key, -counted, 0, reading)

@@ -10,7 +10,8 @@ from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VA
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.lent_origins import is_lent_by
 
-# A delete this soon after a refused value is taken to be the adapter's own, so `inspect` still reports the refusal.
+# An adapter deletes a key when its value cannot be stored. If a delete follows such a failure within this time,
+# `inspect` reports the failure and not the delete.
 _DELETED_SOON_MS = 1_000
 
 
@@ -109,7 +110,8 @@ def _without_result(
         return f": this node could not store it {time_text(now_ms - refused[0])} ago ({refused[1]})"
     if entry is not None and entry[EXPIRES]:
         begun = written(version_of(entry))
-        if entry[EXPIRES] <= stamp_ms(entry[STAMP]):  # the end of an announced load
+        # A load that stores nothing ends with an entry that is already expired.
+        if entry[EXPIRES] <= stamp_ms(entry[STAMP]):
             return f": a function was called for it {begun}, and its result was not stored"
         if entry[STATE] == LOADING and now_ms < entry[EXPIRES]:
             return f" yet: a function was called for it {begun}"

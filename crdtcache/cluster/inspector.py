@@ -34,7 +34,8 @@ class Inspector:
             if is_djangos(stored, key):
                 return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
         usual = self._loads.forms.as_key(DJANGO_DEFAULT + key)
-        if self._cluster().trace(usual).entry is not None:  # it was deleted, or has expired
+        # Django's key is not visible, but a tombstone or ghost remains.
+        if self._cluster().trace(usual).entry is not None:
             return f"{own}; Django's cache had it under another key: {self._explain(usual)}"
         return own
 

@@ -52,7 +52,8 @@ class Repairing:
         self._clock = clock
         self._driver = driver
         self._began = now()
-        #: The link to the next peer, and its count of comparisons before the session that was requested here.
+        #: The link on which a session was requested, and its count of finished comparisons at that time. A higher count
+        #: means that the session is done.
         self._asked: tuple[int, int] | None = None
         self._done = self._failed = 0
         with lock:
@@ -94,7 +95,7 @@ class Repairing:
         del self._to_come[0]
 
     def result(self) -> RepairReport:
-        """The result until now."""
+        """The report of the repair so far: the peers compared with, and the entries exchanged."""
         with self._lock:
             after = self._replica.report.stats()
         more = {name: after[name] - self._before[name] for name in after}

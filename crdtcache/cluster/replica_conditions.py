@@ -21,8 +21,8 @@ from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.process.conditions import Condition
 
-_ALL_SILENT: Final = 3  # a host that reaches no other one is reported after this many `silent_ms`
-_ONE_SILENT: Final = 10  # a single silent seed is reported after this many
+_ALL_SILENT: Final = 3  # a host that reaches no other host is reported after this multiple of `Tuning.silent_ms`
+_ONE_SILENT: Final = 10  # one unreachable seed is reported after this multiple of `Tuning.silent_ms`
 _MOST_NAMED: Final = 3
 
 
@@ -74,7 +74,7 @@ def _is_heard(peer: Peer) -> bool:
 
 
 def _fails(contact: Contact, since_ns: int) -> bool:
-    """Whether it is a seed whose dials have failed since then. A refusal is a condition of its own."""
+    """Whether `contact` is a seed that has been unreachable since `since_ns`. A seed that refuses is reported apart."""
     failing = contact.failures > 0 and contact.first_failure_ns < min(since_ns, contact.tried_ns)
     return failing and contact.seed and not contact.refusing
 
@@ -85,7 +85,7 @@ def _some(names: list[str]) -> str:
 
 
 def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
-    """A condition for each recent loss of `replica`, and for an excess of memory. The caller holds the lock."""
+    """The warnings that `replica` exceeds its memory, or has lately had to drop data. The caller holds the lock."""
     budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
     lately = [cause for cause, at_ms in replica.report.journal.last_loss_ms.items() if at_ms > since_ms]
     found = []
@@ -128,6 +128,6 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
 
 
 def _is_squeezed(budget: Budget) -> bool:
-    """Whether the memory is full, and keys of evicted values take two thirds of it. Rounds aim at a half."""
+    """Whether the memory is full, and keys of evicted values take over two thirds. Key GC aims to leave them half."""
     most = budget.max_bytes or 0
     return not budget.has_room(0) and 3 * budget.sizes[GHOST] > 2 * most

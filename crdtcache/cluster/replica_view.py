@@ -37,7 +37,7 @@ class Changer(Protocol):
 
 
 class ReplicaView:
-    """A replica's view.
+    """Answers a node's questions about the cluster from its own replica, and begins its waits for peers.
 
     `follower_state` is this process's state as a follower, before it took over.
 
@@ -65,7 +65,7 @@ class ReplicaView:
 
     @property
     def upstream(self) -> Upstream | None:
-        """The replica's side of its followers, once it has some."""
+        """The object that serves this replica's followers; None until it has begun to serve them."""
         return self.tracker.upstream
 
     def knows(self, key: Key) -> bool:  # noqa: ARG002
@@ -117,7 +117,7 @@ class ReplicaView:
             return cursor, self._listing(keys).result()
 
     def trace(self, key: Key) -> Trace:
-        """The state of `key`. If a follower has written it, that one is the last of the peers."""
+        """What `inspect` needs to explain `key`. A follower that wrote the key is added to the peers, to be named."""
         replica = self._replica
         with self._lock:
             entry, mark, seen = replica.report.trace(key)
@@ -127,7 +127,7 @@ class ReplicaView:
             return Trace(entry, mark, seen, peers, replica.report.journal.evicted, self._bytes_here(key, entry))
 
     def _bytes_here(self, key: Key, entry: Entry | None) -> int | None:
-        """As `Report.bytes_here`, and 0 for a version that has overtaken its value on a slow link."""
+        """How many bytes of a value in transit have arrived: 0 if only its version has, and None if none is due."""
         report = self._replica.report
         here = report.bytes_here(key)
         if here is None and entry is not None:
@@ -177,7 +177,10 @@ class ReplicaView:
         return self._acks(versions, to, skips=skips, asks_for=own, writer=self.follower_state)
 
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
-        """`others`, and the last writes for a follower. None while some of these cannot be spread yet (N4)."""
+        """The versions whose acks to await: `others`, and the latest writes of the follower `served`.
+
+        None while some of that follower's writes cannot be sent to peers yet (N4).
+        """
         if served is None:
             return list(others)
         if self.upstream is not None and self.upstream.applier.is_stranded(served):
@@ -238,7 +241,8 @@ class ReplicaView:
         counter: bool,
         pin: bool,
     ) -> Wait[bool]:
-        if not self.readiness().is_authoritative:  # the entry of a lock that is held may still be on its way here
+        # Lose while this replica may lack entries, since another node may hold the lock without its knowledge.
+        if not self.readiness().is_authoritative:
             return Done(False)
         replica = self._replica
 
@@ -368,7 +372,7 @@ class ReplicaView:
 
 
 class _Swept:
-    """The wait for a list that a follower gets. Entries that are due expire first, as before `len` in a replica."""
+    """Delays the reply to a follower's count or list of keys until the expired entries have been removed."""
 
     def __init__(
         self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from crdtcache.network.link import Traffic
 
 
-_LATE_MS = 10_000  # a greater replication lag is a condition
+_LATE_MS = 10_000  # a replication lag above this is reported as a condition
 
 
 class Region(NamedTuple):

@@ -51,7 +51,7 @@ class Cluster(Protocol):
     """
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
-        """The other nodes. Unless `fresh`, no other process is asked for them."""
+        """The other nodes. With `fresh`, a follower asks its upstream; otherwise it returns the last known list."""
         ...
 
     def handler_candidates(self) -> list[int]:
@@ -67,7 +67,7 @@ class Cluster(Protocol):
         ...
 
     def keys(self) -> list[Key]:
-        """The keys of those values. A follower whose upstream does not answer has only those that it caches."""
+        """The keys of the values in the replica's memory. If its upstream is silent, a follower lists its own."""
         ...
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
@@ -75,7 +75,7 @@ class Cluster(Protocol):
         ...
 
     def known_keys(self) -> list[Key] | None:
-        """The keys of `keys`, and those of evicted values. None if the upstream does not answer."""
+        """The keys of all values, in memory or evicted. None if the upstream does not answer."""
         ...
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
@@ -83,7 +83,7 @@ class Cluster(Protocol):
         ...
 
     def trace(self, key: Key) -> Trace:
-        """The state of `key`."""
+        """What `inspect` needs to explain `key`: its entry, the last clear, and how many peers have seen it."""
         ...
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
@@ -121,7 +121,7 @@ class Cluster(Protocol):
         ...
 
     def readiness(self) -> Readiness:
-        """The present state. It is cheap while the node is ready."""
+        """How far this node's lookups can be trusted now. The call is cheap while the node is ready."""
         ...
 
     def knows(self, key: Key) -> bool:

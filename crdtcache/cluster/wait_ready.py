@@ -21,8 +21,9 @@ from crdtcache.process.clocks import TimeSource
 BOOTSTRAP_S: Final = 10.0
 """The longest that lookups and clients of the ports wait for a bootstrap."""
 
-_TRUSTED_S: Final = 0.1  # how long the finding "not paused" is reused; far shorter than any pause
-_READY, _JOINED = Readiness.READY, JoinStage.READY  # faster than attributes of enums, and each `fetch` comes here
+_TRUSTED_S: Final = 0.1  # lookups check at most this often whether the process was paused; real pauses are longer
+# Module constants, because each `fetch` reads them, and attributes of an enum are slower.
+_READY, _JOINED = Readiness.READY, JoinStage.READY
 
 
 class ReplicaReadiness:
@@ -39,13 +40,16 @@ class ReplicaReadiness:
     ) -> None:
         #: Set while the replica serves followers. Those of its host count as connected peers.
         self.upstream: Upstream | None = None
-        #: Whether the former replica still has the folder, which is the only way for its entries to come.
+        #: Tells whether the former replica still holds the disk folder. A node without a port or peers can get the
+        #: entries only from there.
         self.awaits_folder: Callable[[], bool] = lambda: False
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
         self._crashed: str | None = None  # from `take_over` until `restart`: the name of a killed upstream, or ""
         self._takes_over = self._was_ready = self._begun = False
         self._clock, self._started = clock, time.monotonic()
-        self._current_s = 0.0  # when it was last found not to be paused; Unix time, which includes a suspension
+        # When a check last found no pause. It is wall time, because the monotonic clock stops while the machine is
+        # suspended.
+        self._current_s = 0.0
 
     def restart(self) -> None:
         """Forget that the node was ready: it starts again."""
@@ -77,7 +81,7 @@ class ReplicaReadiness:
         """Whether the node has joined, enough peers are connected, and the share `coverage` of their data is here."""
         driver = self._run.driver
         if self._crashed is not None or (driver is not None and not driver.running):
-            return False  # it failed and is started again: nothing arrives here
+            return False  # the network is not up, as during a restart, so no entries can arrive
         if self._takes_over and self._is_young() and self.awaits_folder():
             return False
         behind = self._is_paused()
@@ -108,7 +112,7 @@ class ReplicaReadiness:
         return (self._was_ready and driver is not None and driver.running) or self.is_ready()
 
     def state(self) -> Readiness:
-        """See `Cluster.readiness`."""
+        """How far this replica's lookups can be trusted now: whether it is ready, bootstrapping, paused or alone."""
         replica = self._replica
         if self._run.driver is None:
             return Readiness.ALONE

@@ -71,7 +71,7 @@ def render(view: BoardData, width: int = 100, height: int = 50, *, colour: bool 
 
 
 def matrix_lines(deliveries: list[Delivery]) -> list[str]:
-    """Write-to-visible as a table: a row for each writer's region, a column for each reader's."""
+    """The table of replication delays: a row for each writer's region, and a column for each reader's."""
     regions = list(dict.fromkeys(each.source for each in deliveries))
     lines = ["write to visible, ms:  p50 / p99  (one-way delay of the relay)"]
     if not regions:
@@ -134,7 +134,7 @@ class Board:
         self._write("\n".join([*lines, "", *verdict_lines(checks, colour=self._colour)]) + "\n")
 
     def close(self) -> None:
-        """Restore the terminal."""
+        """Show the terminal's cursor again, which the live board hides."""
         if self._live:
             self._live = False
             self._write("\x1b[?25h")

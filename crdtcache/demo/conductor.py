@@ -36,7 +36,7 @@ from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
 _RELAY = "relay"
 _FRAME = 0.25  # seconds between redraws
 _LOOK = 0.05  # seconds between looks at the digests
-_SLOW_CRAWL = 150  # pages per second during the deploy, of all processes together
+_SLOW_CRAWL = 150  # new pages per second that all crawlers together write during the deploy
 
 
 class Conductor:
@@ -59,7 +59,7 @@ class Conductor:
         self._crew: Crew
         self._ports: dict[str, int] = {}
         self._origin_side: dict[str, bool] = {}
-        self._patience = patience(0)  # seconds; measured again at the start of each phase
+        self._patience = patience(0)  # the timeout of each step in seconds; each phase fits it to the machine's load
 
     async def run(self) -> None:
         """Play the whole script. Raises `ChildGone` if a process ends or hangs."""
@@ -82,7 +82,7 @@ class Conductor:
                 await self._crew.close()
             nursery.cancel_scope.cancel()
 
-    # -- the script
+    # -- the phases of the demo
 
     async def _start(self) -> None:
         names = self.facts.nodes
@@ -215,7 +215,7 @@ class Conductor:
         await self._until(began + seconds)
 
     async def _fill(self, seconds: float) -> None:
-        """Crawl until every process has forgotten keys, and go on slowly."""
+        """The phase "fill": write new pages until every process has had to forget keys, then keep writing slowly."""
         await self._phase("fill")
         names, began = self.facts.nodes, time.monotonic()
         await self._each(names, lambda name: self._ask(name, "log in", writes=name == names[0]))
@@ -265,7 +265,7 @@ class Conductor:
                 return equal, answers
             await trio.sleep(_LOOK)
 
-    # -- its steps
+    # -- helpers of the phases
 
     async def _launch(self, name: str) -> None:
         module = "crdtcache.demo.relay" if name == _RELAY else "crdtcache.demo.service"
@@ -299,7 +299,7 @@ class Conductor:
         await self._each(names, one)
 
     async def _reach(self, name: str, target: dict[str, tuple[str, str]]) -> float | None:
-        """When `name` showed everything in `target` (monotonic s); None if it never did."""
+        """Wait until the service `name` has all writes in `target`. Returns the monotonic time; None on a timeout."""
         child = self._crew.children[name]
         at: float | None = None
         async with trio.open_nursery() as nursery:
@@ -313,13 +313,13 @@ class Conductor:
         return at
 
     async def _waive(self, child: Child, target: dict[str, tuple[str, str]]) -> None:
-        """Tell `child` which keys of `target` have changed again since, because traffic goes on."""
+        """Keep telling `child` to stop waiting for those keys of `target` that later traffic has changed again."""
         while True:
             await trio.sleep(_FRAME)
             await child.send("waive", keys=self.facts.ledger.superseded(target))
 
     def _sides(self) -> list[tuple[bool, list[str]]]:
-        """(whether this side was cut off, its services) for both sides."""
+        """The two sides of the partition, each as (whether it is the region that is cut off, its services)."""
         return [(side, [name for name in self.facts.nodes if self._side[name] is side]) for side in (True, False)]
 
     async def _ask(self, name: str, do: str, **fields: Any) -> dict[str, Any]:
@@ -360,7 +360,8 @@ class Conductor:
 
     def _take_report(self, name: str, fields: dict[str, Any]) -> None:
         self._figures[name].report(time.monotonic(), fields)
-        if self.facts.finals:  # the ledger is compared with these, so it ignores what comes later
+        # Ignore writes after the final states were taken, or the verdict would count them as lost.
+        if self.facts.finals:
             return
         ledger = self.facts.ledger
         ledger.wrote(name, fields["wrote"])
@@ -382,7 +383,7 @@ class Conductor:
         raise ChildGone(f"{child.name} ended with status {child.process.returncode}\n{child.last_words()}")
 
     async def _phase(self, name: str) -> None:
-        """Begin the phase `name`, and set how long to wait in it by what a bare Python process takes to start now."""
+        """Begin the phase `name`. It times the start of a Python process, so a busy machine gets longer timeouts."""
         self.view.phase = name
         began = time.monotonic()
         await trio.run_process([sys.executable, "-I", "-c", "pass"])
@@ -392,7 +393,7 @@ class Conductor:
         self.view.news.append(f"{time.monotonic() - self.began:6.1f} s  {text}")
 
     def refresh(self) -> None:
-        """Bring the view up to date."""
+        """Update the elapsed time and the table of replication delays that the board shows."""
         self.view.seconds = time.monotonic() - self.began
         self.view.deliveries = self.latencies.table()
 

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 from crdtcache.demo.scenario import Geography
 from crdtcache.demo.verdict import percentile
 
-_RATE_WINDOW = 3.0  # seconds over which a rate is taken
+_RATE_WINDOW = 3.0  # the board's requests per second are averaged over this many seconds
 
 
 class Outage(NamedTuple):
-    """From `began` to `ended` (monotonic s) no write could be expected from or at `place`: a region or a service."""
+    """A period, in monotonic seconds, in which the region or service `place` was cut off or not running."""
 
     place: str
     began: float
@@ -37,7 +37,7 @@ class Delivery(NamedTuple):
 
 
 class Latencies:
-    """Samples for each pair of regions. An outage that lasts has `ended` = inf."""
+    """Collects replication delays for each pair of regions. Writes that met an outage are counted, not timed."""
 
     def __init__(self, world: Geography) -> None:
         self._world = world
@@ -68,7 +68,7 @@ class Latencies:
         return (self._regions[source] == outage.place) != (self._regions[target] == outage.place)
 
     def table(self) -> list[Delivery]:
-        """One row per pair of regions, in the order of the world."""
+        """The median and p99 delay for each pair of regions, in the order of `Geography.regions`."""
         rows = []
         for source in self._world.regions:
             for target in self._world.regions:
@@ -90,12 +90,13 @@ class ServiceFigures:
     keys: int = 0
     digest: str = ""
     peers: int = 0
-    counts: dict[str, int] = field(default_factory=dict)  # the totals of all its processes so far
-    _base: dict[str, int] = field(default_factory=dict)  # the totals of those that have ended
+    # The requests, hits and other counts of this service, summed over its restarts.
+    counts: dict[str, int] = field(default_factory=dict)
+    _base: dict[str, int] = field(default_factory=dict)  # the part of `counts` from its earlier processes
     _recent: deque[tuple[float, int]] = field(default_factory=deque)
 
     def report(self, at: float, fields: dict[str, Any]) -> None:
-        """Take a report in; `at` monotonic s."""
+        """Update the keys, peers and counts from a report of the service, received at the monotonic time `at`."""
         self.keys, self.digest, self.peers = fields["keys"], fields["digest"], fields["peers"]
         self.counts = {name: self._base.get(name, 0) + count for name, count in fields["counts"].items()}
         self._recent.append((at, self.counts["requests"]))
@@ -103,7 +104,7 @@ class ServiceFigures:
             self._recent.popleft()
 
     def ended(self, state: str) -> None:
-        """Its process has ended: keep the counts, forget the contents."""
+        """Note that the service's process has ended. Its request counts stay, but its keys and peers are reset."""
         self._base = dict(self.counts)
         self._recent.clear()
         self.state, self.pid, self.keys, self.digest, self.peers = state, 0, 0, "", 0

@@ -144,7 +144,7 @@ class Child:
             raise ChildGone(f"{self.name} does not read what it is told\n{self.last_words()}")
 
     def hear(self, fields: dict[str, Any]) -> bool:
-        """Take in one line; returns False if no `ask` is waiting for it."""
+        """Pass a line from the child to the `ask` that it answers. Returns False if none waits for it."""
         number = fields.get("id")
         if number not in self._asked:
             return False
@@ -200,7 +200,7 @@ class Crew:
         await child.ended.wait()
 
     async def stop(self, name: str) -> None:
-        """End one child as `close` does."""
+        """End one child gracefully: close its stdin, and kill it only if it does not exit."""
         child = self.children[name]
         await self._end(child)
         await child.ended.wait()

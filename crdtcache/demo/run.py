@@ -70,11 +70,11 @@ def run(options: Options) -> int:
         return 0 if ok else 1
     except ExceptionGroup as group:
         if group.split((ChildGone, BrokenPipeError))[1] is not None:
-            raise  # a bug of ours
+            raise  # any other error is a bug of the demo, so show its traceback
         first = _first(group)
         if isinstance(first, BrokenPipeError):
             keep = options.keep_logs
-            raise first from None  # the reader of the board has closed it
+            raise first from None  # the output pipe was closed, as by `| head`
         board.close()
         sys.stderr.write(f"\nthe demo stopped: {first}\n")
         return 1
@@ -101,7 +101,8 @@ async def _until_done_or_signalled(conductor: Conductor) -> int | None:
                 nursery.start_soon(listen, nursery.cancel_scope)
                 await conductor.run()
                 nursery.cancel_scope.cancel()
-        except* ChildGone:  # the signal closes the pipes, also under a command that is being sent
+        except* ChildGone:
+            # After a signal, the children's pipes are closed, so a command that fails then is no error.
             if caught is None:
                 raise
     return caught

@@ -19,7 +19,7 @@ from crdtcache.errors import ConfigError
 
 DEFAULT_REGIONS = ("eu", "us", "ap")
 MAX_SERVICES = 24
-"""Each service is a process of its own; two cores run about eight of them well."""
+"""The most services in one demo. Each is a process, and two cores run only about eight of them well."""
 
 _ONE_WAY_MS = {
     ("eu", "us"): 40.0,
@@ -114,7 +114,7 @@ class Slots(NamedTuple):
 
 
 def slots(left: float) -> Slots:
-    """Divide the `left` seconds. The last second is kept for the end: final states, closing, exit."""
+    """Divide the remaining `left` seconds among the phases. One second is kept for shutting down."""
     left = max(left - 1.0, 8.0)
     return Slots(*(share * left for share in _SHARES))
 

@@ -28,7 +28,7 @@ from crdtcache.demo.verdict import PROBE, Witness, honours
 from crdtcache.demo.workload import analyse, standard_modules
 
 _REPORT_EVERY = 0.5  # seconds
-_POLL_EVERY = 0.01  # seconds between looks at what is still missing
+_POLL_EVERY = 0.01  # seconds between checks of whether the awaited writes have arrived
 _PROBE_SLOTS = 16
 _ANALYSIS = "analysis:"
 
@@ -61,7 +61,8 @@ class _Service:
         self._modules = standard_modules()
         self._zipf = Zipf(list(self._modules), settings.seed)
         self._pools = review_pools(list(self._modules), settings.seed)
-        self._me = f"{settings.name}@{time.time_ns():x}"  # differs after a restart
+        # Marks the results that this process computes. The time tells it from an earlier process of the same name.
+        self._me = f"{settings.name}@{time.time_ns():x}"
         self.crawl = Crawl(cache, self._me)
         self.overload = Overload(cache)
         self._written = 0
@@ -155,7 +156,7 @@ class _Service:
         return sum(peer.connected for peer in self._cache.peers)
 
     def report(self) -> dict[str, Any]:
-        """The figures of now, and the events since the last report."""
+        """The report for the conductor: the current counts, keys, peers and digest, and the events since the last."""
         stats = self._cache.stats()
         dropped = {name: stats[name] for name in ("evicted", "forgotten")}
         return {
@@ -202,7 +203,7 @@ class _Orders:
                 self._begin(number, partial(service.crawl.run, order["rate"]))
             case "pause":
                 self._traffic.cancel()
-                await self._idle.wait()  # the last writes are done
+                await self._idle.wait()  # answer only after the traffic has made its last write
                 say({"id": number, "at": time.monotonic()})
             case "perform":
                 self._later(number, service.perform, order["steps"], order["seconds"])
@@ -240,7 +241,7 @@ async def _run() -> None:
     arriving = commands()
     start = await anext(arriving, None)
     if start is None:
-        return  # the run was over before it began
+        return  # the conductor ended before it sent the settings
     settings = ServiceSettings(**start["settings"])
     cache: Node[str, Any] = Node(
         settings.peers,

@@ -19,14 +19,14 @@ import trio
 from crdtcache import Event, Node
 
 MAXSIZE, MAX_BYTES = 1_200, 2_400_000
-"""The limits of each service. All keys of the phases before "fill" fit into them."""
+"""The cache limits of each service. They are large enough that nothing is evicted before the phase "fill"."""
 PAGES = 5_000
-"""About this many pages fill the values and the index, so that the first round of forgetting begins."""
+"""The pages that the crawlers write in the phase "fill": about enough to fill the index and start a key GC round."""
 PAGE = "page:"
 SESSIONS = [f"session:{number}" for number in range(100)]
 
 _BATCH = 50  # pages between two reads of the sessions
-_POLL_EVERY = 0.01  # seconds
+_POLL_EVERY = 0.01  # seconds between checks of whether the writes of other services have arrived
 
 OVERLOAD = "overload:"
 LOGINS = [f"{OVERLOAD}login:{number}" for number in range(20)]
@@ -49,7 +49,7 @@ class Zipf:
         self._edges = list(accumulate(1 / rank**exponent for rank in range(1, len(self.ranked) + 1)))
 
     def draw(self, rng: random.Random) -> str:
-        """One item."""
+        """Draw a random item. Those of a higher rank come up more often."""
         return self.ranked[bisect_left(self._edges, rng.random() * self._edges[-1])]
 
 
@@ -125,12 +125,13 @@ class Crawl:
             self._cache.update({f"{PAGE}{self._name}:{number}": "x" * 100 for number in range(first, first + _BATCH)})
             self.counts["pages"] += _BATCH
             self.read()
-            await self._cache.areplicated(to="all", timeout=1)  # a slow machine gets fewer pages
+            # Wait for the peers, so that on a slow machine the crawler does not outrun replication.
+            await self._cache.areplicated(to="all", timeout=1)
             await trio.sleep_until(due)
 
 
 class Overload:
-    """This traffic in one process, which writes it or observes it. Times are monotonic seconds.
+    """Writes or observes the burst on the slow link: many images, and then log-outs. Times are monotonic seconds.
 
     Decision: the evidence is the order of events in another region, not a time. Log-outs that arrive before images
     which were written earlier have overtaken the backlog, however slow the machine is.
@@ -138,8 +139,8 @@ class Overload:
 
     def __init__(self, cache: Node[str, Any]) -> None:
         self._cache = cache
-        self._logouts: list[float] = []  # when each one arrived
-        self._images: list[float] = []  # when each one arrived
+        self._logouts: list[float] = []  # the arrival time of each log-out, which is a delete
+        self._images: list[float] = []  # the arrival time of each image
         self._overtaken = 0  # images that were still missing at the latest log-out
         cache.on("set", "deleted", prefix=OVERLOAD, call=self._observe)
 

@@ -27,9 +27,9 @@ from crdtcache import Event
 _COUNTER_BITS = 16
 
 PROBE = "probe:"
-"""Keys "probe:<service>:<slot>". Their value is the monotonic ns of the write."""
+"""The prefix of the keys that measure replication delay. Each value is the monotonic time of its write, in ns."""
 
-_FIRST = 20  # how many pieces of evidence a check carries
+_FIRST = 20  # a failed check lists at most this many examples, such as lost keys
 
 
 class LedgerOp(NamedTuple):
@@ -40,7 +40,7 @@ class LedgerOp(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """`node` should show the operation `owed` in the end, or a newer one, and shows the version `shown`."""
+    """A lost write or delete: `node` ended with the version `shown`, but should have `owed` or a newer one."""
 
     node: str
     key: str
@@ -66,15 +66,16 @@ class Ledger:
     def __init__(self, side_of: Callable[[str], bool]) -> None:
         self.side_of = side_of
         self.cut_ms: int | None = None  # Unix ms when the region was cut off, None while it is connected
-        self.left: dict[str, LedgerOp] = {}  # key -> greatest operation that another process has seen
-        self.own: dict[str, dict[str, LedgerOp]] = defaultdict(dict)  # node -> key -> its own greatest
+        self.left: dict[str, LedgerOp] = {}  # for each key, the latest write or delete that reached a second process
+        # For each node and key, the latest write or delete that the node made itself.
+        self.own: dict[str, dict[str, LedgerOp]] = defaultdict(dict)
         self.writes_left: set[str] = set()
         self.deletes_left: set[str] = set()
         self.sides: dict[str, set[bool]] = defaultdict(set)  # key -> sides that wrote it while apart
         self.cut_deletes: set[str] = set()  # keys deleted while the two sides were apart
 
     def wrote(self, node: str, rows: Iterable[Sequence[object]]) -> None:
-        """Operations of `node` itself, as (key, kind, version)."""
+        """Record the writes and deletes that `node` made itself, each as (key, kind, version)."""
         for row in rows:
             key, op = _parse(row)
             _raise(self.own[node], key, op)
@@ -92,14 +93,14 @@ class Ledger:
         self.own.pop(node, None)
 
     def saw(self, rows: Iterable[Sequence[object]]) -> None:
-        """Operations of other processes, seen by an event: the same rows."""
+        """Record the writes and deletes that a process received from others. From now on, none may be lost."""
         for row in rows:
             key, op = _parse(row)
             _raise(self.left, key, op)
             (self.writes_left if op.kind == "set" else self.deletes_left).add(op.version)
 
     def owed(self, alive: Iterable[str]) -> dict[str, LedgerOp]:
-        """Key -> the greatest operation that a second process has seen, or that its writer in `alive` still has."""
+        """For each key, the latest operation that must survive: a second process saw it, or its writer is `alive`."""
         owed = dict(self.left)
         for node in alive:
             for key, op in self.own[node].items():
@@ -107,11 +108,11 @@ class Ledger:
         return owed
 
     def target(self, alive: Iterable[str]) -> dict[str, tuple[str, str]]:
-        """The data of an up-to-date process: key -> (version, kind)."""
+        """What a process must have to count as caught up: the version and kind of each key's latest operation."""
         return {key: (op.version, op.kind) for key, op in self.owed(alive).items()}
 
     def superseded(self, target: Mapping[str, tuple[str, str]]) -> list[str]:
-        """The keys of `target` that have changed again since."""
+        """The keys that were written or deleted again after the snapshot `target` was taken."""
         return [key for key, (version, _) in target.items() if key in self.left and self.left[key].version > version]
 
     def conflicts(self) -> list[str]:
@@ -165,7 +166,7 @@ class Witness:
     def __call__(self, event: Event) -> None:
         """The handler of "set", "deleted" and "overwritten"."""
         now = self._now_ns()
-        if event.kind == "lost":  # there is no evidence of these events, for or against
+        if event.kind == "lost":  # this only says that events were dropped, which proves nothing about the data
             return
         key, version = str(event.key), str(event.version)
         if event.kind == "overwritten":
@@ -194,7 +195,7 @@ class Witness:
 
 
 class Finding(NamedTuple):
-    """One line of the verdict; `figures` are for machines."""
+    """The result of one check: `text` for the screen, and `figures`, its numbers for the output of `--json`."""
 
     name: str
     ok: bool
@@ -217,7 +218,7 @@ class Facts:
     ledger: Ledger
     nodes: list[str] = field(default_factory=list)  # every process that must be there at the end
     converged_s: dict[str, float | None] = field(default_factory=dict)  # node -> seconds after the heal
-    owed_at_heal: int = 0  # writes and deletes of the cut that had to cross
+    owed_at_heal: int = 0  # the number of writes and deletes made during the partition, which the other side must get
     settled_s: float | None = None  # seconds from the stop of all writing to equal digests
     rejoined_s: float | None = None  # seconds from launching the killed process to its having everything
     rejoined_keys: int = 0
@@ -230,7 +231,8 @@ class Facts:
     digests: dict[str, str] = field(default_factory=dict)
     arrivals: dict[str, Arrivals] = field(default_factory=dict)  # by node behind the slow link
     filled: dict[str, dict[str, int]] = field(default_factory=dict)  # node -> its counts when the cache was overfull
-    deployed: dict[str, dict[str, int]] = field(default_factory=dict)  # the same after the deploy, with its new process
+    # Each node's counts after the deploy, summed over its old and its new process.
+    deployed: dict[str, dict[str, int]] = field(default_factory=dict)
 
 
 def percentile(numbers: Iterable[float], share: float) -> float | None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from crdtcache.errors import ConfigError
 
-SMALLEST, LARGEST = 2_000, 40_000  # bytes of source
+SMALLEST, LARGEST = 2_000, 40_000  # the size range, in bytes of source, of the modules that are analysed
 _SKIP = {"test", "tests", "idlelib", "lib2to3", "turtledemo", "pydoc_data", "ensurepip", "encodings"}
 _BRANCHES = (ast.If, ast.For, ast.AsyncFor, ast.While, ast.IfExp, ast.ExceptHandler, ast.Assert, ast.match_case)
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -32,7 +32,7 @@ def standard_modules(root: Path | None = None) -> dict[str, Path]:
     for path in sorted(root.rglob("*.py")):
         parts = path.relative_to(root).with_suffix("").parts
         if not all(part.isidentifier() for part in parts) or _SKIP.intersection(parts):
-            continue  # site-packages and platform directories are no identifiers
+            continue  # skip tests, and folders that are no packages, such as site-packages
         if SMALLEST <= path.stat().st_size <= LARGEST:
             found[".".join(parts).removesuffix(".__init__")] = path
     if len(found) < 20:

@@ -38,7 +38,7 @@ class Components(NamedTuple):
 
     state: State
     run: Run
-    #: To be called often while the node runs.
+    #: The node's periodic housekeeping. The driver of either role calls it often.
     tick: Callable[[], None]
     #: Makes the control socket for this origin, unless it is switched off.
     control: Callable[[int], Control | None]
@@ -47,7 +47,7 @@ class Components(NamedTuple):
 
 
 def new_origin() -> int:
-    """64 random bits, and not 0."""
+    """Draw the origin that identifies this process as a writer: 64 random bits, never 0."""
     return int.from_bytes(os.urandom(8), "big") or 1
 
 
@@ -56,7 +56,7 @@ def _seed(settings: Settings) -> int:
 
 
 def new_replica(settings: Settings, correction: Correction, reading: Reading) -> Replica:
-    """An empty replica."""
+    """Build an empty replica with a new origin, and with the names and limits in `settings`."""
     return Replica(
         origin=new_origin(),
         name=settings.name,
@@ -80,7 +80,7 @@ def new_replica(settings: Settings, correction: Correction, reading: Reading) ->
 
 
 def new_follower(settings: Settings, correction: Correction) -> Follower:
-    """An empty follower."""
+    """Build an empty follower, with the limits for its cached entries and its queue of writes."""
     same_host = bool(settings.one_copy_per_host) and not settings.follow
     limits = follower_limits(settings.max_bytes, settings.follower_max_bytes, same_host=same_host)
     table = new_table(settings.maxsize, limits.cache, settings.policy)
@@ -90,7 +90,7 @@ def new_follower(settings: Settings, correction: Correction) -> Follower:
 
 
 def identity_of(settings: Settings, reading: Reading) -> Identity:
-    """How a new follower introduces itself."""
+    """The random number, name, region and start time that a new follower sends to its upstream."""
     return Identity(new_origin(), settings.name, settings.region, settings.zone, reading.wall_ms)
 
 
@@ -98,7 +98,7 @@ def credentials_of(settings: Settings) -> CredentialSource | None:
     """The source of a node's certificates; None without `secret=` and `tls=`."""
     if not settings.secret and settings.tls is None:
         return None
-    from crdtcache.network import certificates  # takes 65 ms, for `cryptography`
+    from crdtcache.network import certificates  # imported late, since `cryptography` takes 65 ms to load
 
     if settings.tls is not None:
         return certificates.FromFiles(settings.tls)
@@ -156,7 +156,7 @@ def wake_handlers(components: Components) -> None:
 def follower_driver(
     connection: Connection, settings: Settings, components: Components, role: RoleMachine, host_lock: HostLock | None
 ) -> FollowerDriver:
-    """The driver of a follower: of the replica with `host_lock`, else of the nearest. Raises as `replica_driver`."""
+    """Build a follower's driver. With `host_lock` it connects to its host's replica, else to the nearest one."""
     if host_lock is None:
         from crdtcache.followers.upstream_discovery import PeerSource
 

@@ -26,8 +26,8 @@ from crdtcache.core.replica import Replica
 from crdtcache.followers import shared_memory
 from crdtcache.process.platforms import now
 
-_LEAST_BYTES: Final = 4_000_000  # less is not worth a trim
-_SHARE: Final = 16  # the process may grow by this fraction of the table between two trims
+_LEAST_BYTES: Final = 4_000_000  # `malloc_trim` is not called for less unused memory than this
+_SHARE: Final = 16  # trim once unused memory has grown by a sixteenth of the table's peak size
 _WATCH_S: Final = 0.25  # how long the thread watches after a tick; a busy driver ticks again before that
 _PAUSE_S: Final = 0.01  # the pause between two measurements of the process's size
 
@@ -40,13 +40,14 @@ class MemoryReturn:
         self._bytes, self._changes = 0, self._journal.replaced  # the table's size and change count at the last tick
         self._most_bytes = 0  # the table's greatest size so far
         self._turnover = 0  # an estimate of the bytes that were stored or removed since the last watch began
-        #: The least private memory beyond the table since the last trim: that of the application, and free pages.
+        #: The baseline for trims: the least memory that the process has used outside the table since the last trim.
+        #: Growth above it is taken for freed pages that glibc still holds.
         self._least_surplus = _private_bytes() - self._table.budget.bytes
         self._until_s = 0.0
         self._thread: threading.Thread | None = None
 
     def tick(self) -> None:
-        """Watch the process for a while, if enough values have come or gone."""
+        """Start or prolong the thread that trims memory, if enough bytes were replaced or removed since last time."""
         size, changes = self._table.budget.bytes, self._journal.replaced
         replaced = (changes - self._changes) * size // (self._table.budget.live + 1)
         self._turnover += max(replaced, self._bytes - size)
@@ -89,7 +90,7 @@ def _private_bytes() -> int:
 
 @cache
 def _malloc_trim() -> Callable[[int], object]:
-    """That function of glibc, which runs without the GIL; or one that does nothing."""
+    """The `malloc_trim` of glibc, which returns free pages to the system; a no-op with other C libraries."""
     try:
         import ctypes
 

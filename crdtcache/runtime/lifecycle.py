@@ -61,16 +61,16 @@ if TYPE_CHECKING:  # these import trio
 
 
 _RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
-_STEP_S: Final = 0.005  # the pause between two steps of a `Retirement`
+_STEP_S: Final = 0.005  # how often a closing replica checks whether its followers have a new upstream
 _FIRST_PAUSE_S = 0.05  # the pause before a restart after a first failure; each further one doubles it
 _LONGEST_PAUSE_S: Final = 30.0
-_STEADY_S: Final = 60.0  # after this long without a failure, the pause is reset
+_STEADY_S: Final = 60.0  # after this long without a failure, the restart pause begins at `_FIRST_PAUSE_S` again
 
 _log = logging.getLogger("crdtcache")
 
 
 class Lifecycle:
-    """Starts and ends the drivers of one node. It alone writes `run`. `roles` builds the backends that it asks for."""
+    """Starts and stops the drivers of one node, and records their phase in `run`. `roles` builds each driver."""
 
     def __init__(self, roles: Roles, state: State, run: Run, flights: Flights) -> None:
         #: Whether the node ever ran.
@@ -79,7 +79,7 @@ class Lifecycle:
         self.refusal = ""
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
         self._driver: Driver | FollowerDriver  # the most recent driver
-        self._later: Callable[[], object] | None = None  # see `start_later`
+        self._later: Callable[[], object] | None = None  # starts the node at its first use; see `start_later`
         self._start_close_lock = threading.RLock()  # one start or close at a time
         self._blocks: list[object] = []  # the trio task of each open `with` block; None for those outside trio
         self._in_thread = False  # the driver runs in a thread of its own
@@ -87,8 +87,8 @@ class Lifecycle:
         self._failed_s, self._pause_s = -inf, 0.0  # the last failure in monotonic seconds, and the pause after it
         self._again_s = 0.0  # no thread could be started: when to try again
         self._nursery_context: AbstractAsyncContextManager[None] | None = None
-        self._nursery_task: object = None  # the trio task that the block is in
-        self._entering_or_leaving = False  # that task is entering or leaving the block, and other tasks wait
+        self._nursery_task: object = None  # the trio task whose `async with` runs the driver
+        self._entering_or_leaving = False  # true while an `async with` starts or stops the node; other tasks wait
         if roles.settings.durability == "safe":
             state.saved = self._await_disk
         if roles.settings.peers:
@@ -113,7 +113,7 @@ class Lifecycle:
 
     @property
     def phase(self) -> str:
-        """The state, as `status()` names it."""
+        """The "state" in `status()`. A change of role shows as running, and a start as restarting."""
         phase = self._run.phase
         return {Phase.CHANGING_ROLE: Phase.RUNNING, Phase.STARTING: Phase.RESTARTING}.get(phase, phase).value
 
@@ -137,7 +137,7 @@ class Lifecycle:
         return in_its_loop or self.inside
 
     def never_sent(self) -> bool:
-        """Whether this node has writes, and never ran. A script easily forgets the start."""
+        """Whether this node has writes but was never started. That is warned of at exit, as no peer got them."""
         return not self.began and self._state.stats()["log_records"] > 0
 
     def _await_disk(self) -> None:
@@ -147,7 +147,8 @@ class Lifecycle:
             disk.wait()
 
     def _use_new_driver(self) -> None:
-        # Attached before it runs. Otherwise a local call that does housekeeping would take the events of the driver.
+        # Attach the driver before it runs. A node without one does its housekeeping in local calls, which would consume
+        # events that are meant for the driver.
         self._run.driver = self._driver = self._roles.make_driver(self._review_role)
         self._state.attach(self._driver)
 
@@ -164,7 +165,7 @@ class Lifecycle:
         """Clean up at the end of a run. It waits for the disk."""
         try:
             self._roles.release()
-        finally:  # a signal handler may raise meanwhile
+        finally:  # reset the state even if a signal handler raises during the wait for the disk
             self._state.attach(None)
             self._run.phase = Phase.CLOSED if self.began else Phase.NEW
             self._run.driver = self._loop = self._nursery_task = None
@@ -176,14 +177,15 @@ class Lifecycle:
     def before_fork(self) -> list[Any]:
         """Returns the locks of this node. While they are held, none of its data is half changed."""
         roles = self._roles
-        # Under gevent, `subprocess` forks in Python, and the import of trio itself runs a subprocess.
+        # Preload what the workers will need, except under gevent. There `subprocess` also runs this hook, and importing
+        # trio starts a subprocess.
         if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
             import crdtcache.network.driver  # once here, instead of in each worker
             import crdtcache.runtime.trio_loop  # noqa: F401
 
             if roles.settings.secret and (credentials := credentials_of(roles.settings)) is not None:
                 credentials()
-        _with_peers.discard(self)  # the children have its writes, and may send them
+        _with_peers.discard(self)  # do not warn of unsent writes at exit: the children inherit and may send them
         return [self._state.lock, Flights.fork_lock, *roles.locks]
 
     def at_fork(self) -> None:
@@ -219,7 +221,7 @@ class Lifecycle:
 
     def _resume(self) -> None:
         try:
-            self.start(None)  # the parent could listen, so an error here is temporary
+            self.start(None)  # a failure to listen is retried and not raised, since the parent could listen
             wait_until(self._has_tried, _RESUME_S)
         except ConfigError as error:
             self._run.phase, self.refusal = Phase.CLOSED, f"after a fork this node stays on its own: {error}"
@@ -343,7 +345,8 @@ class Lifecycle:
                 finally:
                     self._forget()
                 return
-        # This part runs without the lock, because a task of that trio run may be waiting for it.
+        # Stop a node that runs in the application's trio loop. `_start_close_lock` is released by now, because a task
+        # of that loop may be waiting for it.
         if loop is not None and (token := loop.token) is not None:
             if event_loop() == "trio":
                 raise WouldBlock("this node runs in a nursery of this trio run; use `await node.aclose()`")
@@ -374,7 +377,8 @@ class Lifecycle:
     def last_end(self) -> Iterator[bool]:
         """Guard the closing of the node, and yield whether to close it. A block that begins meanwhile restarts it."""
         with self._start_close_lock:
-            # The task of its nursery is ending it. Do not wait for trio here: another task may wait for this lock.
+            # If an `async with` is already closing the node, leave it to that. Waiting for it with this lock held could
+            # deadlock trio.
             ending = self._entering_or_leaving and self._nursery_task is not None
             yield self.driver is None or not (self._blocks or ending)
 
@@ -446,7 +450,7 @@ class Lifecycle:
         """End the `async with`: its nursery, and then the node by `close`. An exception of its body is not wrapped."""
         block, self._nursery_context = self._nursery_context, None
         if block is None:
-            if not self._entering_or_leaving:  # else the task of the nursery is ending it
+            if not self._entering_or_leaving:  # otherwise the task whose `async with` runs the node is closing it
                 await aside(close)
             return None
         self._entering_or_leaving = True
@@ -490,13 +494,16 @@ class Lifecycle:
                     task_status.started()
 
         with loop.open_scope():
-            is_wanted = not loop.closing.is_set()  # a close before `token` was set has not reached trio
+            # A `close` that came before trio was running could not signal it, so check for one here.
+            is_wanted = not loop.closing.is_set()
             while is_wanted:
                 try:
                     await self._run_role(loop, report_start)
                     if not self._roles.machine.is_changing or not loop.left_s():
                         break
-                except GeneratorExit:  # Python ends an abandoned task late, perhaps in a forked child
+                except GeneratorExit:
+                    # This is no failure to restart after: the garbage collector is closing an abandoned task, perhaps
+                    # in a forked child.
                     raise
                 except BaseException as group:
                     self._set_phase(loop, Phase.RESTARTING)
@@ -517,7 +524,7 @@ class Lifecycle:
         report_start()
 
     async def _run_role(self, loop: TrioLoop, report_start: Callable[[], None]) -> None:
-        """Run one driver until the role changes or the node stops. Another node then has everything that is here."""
+        """Run one driver until the role changes or the node stops, and then hand its data over to another node."""
         import trio
 
         machine = self._roles.machine
@@ -547,7 +554,9 @@ class Lifecycle:
                 if driver.clients is not None:
                     await driver.clients.stop()
                 await aside(partial(driver.deliver, loop.left_s()))
-                if not (machine.is_changing and loop.left_s()):  # otherwise it delivers its writes as a replica
+                # A follower that is becoming a replica is not stopped, because it will send its queued writes as that
+                # replica.
+                if not (machine.is_changing and loop.left_s()):
                     driver.stop()
 
     async def _retire(self, driver: Driver, seconds: float) -> None:

@@ -25,7 +25,9 @@ from crdtcache.runtime.blocking_calls import BlockingCalls
 from crdtcache.runtime.lookups import Patience
 
 _REGION_S: Final = 1.0  # the longest wait for the acks of the region, as the default of `add`
-_PAUSE_S: Final = 0.02  # the pause between two attempts; one on a lock that is known to be held sends nothing
+# The pause between two attempts to acquire. It can be short, because an attempt sends nothing while the lock is known
+# to be held.
+_PAUSE_S: Final = 0.02
 # A release waits this long for an answer, which is enough for a host's replica to be replaced.
 _PATIENCE: Final = Patience(20.0, 20.0, strict=True)
 
@@ -58,7 +60,9 @@ class LockEntry:
             if not (holds(token) or self._loads.is_disabled):
                 return False
             self._loads.mapping.delete(self.key)
-        except BaseException:  # the caller is cancelled, or the replica is silent
+        except BaseException:
+            # The caller was cancelled, or the replica is silent. Release in the background, or the lock would stay held
+            # until it expires.
             threading.Thread(target=self._release_later, args=(token,), name="crdtcache lock", daemon=True).start()
             raise
         if self._wait_s is not None:
@@ -72,7 +76,7 @@ class LockEntry:
 
 
 class _Attempt:
-    """The step that makes one `add`, with the arguments of `BlockingCalls.elect`."""
+    """One attempt to take the lock by an `add`, in a thread or an event loop. `has_won` has the result."""
 
     has_won = False
 

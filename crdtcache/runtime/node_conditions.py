@@ -16,7 +16,9 @@ from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 
 _POLL_S: Final = 1.0
-_OVER_S: Final = 30.0  # a condition counts as over after this long; if it returns sooner, it is not logged again
+# A condition is logged as over only after it has been absent for this long, so that one that comes and goes does not
+# flood the log.
+_OVER_S: Final = 30.0
 
 _log = logging.getLogger("crdtcache")
 
@@ -47,12 +49,13 @@ class NodeConditions:
         ]
 
     def log_changes(self) -> None:
-        """Log the beginning and the end of the cluster's conditions, which are computed and so have no event."""
+        """Log when the cluster's conditions begin and end. It polls, because no event announces them."""
         now, cluster = time.monotonic(), self._roles.cluster
         if now - self._polled_s < _POLL_S:
             return
         self._polled_s = now
-        peers = cluster.peers(fresh=False) if self._roles.replica is not None else []  # the upstream logs the lag
+        # A follower does not log replication lag, because its upstream does.
+        peers = cluster.peers(fresh=False) if self._roles.replica is not None else []
         for kind, subject, text in [*cluster.conditions(), *lag_conditions(peers)]:
             if (kind, subject) not in self._logged:
                 _log.warning("%s", text)
@@ -84,7 +87,7 @@ class NodeConditions:
                 yield Condition("uncached", name, f"results of {name} are never cached: {fault}; the log says more")
 
     def _of_regional_values(self) -> list[Condition]:
-        """A condition if processes that could leak regional values keep this node from sharing them."""
+        """Warn if regional values are withheld from a node because it runs an older release or is in another region."""
         replica, connection = self._roles.replica, self._roles.connection
         with self._state.lock:
             follower = connection.follower if connection is not None else None

@@ -81,18 +81,18 @@ class Roles:
         self.machine = RoleMachine(
             Role.FOLLOWER if settings.follow else Role.REPLICA, settings.tuning, may_demote=may_demote
         )
-        #: The address of a node of this host to call first.
+        #: The address of a node on this host, such as the parent of a fork, which a new replica dials first.
         self.parent = ""
-        #: Why this process shares no copy, although it is configured to.
+        #: Why this process keeps its own replica despite `one_copy_per_host`; "" if sharing works.
         self.sharing_failure = ""
-        #: Whether a framework's adapter uses the node. Under gevent it then chooses the set-up that works.
+        #: Whether a framework's adapter uses the node. Under gevent, that implies `one_copy_per_host="process"`.
         self.adapted = False
         self._correction = backend.correction
         self._replica_view: ReplicaView | None = None
         self._server: Server | None = None
         self._host_lock: HostLock | None = None
-        self._services: Mapping[str, Service] = {}  # in a replica process: further calls of its followers
-        self._expected: Sequence[Identity] = ()  # the followers of the killed replica before this one
+        self._services: Mapping[str, Service] = {}  # the extra calls that a replica process offers, such as "join"
+        self._expected: Sequence[Identity] = ()  # the followers of a crashed predecessor, whose writes are awaited
         with self._state.lock:
             self._use_replica(backend) if isinstance(backend, Replica) else self._use_follower(backend)
 
@@ -172,7 +172,8 @@ class Roles:
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         if saver is not None and self._is_isolated:
             readiness.awaits_folder = lambda: saver.state == "standby"
-        readiness.take_over(killed, was_ready=was_ready)  # first: lookups ask `cluster` without the lock
+        # This must precede setting `self.cluster`, which lookups read without the lock.
+        readiness.take_over(killed, was_ready=was_ready)
         commit = saver.commit if saver else None
         self._replica_view = ReplicaView(
             replica, state.lock, state.clock, readiness, lambda: run.driver, state.change, commit
@@ -199,7 +200,7 @@ class Roles:
         return saver, store
 
     def _read_back(self) -> None:
-        """Evicted values have come back from the disk."""
+        """Wake the driver and the waiting lookups, because evicted values have been read back into memory."""
         self._state.changed()
         self._state.waiters.wake_all()
 
@@ -251,7 +252,8 @@ class Roles:
             local = self._use_replica(replica, killed, was_ready=attachment.was_ready)
             self.parent = self.parent if host_lock is not None else ""
             upstream = self._serve(host_lock) or Upstream(replica, random.Random(), {}, lambda: None)
-            replica.operations.listening = False  # the follower has sent the events of its own writes
+            # Replay the queued writes without events, because the handlers already got those when the writes were made.
+            replica.operations.listening = False
             local.follower_state = upstream.inherit(attachment, reading)
             local.follower_state.unreported += connection.follower.queue.unreported
             state.listen()
@@ -291,7 +293,8 @@ class Roles:
 
         self._server, local.tracker.upstream, replica.operations.emit = server, upstream, emit
         upstream.barriers.expect(self._expected, state.clock.reading())
-        self._expected = self._expected if self._services else ()  # see `make_driver`
+        # A replica process keeps the list, because `make_driver` restarts its wait for these followers.
+        self._expected = self._expected if self._services else ()
         return upstream
 
     def _keep_apart(self, error: Exception) -> None:
@@ -331,7 +334,7 @@ class Roles:
 
     @property
     def locks(self) -> list[Any]:
-        """The fork locks: the process may fork while they are held."""
+        """The locks to hold during a fork, so that the child finds the host lock and the disk in a consistent state."""
         host_lock, disk = self._host_lock, self.disk
         return [*([host_lock.fork_lock] if host_lock is not None else ()), *(disk.locks if disk is not None else ())]
 
@@ -358,7 +361,8 @@ class Roles:
             self._take_over(None if self.sharing_failure else host_lock)
         elif not self.sharing_failure and self._server is None:
             with self._state.lock:
-                self._serve(None if self._services else host_lock)  # a replica process calls `open_to_host`
+                # A replica process admits its workers only later, in `open_to_host`, when it has read its disk.
+                self._serve(None if self._services else host_lock)
 
     def make_driver(self, tick: Callable[[], None]) -> Driver | FollowerDriver:
         """A driver for the current backend. That of a replica calls `tick` often. Raises `ConfigError`."""
@@ -383,12 +387,15 @@ class Roles:
         return driver
 
     def review(self) -> bool:
-        """Whether this replica begins to demote (F9)."""
+        """Check whether this replica's index no longer fits, so that it must follow a larger member (F9)."""
         with self._state.lock:
             return self.replica is not None and self.machine.review_replica(self.replica, _now_ns())
 
     def change(self) -> None:
-        """Build the backend that the machine has decided on. It may wait for a disk. It can be repeated."""
+        """Switch to the role that `RoleMachine` has chosen.
+
+        It may wait for a disk, and can be retried after an error.
+        """
         if self.machine.role is Role.PROMOTING:
             if self.connection is not None:
                 why = "its host has no other one" if self._host_lock is not None else "no larger one is there"
@@ -403,7 +410,9 @@ class Roles:
         with self._state.lock:
             self._follow()
             assert self.connection is not None
-            self.connection.missed = self.connection.running = True  # lookups wait for the driver that comes next
+            # Count as running already, so that lookups wait for the follower's driver, which starts next, and do not
+            # miss.
+            self.connection.missed = self.connection.running = True
         for storage in reversed(storages):
             storage.close()
 
@@ -417,7 +426,9 @@ class Roles:
             host_lock.release()
         with lock:
             retirement = Retirement(server.upstream, _now_ns(), int(seconds * 1e9))
-            if self._is_isolated:  # the successor cannot bootstrap from here, and may be waiting for the folder
+            # Without a port, the successor can get the entries only from the disk folder that this process holds. So
+            # dismiss the followers at once.
+            if self._is_isolated:
                 server.upstream.retire(dismiss=True)
 
         def step() -> bool:
@@ -427,7 +438,8 @@ class Roles:
                 successor = host_lock.holder() if host_lock is not None and not self._is_isolated else ""
                 is_done = retirement.step(_now_ns(), successor)
                 if is_done and self.replica is not None and server.upstream.succession(successor) == "bootstrapping":
-                    self.replica.handover.await_successor(self._state.clock.reading())  # it may not be connected yet
+                    # Make the handover wait for the successor, which may not have connected as a member yet.
+                    self.replica.handover.await_successor(self._state.clock.reading())
                 return is_done
 
         return step
@@ -477,18 +489,18 @@ class Roles:
 
     @property
     def upstream(self) -> Upstream:
-        """The replica's side of its followers, while it runs."""
+        """The object that serves this replica's followers. It exists only while the replica runs."""
         assert self._server is not None, self.sharing_failure
         return self._server.upstream
 
     def serve_as_process(self, services: Mapping[str, Service]) -> None:
-        """Before the first start: this node has no application, and its followers may make these calls, too."""
+        """Mark this node as a replica process, before its start. `services` are extra calls for its workers."""
         self._services = services
 
     def succeed(
         self, lock_file: int, killed: str, peers: list[Peer], siblings: list[Identity], *, was_ready: bool
     ) -> None:
-        """Before each start: take the locked file of the host, and what the starter knew of the former replica."""
+        """Before each start: adopt the host lock, and what the spawning worker knew of peers and other workers."""
         assert self.replica is not None
         self.host_lock.inherit(lock_file, self.settings.name)
         with self._state.lock:
@@ -514,7 +526,7 @@ class Roles:
     # ---- for `Server` ---------------------------------------------------------------------------------------------
 
     def update_upstream(self) -> None:
-        """Update the upstream's copy of the replica's readiness and address."""
+        """Copy the replica's readiness and address into `Upstream`, which reports them to the followers."""
         local, driver = self._replica_view, self._components.run.driver
         if local is not None and local.upstream is not None:
             state = local.readiness() if driver is not None else Readiness.BOOTSTRAPPING

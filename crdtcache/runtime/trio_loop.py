@@ -37,7 +37,7 @@ class TrioLoop:
         self.started = threading.Event()  # the first attempt to listen is over, or no caller waits for it
         self.error: ConfigError | None = None  # the error of that first attempt
         self.closing = threading.Event()  # set on close, so that trio is not restarted after a failure
-        self.wakeup = trio.Event()  # the present role is over, or the node stops
+        self.wakeup = trio.Event()  # set to end the current driver, for a change of role or a stop
         self._scope = trio.CancelScope()
         self._stop_by_s, self._is_serving = inf, False  # the deadline of a stop is on trio's clock
         self._stopped, self._ended, self._pid = trio.Event(), threading.Event(), os.getpid()
@@ -47,7 +47,7 @@ class TrioLoop:
 
     @contextlib.contextmanager
     def open_scope(self) -> Iterator[None]:
-        """The scope that a stop cancels when its time is over."""
+        """Open the cancel scope around the drivers. It is cancelled when a stop exceeds its time limit."""
         self._scope, self.token = trio.CancelScope(), trio.lowlevel.current_trio_token()
         task = trio.lowlevel.current_task()
         _unfinished.add(task)
@@ -102,14 +102,14 @@ class TrioLoop:
         def run() -> None:
             self.ident = threading.get_ident()
             main()
-            self.token, self.ident = None, 0  # another thread may get the same number
+            self.token, self.ident = None, 0  # cleared, since a new thread may reuse the identifier
             self.started.set()
             self._ended.set()
 
         if timeout is None:
             self.started.set()
         self.thread = threading.Thread(target=run, name=name, daemon=True)
-        try:  # a signal handler may raise anywhere in it
+        try:  # also stop the thread if a signal handler raises here, as for Ctrl-C
             self.thread.start()
             at_exit(self._at_exit)
             if not self.started.wait(timeout) or self.error is not None:
@@ -123,14 +123,16 @@ class TrioLoop:
     def _ask_to_end(self, seconds: float) -> None:
         self.closing.set()
         self.call(partial(self._request_stop, seconds))
-        not_at_exit(self._at_exit)  # only now: if a signal handler raises before, the end of the process repeats this
+        # Remove the exit hook last. If a signal handler raises before this line, the hook still stops the node.
+        not_at_exit(self._at_exit)
 
     def end_thread(self, timeout: float) -> None:
         """Stop the node and end the thread. Returns after at most `timeout` seconds."""
         thread = self.thread
         if thread is None or thread is threading.current_thread() or self._pid != os.getpid():
             return
-        self._ask_to_end(timeout - min(0.6 * timeout, 1.2))  # the rest is for a thread that is slow to end
+        # Reserve up to 1.2 s of the timeout for the thread to exit after the handover.
+        self._ask_to_end(timeout - min(0.6 * timeout, 1.2))
         await_end(thread, self._ended, timeout)
         if thread.is_alive():
             _log.warning("the network thread did not end within %g s and is left behind", timeout)

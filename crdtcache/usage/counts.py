@@ -62,7 +62,7 @@ class Tally:
         self._skip = at - count
 
     def adapt(self, seconds: float) -> None:
-        """Fit the gap to the events of the last `seconds`."""
+        """Set the sampling rate so that the recent traffic would yield `_PER_GAP` / 2 samples a second."""
         if self._gap == 1 and not self._seen:
             return
         gap = max(1, int(2 * self._seen / seconds / _PER_GAP))
