@@ -91,7 +91,7 @@ class Assembly:
 
     @property
     def settings(self) -> Settings:
-        """The arguments in force. A forked child has another name."""
+        """The node's current settings. They are looked up each time, because a fork changes the node's name."""
         return self.roles.settings
 
     def _tick(self) -> None:

@@ -29,8 +29,9 @@ Reach = Literal["one", "region", "majority", "regions", "all"] | int
 """How far a write must get before a wait is over. A number means that many other nodes."""
 
 _ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
-_REMIND_S = 0.02  # the least time between two reminders; later it is half of the time that the wait has taken
-_REMIND_SOON_S = 0.004  # the same while a member is known to be stalled
+# The least time between two reminders to members whose ack is late. It grows to half of the time waited so far.
+_REMIND_S = 0.02
+_REMIND_SOON_S = 0.004  # the shorter interval while a member is stalled, since it may hold up the acks of others
 
 
 class Replicated(NamedTuple):
@@ -123,7 +124,7 @@ class AckWait:
         self._reminded_at = self._began
         self._acked: list[MemberRow] = []
         self._missing: list[MemberRow] = []
-        self._lagging: list[Identity] = []  # followers of this replica that have not passed the barrier
+        self._lagging: list[Identity] = []  # this replica's followers that may still serve the old values
         self._passed = True  # whether the clock has passed the barrier
         self._saved = True
         self._theirs: list[Version] | None = None
@@ -151,7 +152,10 @@ class AckWait:
         return False
 
     def _remind(self, versions: list[Version]) -> None:
-        """Remind the awaited members. Those of another region are not late before the first repeated request."""
+        """Ask late members again for their acks.
+
+        Other regions are slower, so they are spared for the first `_ASK_S`.
+        """
         late = [peer for peer in self._awaited() if peer.region == self._replica.profile.region or self._asks > 1]
         for version in versions if self._asks_for else ():
             self._replica.reminders.remind(version.origin, late, self._clock.reading())
@@ -242,7 +246,7 @@ class AckWait:
         return all(node in stalled for node in awaited)
 
     def _why(self) -> str:
-        """The reason why it is not enough yet."""
+        """The explanation in `Replicated.why` of a wait that has too few acks, such as which nodes are silent."""
         if self._driver() is None:
             return "this node does not run: call start()"
         if self._versions is None:
@@ -276,7 +280,7 @@ class AckWait:
         return not self._awaited()
 
     def _awaited(self) -> list[MemberRow]:
-        """Those of the missing nodes that have to answer."""
+        """The members without an ack that this wait depends on. For `to="region"`, only those of this region."""
         own, reached = self._replica.profile.region, {peer.region for peer in self._acked}
         if self._to == "region":
             return [peer for peer in self._missing if peer.region == own]

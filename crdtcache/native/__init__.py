@@ -63,5 +63,5 @@ def warn_of_fallback() -> None:
 
 
 def describe() -> str:
-    """For people: which table runs, and why."""
+    """A line that says whether the native or the Python table is in use, and for the latter why."""
     return "native table" if TABLE == "native" else f"Python table: {why_not}"

@@ -1,4 +1,4 @@
-"""The program that hosts a node: some leave it no way to run, and `start()` says so."""
+"""Detects set-ups of gevent, gunicorn and uWSGI in which a node cannot run, so that `start()` can explain that."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from crdtcache.process.platforms import suspended_ns
 
 _new_reading = tuple.__new__  # a third of the cost of calling Reading
 _TRUSTED_MS = 100
-_JUMP_NS = 100_000_000  # if the clocks moved apart by more, the machine may have been suspended
+_JUMP_NS = 100_000_000  # if wall and monotonic time drift apart by more, check whether the machine was suspended
 
 
 class TimeSource(Protocol):
@@ -45,9 +45,11 @@ class SystemClock:
         """Read both clocks: Unix ms, and monotonic ns."""
         wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
-            wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()  # the thread may have been descheduled between them
+            # Read both again, since the gap may only mean that this thread was descheduled between the two calls.
+            wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
             self._suspended_ns = max(self._suspended_ns, suspended_ns())
-            self._apart_ns = wall_ns - mono_ns  # last, because other threads then rely on the line above
+            # Set this last. Other threads then skip this branch, so `_suspended_ns` must be up to date already.
+            self._apart_ns = wall_ns - mono_ns
         return _new_reading(Reading, (wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns))
 
 

@@ -42,7 +42,7 @@ class Condition(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The group in `KINDS`. A process of another release may report a kind that is unknown here."""
+        """The Prometheus label of this condition; "other" for a kind that only another release knows."""
         return _LABELS.get(self.kind, "other")
 
 

@@ -24,9 +24,10 @@ def event_loop() -> str | None:
     try:  # `suppress` would take longer than the rest, and each miss of a cached function comes here
         if trio is not None and trio.lowlevel.in_trio_run():
             return "trio"
-    except AttributeError:  # another thread is just importing it
+    except AttributeError:  # another thread is in the middle of importing trio
         pass
-    # A program in its loop has imported it; importing takes 30 ms. `get_running_loop` would raise in a plain thread.
+    # Do not import asyncio, which takes 30 ms: if its loop runs, it is loaded already. The private function returns
+    # None where `get_running_loop` would raise.
     running = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     return "asyncio" if running is not None and running() is not None else None
 
@@ -62,7 +63,9 @@ async def aside(work: Callable[[], object]) -> None:
 
     If the system refuses a new thread, the call runs here. A start then returns at once, and is tried again later.
     """
-    begun = threading.Lock()  # an executor without a thread keeps the call, and may run it much later
+    # Ensures that `work` runs once. An executor that could not start a thread still queues the call, and may run it
+    # after the fallback here has.
+    begun = threading.Lock()
 
     def once() -> None:
         if begun.acquire(blocking=False):
@@ -71,7 +74,7 @@ async def aside(work: Callable[[], object]) -> None:
     if event_loop() == "trio":
         import trio
 
-        with trio.CancelScope(shield=True):  # it is short, and must also run at the end of a cancelled block
+        with trio.CancelScope(shield=True):  # shielded, since cleanup must also run after a cancellation
             try:
                 await trio.to_thread.run_sync(once)
             except (RuntimeError, MemoryError):

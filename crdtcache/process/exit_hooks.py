@@ -31,24 +31,26 @@ from typing import Any, Final
 from crdtcache.process.platforms import now
 
 _LAST_S: Final = 1.0
-_EXIT_S: Final = 10.0  # the longest that `os._exit` waits for the calls; nearly always some ms
+_EXIT_S: Final = 10.0  # the longest that `os._exit` waits for nodes to close, which usually takes some ms
 # The cleanup calls, each with the pid that registered it. They run in reverse order.
 _calls: Final[dict[Callable[[], object], int]] = {}
 _locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # the locks that the cleanup calls take
 _hooked: Final[list[object]] = []
 _finalizers: Final[dict[Callable[[], object], Any]] = {}  # the `multiprocessing` finalizer of each call
-_ends: Final[weakref.WeakSet[_End]] = weakref.WeakSet()  # the one that `atexit` holds
+# The `_End` that is registered with `atexit`. The reference is weak, because the cleanup runs when that object is
+# freed.
+_ends: Final[weakref.WeakSet[_End]] = weakref.WeakSet()
 
 
 class _End:
-    """Makes the calls when `atexit` releases it at the end of the process."""
+    """Runs the cleanup calls when it is freed, which happens after all functions of `atexit` have run."""
 
     def __init__(self) -> None:
         self._called = False
 
     def __call__(self) -> None:
         self._called = True
-        if sys.implementation.name != "cpython":  # others do not free an object at once
+        if sys.implementation.name != "cpython":  # without reference counts, `__del__` may never run
             _make_calls()
 
     def __del__(self) -> None:
@@ -71,13 +73,14 @@ def _make_calls() -> None:
 
 
 def at_exit(call: Callable[[], object]) -> None:
-    """Make this call at the end of the process, perhaps twice."""
+    """Register a cleanup call for the end of the process. It may run twice, so it must be idempotent."""
     _calls[call] = os.getpid()
     if not _ends:
         _ends.add(atexit.register(_End()))  # type: ignore[arg-type]
     _hook_into_os()
     _hook_into_uvicorn()
-    # A child of `multiprocessing` has imported it. In another process, a thread may be importing it just now.
+    # If `multiprocessing` is missing or only half imported, this process is not one of its children, and needs no
+    # finalizer.
     multiprocessing: Any = sys.modules.get("multiprocessing")
     if not hasattr(multiprocessing, "parent_process"):
         return
@@ -91,9 +94,11 @@ def at_exit(call: Callable[[], object]) -> None:
 
 
 def needed_at_exit(lock: object) -> None:
-    """The calls need this RLock. So `os._exit` skips them if its caller holds it, as a signal handler may."""
+    """Declare an RLock that cleanup takes. `os._exit` skips cleanup if its caller holds it, to avoid a deadlock."""
     _locks.add(lock)
-    _hook_into_os()  # before the start: `os._exit(main())` looks the function up before `main` runs
+    # Wrap `os._exit` already now, not at the node's start, because `os._exit(main())` looks the function up before
+    # `main` runs.
+    _hook_into_os()
 
 
 def _hook_into_os() -> None:
@@ -105,25 +110,26 @@ def _hook_into_os() -> None:
     def _exit(status: int) -> None:
         """Close the nodes of crdtcache, and exit without any other cleanup."""
         try:
-            operator.index(status)  # a wrong argument closes nothing
+            operator.index(status)  # an invalid status makes `os._exit` raise, so leave the nodes open
             if _can_make_calls():
                 _make_calls_within(_EXIT_S)
         finally:
             exit_now(status)
 
-    _exit.__module__, _exit.__qualname__ = "os", "_exit"  # for pickle, as in `pool.submit(os._exit, 1)`
+    # Give the wrapper the original's name, so that it can still be pickled, as for `pool.submit(os._exit, 1)`.
+    _exit.__module__, _exit.__qualname__ = "os", "_exit"
     os._exit = _exit  # type: ignore[assignment]
 
 
 def _can_make_calls() -> bool:
-    """Whether this process has asked for a call, and the calling thread may wait for it."""
+    """Whether `os._exit` should clean up: there are calls, and this is the main thread and holds no node's lock."""
     if os.getpid() not in list(_calls.values()) or threading.get_ident() != threading.main_thread().ident:
         return False
     return not any(lock._is_owned() for lock in list(_locks))  # noqa: SLF001
 
 
 def _make_calls_within(seconds: float) -> None:
-    """Make the calls in another thread, because the caller may hold any lock of the program, such as that of a log."""
+    """Run the cleanup in another thread, with a time limit, because the caller may hold a lock that it needs."""
     end, busy, started, done = now() + seconds, _thread.allocate_lock(), False, False
 
     def make() -> None:
@@ -141,7 +147,8 @@ def _make_calls_within(seconds: float) -> None:
                 started = True
                 _thread.start_new_thread(make, ())
             busy.acquire(timeout=max(0.0, end - now()))
-        except (SystemExit, KeyboardInterrupt):  # Celery sends SIGTERM to a child that has announced its end
+        except (SystemExit, KeyboardInterrupt):
+            # Keep waiting despite a signal: Celery sends SIGTERM to a child that is already exiting.
             continue
 
 
@@ -167,7 +174,8 @@ def _hook_into_uvicorn() -> None:
 def _finalize(call: Callable[[], object]) -> None:
     from multiprocessing.util import Finalize
 
-    _finalizers[call] = Finalize(None, call, exitpriority=-1)  # after its own children have ended
+    # A negative priority makes `multiprocessing` run the call after this process has joined its own children.
+    _finalizers[call] = Finalize(None, call, exitpriority=-1)
 
 
 def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) -> None:
@@ -195,7 +203,7 @@ def despite_signals(close: Callable[[], None], ended: threading.Event, seconds: 
 
 
 def not_at_exit(call: Callable[[], object]) -> None:
-    """Take `at_exit` back. Does nothing if the call was not to be made."""
+    """Unregister a call of `at_exit`. Does nothing if it is not registered."""
     _calls.pop(call, None)
     finalizer = _finalizers.pop(call, None)
     if finalizer is not None:

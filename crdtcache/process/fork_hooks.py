@@ -33,7 +33,7 @@ class Forked(Protocol):
     """The interface through which a node takes part in a fork."""
 
     def before_fork(self) -> list[Any]:
-        """Returns the locks to hold during the fork. Then nothing changes, nor is it half changed."""
+        """Returns the locks to hold during the fork, so that the child inherits no half-changed state."""
         ...
 
     def at_fork(self) -> None:
@@ -46,7 +46,7 @@ class Forked(Protocol):
 
 
 def _cleared_in_children() -> MutableSequence[int]:
-    """One byte, which is 1 here and 0 in a child that did not call `notice`."""
+    """A byte that is 1, and that the kernel sets to 0 in a forked child. Reading it detects a fork cheaply."""
     page: Any = bytearray(1)
     if hasattr(mmap, "MAP_PRIVATE") and hasattr(mmap, "MAP_ANONYMOUS"):
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -60,7 +60,7 @@ same_process: Final = _cleared_in_children()
 """`same_process[0]` is 0 in a child until `notice` has been called."""
 
 noticed_pid: Final = [os.getpid()]
-"""The process that the nodes belong to. While `same_process[0]` is 1, it stands for `os.getpid()`."""
+"""The cached pid of this process, which saves calls of `os.getpid()`. It is valid while `same_process[0]` is 1."""
 
 rng: Final = random.Random()
 """The generator for jitter. That of the module `random` belongs to the application. Each child seeds it anew."""
@@ -110,8 +110,8 @@ def close_in_children(sock: Any) -> None:
 
 
 def notice() -> None:
-    """Make each node a member of its own if this is a child that did not do so yet."""
-    with _noticing:  # other threads wait for the one that does it
+    """Handle a fork, once in each child: close the inherited sockets, and give each node a new identity."""
+    with _noticing:  # other threads wait until the fork has been handled
         if noticed_pid == [os.getpid()]:  # this also stops recursion from `after_fork`
             return
         noticed_pid[0] = os.getpid()
@@ -172,7 +172,8 @@ def _before() -> None:
 def _hold(locks: list[Any]) -> list[Any]:
     """Take all `locks`, and return them. While this waits for one of them, it holds no other.
 
-    One may be held until a slow disk has answered. And finalizers take them in any order.
+    That avoids deadlocks with finalizers, which take them in any order. It also keeps the node usable while a slow disk
+    holds one.
     """
     held: list[Any] = []
     try:

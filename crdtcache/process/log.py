@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from typing import Any, Final
 
-_AGAIN_S: Final = 3_600.0  # a cause is printed again after this time
+_AGAIN_S: Final = 3_600.0  # a repeated warning is printed on stderr at most once in this time
 _MOST_CAUSES: Final = 1_024
 # Control characters, separators of lines, and the marks that turn the direction of the following text.
 _STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -42,12 +42,12 @@ class HarmlessFormatter(logging.Formatter):
 
 
 def _cause(text: str) -> str:
-    """`text` without its counts, times and ports. Addresses stay."""
+    """`text` without its counts, times and ports, so that repeats of one warning compare equal. Addresses stay."""
     return re.sub(r"(?<![\w.])\d+(\.\d+)?(?![\w.])", "", text)
 
 
 class _Fallback(logging.Handler):
-    """Prints the first record of each cause, if it reaches no other handler."""
+    """Prints warnings on stderr if the application has no log handler for them, and suppresses repeats."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -70,7 +70,7 @@ class _Fallback(logging.Handler):
 
 
 def speak_on_stderr() -> None:
-    """Give the logger "crdtcache" its fallback, unless it has a handler."""
+    """Make the warnings of "crdtcache" reach stderr by default, unless that logger already has a handler."""
     if not _log.handlers:
         _log.addHandler(_Fallback())
 

@@ -14,7 +14,7 @@ ProcessId: TypeAlias = tuple[int, int]
 Without /proc the time is 0.
 """
 
-_FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC of Linux
+_FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC, the flag of Linux for a process that forked without `exec`
 _PREFORK: Final = ("gunicorn.arbiter", "uwsgi", "billiard")  # modules of servers that fork their workers
 _RELOADED: Final = ("RUN_MAIN", "WERKZEUG_RUN_MAIN")  # the reloaders of Django and Flask set these for their child
 _STATE, _SESSION, _FLAGS, _START = 0, 3, 6, 19  # positions in /proc/PID/stat, counted after the name
@@ -39,7 +39,7 @@ def _find(pid: int) -> ProcessId | None:
         return None
     try:
         os.kill(pid, 0)
-    except PermissionError:  # it belongs to another user, as a master that runs as root
+    except PermissionError:  # the process exists, but belongs to another user, such as root
         pass
     except OSError:
         return None
@@ -47,7 +47,7 @@ def _find(pid: int) -> ProcessId | None:
 
 
 def own_process() -> ProcessId:
-    """This process."""
+    """The pid and start time of this process, by which others can later check that it still runs."""
     return _find(os.getpid()) or (os.getpid(), 0)
 
 
@@ -95,5 +95,5 @@ def _runs_same_program(parent: int) -> bool:
     """Whether `parent` runs the same executable. One that has merely adopted this process does not."""
     try:
         return Path(f"/proc/{parent}/exe").readlink() == Path("/proc/self/exe").readlink()
-    except PermissionError:  # a master that runs as root
+    except PermissionError:  # the executable of a parent that runs as root is hidden, so compare sessions
         return _stat(parent)[_SESSION] == _stat(os.getpid())[_SESSION]

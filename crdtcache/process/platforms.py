@@ -73,7 +73,7 @@ def lock_for_file(file: int) -> None:
         try:
             windows.locking(file, windows.LK_NBLCK, 1)
         except OSError as error:
-            if error.errno not in (errno.EACCES, 0):  # Wine sets no number
+            if error.errno not in (errno.EACCES, 0):  # under Wine, a locked file gives errno 0
                 raise
             raise BlockingIOError(errno.EAGAIN, "another process has locked the file") from None
 
@@ -100,7 +100,7 @@ def open_files() -> int:
 RESET_ON_CLOSE: Final = struct.pack("hh" if hasattr(socket, "SIO_KEEPALIVE_VALS") else "ii", 1, 0)
 """The value of SO_LINGER with which `close` sends a reset. On Windows its fields have 16 bits."""
 
-_credentials = struct.Struct("3i")  # process, user, group
+_credentials = struct.Struct("3i")  # the result of SO_PEERCRED: pid, uid and gid
 
 
 def unix_user() -> int:
@@ -116,14 +116,14 @@ def unix_user() -> int:
 def other_user(connection: socket.socket) -> bool:
     """Whether the other end of a Unix socket belongs to another user. False if the system does not report it."""
     option = getattr(socket, "SO_PEERCRED", None)
-    if option is None:  # only the mode of the directory and of the socket protect it
+    if option is None:  # then only file permissions keep other users out
         return False
     _, user, _ = _credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, option, _credentials.size))
     return bool(user != os.geteuid())
 
 
 def bind_alone(sock: socket.socket) -> None:
-    """Call it before `bind`: no other socket can then take the port, and one that was closed just now is free.
+    """Before `bind`: make the port exclusive, yet allow rebinding one that was closed a moment ago.
 
     On Windows, SO_REUSEADDR would let two processes listen at one port.
     """
@@ -146,7 +146,7 @@ def mark(name: str) -> socket.socket | None:
         return None
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as marker:
         marker.bind(f"\0{name}")
-        marker.shutdown(socket.SHUT_RD)  # nobody can fill its buffer
+        marker.shutdown(socket.SHUT_RD)  # refuse datagrams, since only the name matters
         return marker.dup()
     return None
 
@@ -174,7 +174,7 @@ class Selector(selectors.DefaultSelector):
 
     @property
     def most_sockets(self) -> int:
-        """How many sockets it takes. Windows has only `select`, which takes 512."""
+        """The most sockets that this selector can watch. On Windows it stays below 512, the limit of `select`."""
         return 1 << 20 if hasattr(self, "fileno") else 500
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -185,7 +185,7 @@ class Selector(selectors.DefaultSelector):
         """Return when `select` has a result, or earlier."""
         import trio
 
-        if hasattr(self, "fileno"):  # epoll and kqueue are readable themselves
+        if hasattr(self, "fileno"):  # an epoll or kqueue descriptor becomes readable when any of its sockets is ready
             await trio.lowlevel.wait_readable(self.fileno())
             return
 
@@ -200,7 +200,7 @@ class Selector(selectors.DefaultSelector):
                 for event, ready in waits.items():
                     if key.events & event:
                         nursery.start_soon(watch, ready, key.fileobj)
-            await trio.sleep(0.1)  # another task may change what is registered
+            await trio.sleep(0.1)  # return after a while anyway, to pick up sockets that were registered meanwhile
             nursery.cancel_scope.cancel()
 
 

@@ -27,34 +27,38 @@ from typing import Final, Protocol
 
 log = logging.getLogger("crdtcache")
 
-_SUPERVISORS: Final = {  # module -> the function in which its main thread waits
+# For each auto-reloader's module, the function in which its parent process waits to restart the server.
+_SUPERVISORS: Final = {
     "werkzeug._reloader": "restart_with_reloader",
     "django.utils.autoreload": "restart_with_reloader",
     "uvicorn.supervisors.basereload": "run",
 }
-_INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")  # code inside of other code
+# Frames that are skipped, so that a node made in a comprehension still counts as made at a module's top level.
+_INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")
 _POLL_S: Final = 0.2
-_MOST_POLLS: Final = 100  # watch for 20 s after `start()`, by when a development server runs
+_MOST_POLLS: Final = 100  # polls `_POLL_S` apart, so 20 s in all; a reloader has started by then
 
 
 class Closable(Protocol):
-    """The lifecycle of a node."""
+    """The part of `Lifecycle` that is needed to close a node after a reload."""
 
     @property
     def running(self) -> bool:
-        """Whether its network is up."""
+        """Whether the node's network is up."""
         ...
 
     def close(self, timeout: float) -> None:
-        """End it."""
+        """Close the node within `timeout` seconds."""
         ...
 
 
-_made: Final[dict[tuple[str, str], tuple[CodeType, weakref.WeakSet[Closable]]]] = {}  # by module and file
+# For each module and file: its top-level code, and the nodes that this made. Other code means that the module was
+# reloaded.
+_made: Final[dict[tuple[str, str], tuple[CodeType, weakref.WeakSet[Closable]]]] = {}
 
 
 def close_former(node: Closable) -> None:
-    """Close the nodes that the calling module has made when it was loaded before, if its top level makes `node`."""
+    """If `node` is made at the top level of a reloaded module, close the nodes from the module's earlier load."""
     code = _top_level()
     if code is None:
         return
@@ -74,7 +78,7 @@ def close_in_supervisor(node: Closable) -> None:
     Watches the main thread for 20 s if `node` is started while the application is loaded.
     """
     if _top_level() is not None or "django" in sys.modules:
-        # the system refuses a new thread: the node works without being watched
+        # If the system refuses a new thread, do without this check.
         with suppress(RuntimeError, MemoryError):
             threading.Thread(target=_watch, args=(weakref.ref(node),), name="crdtcache reloads", daemon=True).start()
 
@@ -116,14 +120,14 @@ def _only_restarts() -> bool:
 
 
 def _calls_of_main_thread() -> list[tuple[str, str]]:
-    """The file and the function of each frame."""
+    """The file and function name of each frame on the main thread's stack."""
     top = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
     return [(frame.f_code.co_filename, frame.f_code.co_name) for frame, _ in traceback.walk_stack(top)] if top else []
 
 
 def _calls_of_all_threads() -> list[tuple[str, str]]:
-    """The same for CPython 3.11, which hangs or crashes if it collects garbage inside `sys._current_frames`."""
-    import tempfile  # it takes some ms, and few processes come here
+    """The frames of all threads, from a `faulthandler` dump. On CPython 3.11, `sys._current_frames` may crash."""
+    import tempfile  # imported late, since that takes some ms and few processes need it
 
     with suppress(OSError), tempfile.TemporaryFile("w+") as dump:
         faulthandler.dump_traceback(dump)

@@ -81,16 +81,16 @@ def other_users() -> list[str]:
         if folder == own or not user.isdecimal() or folder.lstat().st_uid != int(user):
             continue
         if os.access(folder, os.R_OK) and not any(folder.glob("*.sock")):
-            continue  # its nodes have ended
+            continue  # no sockets are left, so this user runs no node
         try:
             found.append(folder.owner())
-        except KeyError:  # it has no name
+        except KeyError:  # a uid without a user name, which `sudo -u` takes as '#uid'
             found.append(f"'#{user}'")
     return found
 
 
 def check_own(place: Path) -> None:
-    """Raises PermissionError if another user could put a socket here. Its answers would be believed."""
+    """Raise PermissionError if another user could put a socket into `place`, and so pose as one of our nodes."""
     found = place.lstat()
     if stat.S_ISLNK(found.st_mode):
         what = "is a symbolic link"
@@ -111,6 +111,6 @@ def is_stale(path: Path) -> bool:
             probe.connect(str(path))
         except ConnectionRefusedError:
             return True
-        except OSError:  # such as a full queue
+        except OSError:  # any other error, such as a full backlog, does not prove that the listener has gone
             return False
     return False

@@ -18,13 +18,13 @@ T = TypeVar("T")
 
 
 class Step(Protocol):
-    """Something that takes time. It keeps its outcome in its own fields."""
+    """One wait or slow call that a generator yields. The generator then reads the outcome from its fields."""
 
     def block(self) -> None:
-        """Do it in this thread."""
+        """Carry out the step, blocking this thread."""
 
     async def await_(self) -> None:
-        """Do it in trio or asyncio."""
+        """Carry out the step without blocking the loop of trio or asyncio."""
 
 
 StepsTo: TypeAlias = Generator[Step, None, T]

@@ -10,14 +10,14 @@ class _Request(NamedTuple):
     """The interval that one node wants."""
 
     seconds: float
-    original_s: float  # the interval before any of the open requests
+    original_s: float  # the interval before any node changed it, which the last `release` restores
 
 
 _requests: dict[object, _Request] = {}
 
 
 def request(owner: object, seconds: float) -> None:
-    """Ask for an interval until `release`."""
+    """Set the thread switch interval to `seconds` until `release`, unless another node wants a shorter one."""
     current_s, others = sys.getswitchinterval(), list(_requests.values())
     _requests[owner] = _Request(seconds, others[0].original_s if others else current_s)
     sys.setswitchinterval(min(_requests.values()).seconds)

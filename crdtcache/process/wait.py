@@ -34,7 +34,7 @@ T = TypeVar("T")
 S = TypeVar("S", bound=tuple[Callable[[], None], Any])
 
 _SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # the bounds of the pause between two polls
-_WOKEN_S: Final = 0.002  # the shortest pause of a wait that events wake
+_WOKEN_S: Final = 0.002  # the shortest poll interval of a wait that events also wake, which needs fewer polls
 # Events wake one wait at once this many times, and after that only once per `_LONGEST_S`. On a busy link, more would
 # waste CPU.
 _WAKES: Final = 16
@@ -52,15 +52,15 @@ class Waiters:
     def __init__(self) -> None:
         #: The functions that the next `wake_all` calls, as an ordered set.
         self.wakes: dict[Callable[[], None], bool] = {}
-        #: The threads inside `defer`.
+        #: The threads inside `defer`. Their writes do not wake the driver.
         self.deferring: set[int] = set()
-        #: Whether the driver has left a write of theirs unsent.
+        #: Whether a write inside `defer` is still unsent, so that its caller has to wake the driver.
         self.unsent = False
 
     def wake_all(self) -> None:
         """Wake each waiter once."""
         while self.wakes:
-            with contextlib.suppress(KeyError):  # the last one has just left
+            with contextlib.suppress(KeyError):  # the last waiter has just removed itself
                 self.wakes.popitem()[0]()
 
     def defer(self, write: Callable[[], T]) -> T:
@@ -177,7 +177,7 @@ class _Alarm:
                     self._changed.wait(left)
                     continue
                 wake = heapq.heappop(self._due)[2]
-            with contextlib.suppress(Exception):  # without memory, for example: the others must go on
+            with contextlib.suppress(Exception):  # one failure must not end the thread that wakes all tasks
                 wake()
 
 
@@ -216,7 +216,7 @@ class Wakeable(Protocol):
     asleep: bool
 
     def wake(self) -> None:
-        """There may be something to send."""
+        """Wake the driver, because there may be something to send."""
         ...
 
     def flush(self) -> None:
@@ -237,4 +237,4 @@ class StartOnUse:
         self.wake = self.flush = wake
 
     def soon(self, call: Callable[[], object]) -> None:
-        """Do nothing: the next change makes the postponed calls."""
+        """Do nothing, as there is no driver thread yet. The next write runs the calls that were postponed."""

@@ -32,7 +32,7 @@ ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
 _SPARE_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
-_COMPACT_S = 3_600.0  # a deleted value is gone from the file after this time
+_COMPACT_S = 3_600.0  # a changed log is compacted at least this often, which erases deleted values from the file
 # The head of row 0: the sum of the other rows' hashes, and the log's size after the last compaction.
 _head = struct.Struct(">QQ")
 _SETUP = (
@@ -78,10 +78,12 @@ class Database(SqliteFile):
         self._compacted_s: float | None = None
         try:
             self._inode = self._path.stat().st_ino
-            self._run("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: then no shared memory is needed
+            # Set before the first access, this lets SQLite use its write-ahead log without a shared-memory file.
+            self._run("PRAGMA locking_mode = EXCLUSIVE")
             [[version]] = self._run("PRAGMA user_version")
             _check(version)
-            for statement in _SETUP if writes else ():  # a file that exists can be opened and read on a full disk
+            # These write nothing to an existing file, so it can still be opened and read on a full disk.
+            for statement in _SETUP if writes else ():
                 self._run(statement)
             self.claim(cluster)
             if writes and not version:
@@ -111,7 +113,7 @@ class Database(SqliteFile):
             numbers = [number for (number,) in self._run("SELECT id FROM log ORDER BY id")]
         except sqlite3.DatabaseError:
             return Contents(b"", whole=False)
-        with suppress(sqlite3.DatabaseError, ValueError):  # releases up to 0.3.0 neither write nor read this table
+        with suppress(sqlite3.DatabaseError, ValueError):  # the files of releases up to 0.3.0 lack this table
             [[self._compacted_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
         for number in numbers:
             data = self._row(number)
@@ -162,7 +164,7 @@ class Database(SqliteFile):
             self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values
 
     def check_path(self) -> None:
-        """Raise `Removed` if the folder does not have this file any more. The system goes on writing to it then."""
+        """Raise `Removed` if the file was deleted or replaced. Writes would still succeed, but be lost."""
         try:
             found = self._path.stat().st_ino
         except FileNotFoundError:
@@ -236,5 +238,5 @@ Staged: TypeAlias = "dict[Key, Entry | None] | _Columns"
 
 
 def staging_for(table: Table) -> Staged:
-    """An empty place for entries of `table`. The Python table shares its tuples with a dict."""
+    """An empty container for entries between `table` and the file, of the kind that takes less memory for it."""
     return {} if isinstance(table, PythonTable) else _Columns()

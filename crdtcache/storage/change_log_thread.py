@@ -76,7 +76,7 @@ class Commits:
     """
 
     def __init__(self) -> None:
-        self.wanted = threading.Event()  # a caller waits
+        self.wanted = threading.Event()  # set by a waiting caller, so that the next save begins at once
         self._condition = threading.Condition(threading.Lock())
         self._taken = self._saved = 0
         self._problem = ""
@@ -105,13 +105,13 @@ class Commits:
             return self._taken
 
     def save(self, number: int) -> None:
-        """This checkpoint is on disk, and all earlier ones."""
+        """Record that checkpoint `number` and all earlier ones are on disk, and wake their waiters."""
         with self._condition:
             self._saved, self._problem = number, ""
             self._condition.notify_all()
 
     def fail(self, problem: str) -> None:
-        """Nothing can be saved until the next `save`."""
+        """Record a disk failure, so that waiting callers get `NotSaved` until a save succeeds again."""
         with self._condition:
             self._problem = problem
             self._condition.notify_all()
@@ -150,7 +150,8 @@ class Saver:
         else:
             self.overflow = earlier = EarlierValues(*arguments)
             store.read_earlier = earlier.read
-        #: Where evicted values go: to this disk, or to the store of `overflow=`. The log has those that still wait.
+        #: Where evicted values go: to this disk, or to the store of `overflow=`. Those not yet written there are saved
+        #: in the change log, so that a crash does not lose them.
         self.evicted: EvictedValues = store or self.overflow
         self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
@@ -257,7 +258,7 @@ class Saver:
         self._thread = None
         self._ended = threading.Event()
         self._ended.set()
-        self._waiting = {}  # a new thread may have the number of one that waits in the parent
+        self._waiting = {}  # a thread of the child may reuse the identifier of one that waited in the parent
         self._fork_lock = threading.RLock()
         self.overflow.after_fork()
         self._commits, self._parts = Commits(), None
@@ -284,7 +285,9 @@ class Saver:
 
     def _run(self, former: threading.Event) -> None:
         closing, loaded = self._closing, self._loaded
-        former.wait()  # no join: Python 3.11 counts a thread as ended once a join was interrupted
+        # Wait for the thread of the previous run. `join` would not do: Python 3.11 counts a thread as ended once a join
+        # was interrupted.
+        former.wait()
         last = False  # after `close`, there is one more attempt
         patient_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
         expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
@@ -298,7 +301,9 @@ class Saver:
             except BlockingIOError:
                 if time.monotonic() < patient_until and not closing.wait(_DYING_S / 100):
                     continue
-                pause_s = _SAVE_S  # retry soon: once the other process ends, nobody saves
+                # Another process has the folder. Retry soon, because nothing is saved between its end and the next
+                # attempt.
+                pause_s = _SAVE_S
                 self._state = "standby"
                 if time.monotonic() < expected_until and not closing.is_set():
                     self.overflow.expect()
@@ -321,7 +326,9 @@ class Saver:
     def _locked(self) -> Iterator[None]:
         """Keep other processes from using the folder. Raises BlockingIOError if one does."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with self._fork_lock:  # a forked child closes its copy, or it would keep the lock
+        # No fork may come before `_lock_file` is set. The child could not close its copy, and would keep the folder
+        # locked.
+        with self._fork_lock:
             self._lock_file = os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             lock_for_file(self._lock_file)
@@ -355,7 +362,7 @@ class Saver:
                     opened = True
                     goes_on = reads and self._load(database)
                     reads = False
-                    if self._state == "loading":  # not if the disk was failing: that ends with the first save
+                    if self._state == "loading":  # a "failing" state stays until a save succeeds
                         self._state = "saving"
                     loaded.set()
                     self._save(database, closing, anew=not goes_on)
@@ -452,7 +459,9 @@ class Saver:
                     parts = [whole]
                 self._write(database, parts, saved.accounted, evicted, recent, horizon, anew=anew)
                 mark = saved.accounted.clear_mark
-            anew, whole, saved, parts = False, None, None, []  # a large checkpoint must not be freed under the lock
+            # Free the checkpoint here. Otherwise the next round would free it under the node's lock, which takes long
+            # for a large one.
+            anew, whole, saved, parts = False, None, None, []
             database.check_path()
             self._commits.save(number)
             self._stalled_s = 0.0
@@ -463,10 +472,11 @@ class Saver:
         """All entries, read in many turns of the lock. The next checkpoint has those that change meanwhile."""
         table = self._replica.table
         with self._lock:
-            dropped = self._parts, self._replica.persistence.checkpoint()  # their changes are in the table
+            # Discard the unsaved changes, because the full copy of the table includes them.
+            dropped = self._parts, self._replica.persistence.checkpoint()
             self._parts = []
             keys = table.snapshot()
-        del dropped  # not under the lock, because it may be large
+        del dropped  # freed outside the lock, since that may take long
         entries = staging_for(table)
         for some in _batches(keys, self._replica.tuning.step_entries):
             with self._lock:
@@ -490,7 +500,7 @@ class Saver:
         self.overflow.room.begin(database.size)
         size = sum(wire_size(key) + wire_size(entry[VALUE]) for key, entry in entries if entry) if any(evicted) else 0
         if not self.overflow.leave_room(size):
-            evicted = ()  # the disk has no room for them beside the values in memory
+            evicted = ()  # the disk is short of room, so save only the values that are in memory
         self.overflow.room.begin(database.size)
         database.save(self._rows(saved, evicted, recent, horizon), encode_accounted(accounted), anew=anew)
         self.overflow.room.begin(database.size)

@@ -105,7 +105,8 @@ def decode_changes(
                 used += more[0]
             if len(more) > 1 and horizon is not None:
                 size, base, gaps, offsets, *_ = more[1]
-                horizon.append(Piece(size, base, array("Q", gaps), array("Q", offsets)))  # compact, until it is merged
+                # Arrays take less memory than tuples while the pieces wait to be merged into the horizon.
+                horizon.append(Piece(size, base, array("Q", gaps), array("Q", offsets)))
             return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None
@@ -170,7 +171,7 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 
 
 def encode_accounted(accounted: Accounted) -> bytes:
-    """The bytes of the context."""
+    """Encode the replica's context, with its clear and prune marks, for row 0 of the file."""
     marks = accounted.stamp, accounted.clear_mark, accounted.prune_mark
     items = *marks, accounted.rows, accounted.dots, accounted.isolated
     data: bytes = msgpack.packb((*items, accounted.since) if accounted.since else items)

@@ -17,7 +17,7 @@ from crdtcache.storage.overflow_file import ValueFile, has_values, remove_values
 from crdtcache.storage.overflow_thread import Overflow
 
 _ROUND_S = 0.5
-_PASS_S = 1_800.0  # each value is looked at once in this time
+_PASS_S = 1_800.0  # a check of all values on disk for outdated ones is spread over this time
 
 
 class EarlierValues(Overflow):

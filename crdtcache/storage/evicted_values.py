@@ -19,9 +19,9 @@ from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 
 Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | None]]"
-"""Returns each of these entries with its value, or None for it."""
+"""A function that reads the evicted values of some ghosts. For each it gives the whole entry, or None."""
 
-_WAITING_BYTES = 32_000_000  # evicted values that wait to be written; beyond it, more are not kept
+_WAITING_BYTES = 32_000_000  # the most bytes of evicted values that may wait to be written; further ones are dropped
 _BATCH_KEYS: Final = 64  # the number of values that are put back into the table under one hold of the lock
 _BATCH_BYTES: Final = 4_000_000
 
@@ -44,7 +44,10 @@ class EvictedValues:
         self._open = False
 
     def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
-        """A caller wants an evicted value. Returns whether it is being read now. `within_ms`: as in L7."""
+        """Queue the read of an evicted value, and return whether there is one to read.
+
+        If the read finds nothing, other regions are asked only if they can answer within `within_ms` (L7).
+        """
         if not self._open or self._ghost(key) is None:
             return False
         self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
@@ -67,7 +70,7 @@ class EvictedValues:
         self._replica.persistence.keep_evicted(None)
 
     def _request(self, key: Key, wanted: bool) -> None:
-        """A peer wants an evicted value, or (`wanted`) this node does."""
+        """Queue `key` for the reading thread. `wanted` is True for a local lookup, and False for a peer's request."""
         self._wanted[key] = wanted or self._wanted.get(key, False)
         if not self._wake.is_set():
             self._wake.set()
@@ -92,7 +95,7 @@ class EvictedValues:
         self._answer(dict.fromkeys(list(self._wanted)))
 
     def _read_wanted(self, read: Read) -> None:
-        """Answer the lookups that wait now."""
+        """Read the queued keys in batches, put their values back into the table, and wake the waiting lookups."""
         keys = list(self._wanted)[::-1]
         while keys:
             answers: dict[Key, Entry | None] = {}

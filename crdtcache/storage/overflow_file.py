@@ -45,7 +45,7 @@ _SETUP = (
 
 
 def _hash(data: bytes, seed: int) -> int:
-    """64 bits with a sign, as SQLite stores them."""
+    """A 64-bit hash, shifted into the signed range of SQLite's integers."""
     return xxh3_64_intdigest(data, seed) - (1 << 63)
 
 
@@ -69,7 +69,7 @@ class ValueFile(SqliteFile):
         self._most_bytes = most_bytes
         self._swept_upto = 0  # the last row that `sweep` has looked at
         self._large = folder / _LARGE
-        self._sizes: dict[int, int] = {}  # of the large values, by id
+        self._sizes: dict[int, int] = {}  # the file size of each large value, by its row's id
         self._large_bytes = 0
         try:
             [[pages]] = self._run("PRAGMA page_count")
@@ -145,17 +145,19 @@ class ValueFile(SqliteFile):
         while True:
             [[pages]], [[free]] = self._run("PRAGMA page_count"), self._run("PRAGMA freelist_count")
             size, unused = _PAGE_BYTES * int(pages), _PAGE_BYTES * int(free)
-            journal = 3 * size // _SHARE  # `drop_oldest` needs room for it
+            # Disk space to keep free for SQLite's journal when `drop_oldest` deletes its share of the rows.
+            journal = 3 * size // _SHARE
             short = left() + (0 if self.shrinks else unused) < journal
             if not (self.shrinks and unused and (short or size > self._most_bytes + journal)):
                 return short or size - unused + self._large_bytes > self._most_bytes
-            with self._fork_lock:  # `execute` would stop after one page
+            # This needs `executescript`: with `execute`, the vacuum would stop after one page.
+            with self._fork_lock:
                 self._connection.executescript(f"PRAGMA incremental_vacuum({max(16, pages // _SHARE)})")
 
     def _delete(self, numbers: list[int]) -> None:
         if not numbers:
             return
-        for number in numbers:  # first, because SQLite needs some room to delete rows
+        for number in numbers:  # remove the files first: on a full disk, SQLite needs their space to delete rows
             if number in self._sizes:
                 self._path(number).unlink(missing_ok=True)
                 self._large_bytes -= self._sizes.pop(number, 0)
@@ -183,7 +185,7 @@ class ValueFile(SqliteFile):
         try:
             return self._path(number).read_bytes()
         except FileNotFoundError:
-            self._large_bytes -= self._sizes.pop(number, 0)  # so it can be written again
+            self._large_bytes -= self._sizes.pop(number, 0)  # forget the file, so it can be written again
             return None
 
     def _find_large(self) -> None:

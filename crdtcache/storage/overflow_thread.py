@@ -36,7 +36,9 @@ from crdtcache.storage.sqlite_file import is_damage
 _SAVE_S = 0.5
 _RETRY_S = 5.0
 _ROOM_S = 5.0  # how long a save of the entries waits for evicted values to free disk space
-_SWEEPS = 3_600  # a check of all values for outdated ones is spread over this many rounds, or half an hour
+# A check of all values for outdated ones is spread over this many rounds. At one round every `_SAVE_S`, that is half an
+# hour.
+_SWEEPS = 3_600
 _SPARE_BYTES = 256_000  # disk space kept free for the context and the first pages of a journal
 
 _log = logging.getLogger("crdtcache")
@@ -68,13 +70,13 @@ class Overflow(EvictedValues):
         self._conditions = conditions
         self._most_bytes = most_bytes
         self.room = _Room(folder)
-        self._room_wanted = False  # the entries wait for room
+        self._room_wanted = False  # the change log waits for evicted values to be dropped from a full disk
         self._files = threading.Lock()  # held by the thread that uses the files of the values
         self._forgets = True  # whether dropping values last freed any keys; if not, dropping more saves no memory
-        self._file: ValueFile | None = None  # for `read_now`
+        self._file: ValueFile | None = None  # the open file, from which `read_now` reads in a caller's thread
         #: The versions that `read_now` has found since values were last dropped. They need not be written again.
         self._on_disk: dict[Key, tuple[int, int]] = {}
-        self._is_expected = False  # from `expect` until the file is open, or `give_up`
+        self._is_expected = False  # true while lookups wait for the former replica to release the folder
 
     def expect(self) -> None:
         """The former replica of this host still has the folder. Let lookups and evicted values wait for the file."""
@@ -105,20 +107,22 @@ class Overflow(EvictedValues):
         ghost, file, replica = self._ghost(key), self._file, self._replica
         if ghost is None or file is None or not self._open or key in self._wanted:
             return False
-        try:  # it includes the `acquire`, because a signal handler may raise right after that
+        try:  # `acquire` is inside the `try`, or a signal handler that raises right after it would leak the lock
             if not self.fork_lock.acquire(blocking=False) or (saved := file.read(key, ghost, small_only=True)) is None:
                 return False
             self._on_disk[key] = ghost[:2]
-        except (sqlite3.Error, ValueError, TypeError):  # the thread will meet the same fault, and deal with it
+        except (sqlite3.Error, ValueError, TypeError):
+            # Fall back to the overflow thread, which will hit the same error and handle it.
             return False
         finally:
             try:  # noqa: SIM105 - a signal handler could run inside `suppress`, before the release
                 self.fork_lock.release()
             except RuntimeError:
-                pass  # the file was busy
+                pass  # the lock was not acquired, because the file was busy
         with self._lock:
             found = replica.persistence.take_back(key, saved, self._clock.reading())
-        if (journal := replica.report.journal).listening or journal.watched:  # only handlers and followers hear of it
+        # Peers need not learn that a value is back in memory, so wake the driver only for event handlers and followers.
+        if (journal := replica.report.journal).listening or journal.watched:
             self._changed()
         return found
 
@@ -169,7 +173,9 @@ class Overflow(EvictedValues):
         """
         if not self._most_bytes:
             with contextlib.suppress(OSError):  # the change log reports a folder that cannot be written
-                remove_values(self._folder)  # those of an earlier run, which no delete would reach any more
+                # This run keeps no evicted values. Remove those of an earlier run, or they would stay on disk after
+                # their keys are deleted.
+                remove_values(self._folder)
             yield
             return
         closing, begun = threading.Event(), threading.Event()
@@ -178,7 +184,7 @@ class Overflow(EvictedValues):
         )
         try:
             thread.start()
-            begun.wait()  # the block loads entries, and memory may not have room for all their values
+            begun.wait()  # wait until the file is open, because loading the entries may already evict values
         except (RuntimeError, MemoryError) as error:
             self._fails(error)
             self.give_up()
@@ -250,10 +256,10 @@ class Overflow(EvictedValues):
     def _write(self, file: ValueFile) -> None:
         with self._lock:
             self._writing = self._evicted.take()
-            # Most of these keys were deleted since, and will not be evicted again.
+            # Bound `_on_disk`: with twice as many keys as there are values in memory, most of its keys were deleted.
             if len(self._on_disk) > 2 * self._replica.table.budget.live:
                 self._on_disk = {}
-        self._make_room(file)  # others may have filled the disk
+        self._make_room(file)  # other programs may have filled the disk since the last round
         for some in portions(self._writing.items(), self._replica.tuning.step_entries):
             # Rows take up to twice the size of their values, because few of them may fit into a page.
             if self._make_room(file, 2 * sum(wire_size(key) + wire_size(entry[VALUE]) for key, entry in some)):
@@ -282,7 +288,8 @@ class Overflow(EvictedValues):
                 return left() >= 0
             with self._lock:
                 forgotten = self._replica.persistence.drop_ghosts(dropped, self._clock.reading())
-            # Keys of an earlier process cannot be forgotten: another node may have heard of them then.
+            # Stop dropping values for the sake of memory once that frees no keys. Keys written by an earlier process
+            # must stay, since other nodes may know them.
             self._forgets = full or forgotten > 0
         return True
 
@@ -336,7 +343,8 @@ class _Room:
             free = shutil.disk_usage(self._folder).free
         except OSError:  # such as a removed folder, which the save itself notices
             return 0
-        return free - (file_grows + journal_grows) * 11 // 10 - _SPARE_BYTES  # pages are not filled to their end
+        # The extra tenth allows for pages that SQLite does not fill completely.
+        return free - (file_grows + journal_grows) * 11 // 10 - _SPARE_BYTES
 
 
 def _size(path: Path) -> int:

@@ -19,7 +19,8 @@ from xxhash import xxh32_intdigest
 
 from crdtcache.process.platforms import UNLOCKED_SQLITE, lock_for_process
 
-# SQLITE_ERROR is the answer to a header or schema that SQLite does not understand; the statements here are constant.
+# The error codes that mean a damaged file. SQLITE_ERROR is one: our statements are fixed and valid, so only a bad
+# header or schema can cause it.
 _DAMAGE: Final = (
     sqlite3.SQLITE_CORRUPT,
     sqlite3.SQLITE_NOTADB,
@@ -47,7 +48,8 @@ class SqliteFile:
         # a journal SQLite cannot open a read-only folder in any other way.
         reads = "mode=ro" if _has_journal(path) else "mode=ro&immutable=1"
         source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{UNLOCKED_SQLITE}"
-        self._file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600) if writes else -1  # the journal gets the same mode
+        # Create the file for this user only. SQLite gives its journal the same permissions.
+        self._file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600) if writes else -1
         try:
             if writes:
                 lock_for_process(self._file)
@@ -67,14 +69,15 @@ class SqliteFile:
 
     def claim(self, cluster: str) -> None:
         """Mark the file as that of `cluster`. Raises `Foreign` if it is that of another one."""
-        mark = xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF  # SQLite has room for 31 bits
+        # A hash of the cluster's name, cut to 31 bits to fit SQLite's signed `application_id`.
+        mark = xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF
         [[found]] = self._run("PRAGMA application_id")
         # A mark that differs in only one byte is taken to be ours, damaged. Another cluster's mark is that close once
         # in 2 million.
         if found and sum((found ^ mark) >> shift & 0xFF != 0 for shift in (0, 8, 16, 24)) > 1:
             raise Foreign("it has the entries of another `cluster=`; set another `path=`, or remove the folder")
-        if found != mark and self._file >= 0:  # it is new, older than these marks, or damaged
-            with suppress(sqlite3.OperationalError):  # a file that exists can be used on a full disk
+        if found != mark and self._file >= 0:  # write the mark if it is missing or damaged
+            with suppress(sqlite3.OperationalError):  # on a full disk, use the file without its mark
                 self._run(f"PRAGMA application_id = {mark}")
 
     def close(self) -> None:
@@ -99,10 +102,12 @@ def is_damage(error: Exception) -> bool:
     The class of the exception does not tell: a full disk and an unknown header are both an `OperationalError`.
     """
     if not isinstance(error, sqlite3.DatabaseError):
-        return isinstance(error, UnicodeDecodeError)  # SQLite's message quotes a damaged schema
+        # Python raises this when SQLite's error message quotes the bytes of a damaged schema.
+        return isinstance(error, UnicodeDecodeError)
     # An error without a code means that a stored text could not be decoded.
     code: int = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
-    # The system has let `SqliteFile` open it for writing. So a plain "read-only" comes from the version in its header.
+    # SQLITE_READONLY counts as damage too: the system let us open the file for writing, so only a bad version in its
+    # header can cause it.
     return code & 0xFF in _DAMAGE or code == sqlite3.SQLITE_READONLY
 
 

@@ -36,11 +36,11 @@ class StoreClient:
         return self._run([("PTTL", name) for name in names])
 
     def put(self, records: Iterable[tuple[bytes, bytes, int]]) -> None:
-        """Store each record under its name, for its ms."""
+        """Store each (name, record, TTL in milliseconds)."""
         self._run([("SET", name, record, "PX", ms) for name, record, ms in records])
 
     def extend(self, ttls: Iterable[tuple[bytes, int]]) -> None:
-        """Let each record expire after its ms."""
+        """Give each named record a new TTL, in milliseconds."""
         self._run([("PEXPIRE", name, ms) for name, ms in ttls])
 
     def remove(self, names: Iterable[bytes]) -> None:
@@ -64,7 +64,9 @@ class StoreClient:
         batch = self._connected().pipeline(transaction=False)
         for command in commands:
             batch.execute_command(*command)
-        replies: list[Any] = batch.execute(raise_on_error=False)  # its own error would quote the value
+        # Raise errors below, because the pipeline's own message would quote the cached value, which could end up in a
+        # log.
+        replies: list[Any] = batch.execute(raise_on_error=False)
         for reply in replies:
             if isinstance(reply, Exception):
                 raise reply
@@ -84,7 +86,7 @@ class StoreClient:
     def _is_cluster(self) -> bool:
         try:
             return bool(self._client.info("cluster").get("cluster_enabled"))
-        except redis.ResponseError:  # a proxy, or a user who may not ask
+        except redis.ResponseError:  # a proxy or an ACL refuses INFO, so assume a single server
             return False
 
 

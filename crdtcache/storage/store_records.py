@@ -34,19 +34,20 @@ _NONCE_BYTES: Final = 12
 
 
 class Records:
-    """The format for one region of a cluster. The first of `secrets` encrypts, and each of them decrypts."""
+    """Names, encodes and decodes one region's records. The first of `secrets` encrypts, and all decrypt."""
 
     def __init__(self, cluster: str, region: str, secrets: tuple[bytes, ...]) -> None:
         parts = (quote(part, safe="", errors="surrogatepass") for part in ("crdtcache", cluster, region, ""))
         self._prefix, self._secrets = ":".join(parts).encode(), secrets
 
     def name(self, version: tuple[int, int]) -> bytes:
-        """The name of the record of this version."""
+        """The Redis key under which the value of this version is stored."""
         return b"%s%016x-%016x" % (self._prefix, *version)
 
     def pack(self, values: list[tuple[Key, Entry]]) -> list[bytes]:
-        """The record of each live entry."""
-        nonces = os.urandom(_NONCE_BYTES * len(values))  # in one call, because it gives up the GIL
+        """Encode the value of each live entry for the store: encrypted if there is a secret, else with a checksum."""
+        # Draw all nonces at once, because each call gives up the GIL, which is slow to regain beside a busy thread.
+        nonces = os.urandom(_NONCE_BYTES * len(values))
         records = []
         for start, (key, entry) in zip(range(0, len(nonces), _NONCE_BYTES), values, strict=True):
             kind, _, content = part_of(entry[VALUE], 0, 1 << 62)
@@ -67,7 +68,7 @@ class Records:
         try:
             content = self._decrypted(record, covered, ghost[ORIGIN]) if self._secrets else _checked(record, covered)
             return None if content is None else (*ghost[:VALUE], value_of(record[0] % _SEALED, content, 0))
-        except ValueError:  # too short for a nonce, or no value
+        except ValueError:  # the record is truncated, or its content cannot be decoded
             return None
 
     def _decrypted(self, record: bytes, covered: bytes, origin: int) -> bytes | None:

@@ -40,11 +40,12 @@ _CLOSE_S = 5.0
 _LEASE_MS = 86_400_000
 _MARGIN_MS = 60_000  # a record outlives its entry by this much, so that a late touch can still extend it
 _SWEEP_S = 3_600.0  # the interval between passes that renew the records of all ghosts
-_TRUSTED_S = 60.0  # a value that was read so recently is evicted again without a check of its record
+# If a value is evicted again this soon after it was read from the store, its record is assumed to be still there.
+_TRUSTED_S = 60.0
 _MOST_NOTES = 100_000
 _STEP: Final = 500  # keys in one critical section, and commands in one round trip
-# Waiting values are written in this many shuffled portions. Replicas that evict the same values at once then duplicate
-# only about one.
+# Waiting values are written in this many shuffled portions. Replicas that evict the same values at once then write only
+# about one portion twice.
 _PORTIONS: Final = 16
 
 _log = logging.getLogger("crdtcache")
@@ -84,9 +85,9 @@ class Store(EvictedValues):
         #: Ghosts whose records a lookup has not found. Another replica may have been about to write them.
         self._missed: list[tuple[Key, Entry]] = []
         self._unswept: Iterator[Key] | None = None
-        self._sweep_s = 0.0  # when the next pass begins
+        self._sweep_s = 0.0  # when to begin renewing the records of all ghosts again
         self._has_dropped = False
-        self._is_reachable = True  # while it is not, lookups do not wait for the store
+        self._is_reachable = True  # while the store is unreachable, lookups do not wait for it
         self._due, self._closing, self._ended = threading.Event(), threading.Event(), threading.Event()
 
     # ---- starting and closing -------------------------------------------------------------------------------------
@@ -142,7 +143,8 @@ class Store(EvictedValues):
     # ---- called by the map, under the lock ------------------------------------------------------------------------
 
     def _keep(self, key: Key, entry: Entry) -> bool:
-        if home_of(key) is not None or entry[STATE] != LIVE:  # H1: nothing proves that the store is in the home region
+        # Regional values never go to the store, which might be outside their region (H1).
+        if home_of(key) is not None or entry[STATE] != LIVE:
             return False
         if (loaded := self._loaded.pop(key, None)) is not None:
             if loaded.version != entry[:2]:
@@ -231,7 +233,8 @@ class Store(EvictedValues):
             is_sound = True
             if self._is_reachable:
                 self.conditions.end("overflow failed", f"{self._title} works again")
-            # Replicas evict the same values at the same time. Random pauses let one of them come first.
+            # Replicas evict the same values at the same time. With random pauses one of them writes first, and the
+            # others find the records and skip them.
             if not closing.is_set() and not self._evicted.many and due.wait(_ROUND_S * rng.uniform(0.5, 1)):
                 closing.wait(_ROUND_S * rng.uniform(0, 0.05))
         client.close()
@@ -246,7 +249,7 @@ class Store(EvictedValues):
         self._confirm_misses(client)
         self._sweep(client)
         try:
-            self._write_evicted(client)  # last, because it fails in a full store
+            self._write_evicted(client)  # last, so that a full store does not prevent the removals above
         except Exception:
             if has_dropped:  # the batch may have a value that the store will never take, and must not block all others
                 self._writing = {}
@@ -277,7 +280,9 @@ class Store(EvictedValues):
             self._ensure(client, [(key, (*new[:STATE], *old[STATE:])) for key, new, old in current if new is not None])
             with self._lock:
                 for key, entry in some:
-                    if self._ghost(key) is None:  # a lookup has taken it back from the queue
+                    # A lookup took the value back into memory meanwhile. Remember that it has a record, so that this is
+                    # removed with it.
+                    if self._ghost(key) is None:
                         self._loaded.setdefault(key, _Loaded(entry[:2], entry[EXPIRES], now()))
         self._writing = {}
 
@@ -339,7 +344,7 @@ class Store(EvictedValues):
             self._report("lost", "lacks evicted values: it was emptied, restored or away, or evicts keys")
 
     def _sweep(self, client: StoreClient) -> None:
-        """Renew the records of the next ghosts. A pass takes 2,000 rounds at most."""
+        """Renew the records of the next ghosts, enough of them to cover the whole table within 2,000 calls."""
         table = self._replica.table
         with self._lock:
             if self._unswept is None and now() >= self._sweep_s and self._replica.persistence.has_evicted():
@@ -352,7 +357,7 @@ class Store(EvictedValues):
             self._ensure(client, ghosts)
 
     def _next_entries(self, keys: Iterator[Key], state: int) -> list[tuple[Key, Entry]] | None:
-        """Of the next step of `keys`, the entries in this state that may have a record. None at the end."""
+        """Take the next `_STEP` of `keys`, and return their non-regional entries in `state`. None at the end."""
         with self._lock:
             found = [(key, self._replica.table.entries.get(key)) for key in islice(keys, _STEP)]
         chosen = [(key, entry) for key, entry in found if entry and entry[STATE] == state and home_of(key) is None]
