@@ -218,7 +218,7 @@ class Facts:
     ledger: Ledger
     nodes: list[str] = field(default_factory=list)  # every process that must be there at the end
     converged_s: dict[str, float | None] = field(default_factory=dict)  # node -> seconds after the heal
-    owed_at_heal: int = 0  # the number of writes and deletes made during the partition, which the other side must get
+    owed_at_heal: int = 0  # the number of keys whose latest write or delete each process must have after the heal
     settled_s: float | None = None  # seconds from the stop of all writing to equal digests
     rejoined_s: float | None = None  # seconds from launching the killed process to its having everything
     rejoined_keys: int = 0
