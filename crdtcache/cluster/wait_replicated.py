@@ -125,7 +125,8 @@ class AckWait:
         self._acked: list[MemberRow] = []
         self._missing: list[MemberRow] = []
         self._lagging: list[Identity] = []  # this replica's followers that may still serve the old values
-        self._passed = True  # whether the clock has passed the barrier
+        # Whether the clock has advanced so far that any new write of a follower is ordered after the awaited writes.
+        self._passed = True
         self._saved = True
         self._theirs: list[Version] | None = None
 
