@@ -17,9 +17,9 @@ from crdtcache.core.components import Components
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
 from crdtcache.core.replica_state import ReplicaState, recovering
 
-_ANY: Final = (1 << 64) - 1  # no stamp is greater
+_ANY: Final = (1 << 64) - 1  # the greatest 64-bit stamp; a permit uses it to mean "no limit"
 _MOST_EVICTIONS: Final = 1_024
-# A batch needs at least this many writes to be cheaper than single ones.
+# A placeholder for the time, passed to calls that require a reading but do not use it.
 _UNREAD: Final = Reading(0, 0)
 
 
@@ -30,29 +30,29 @@ class Permit(NamedTuple):
     origin: int
     #: The clock's latest stamp. The fast path issues further stamps from it, as `Clock.issue` would.
     last: int
-    #: The clock's `STEP`.
+    #: The distance between two consecutive stamps (`clock.STEP`).
     step: int
-    #: The clock's `COUNTER_BITS`.
+    #: The number of bits by which Unix milliseconds are shifted to make a stamp (`clock.COUNTER_BITS`).
     shift: int
-    #: Counters are neither written nor evicted.
+    #: The keys of counters. The fast path neither writes nor evicts them, because their sums would need updating.
     counters: Mapping[Key, object]
     #: Keys of which a follower must be notified are neither written nor evicted.
     watched: Mapping[Key, object]
-    #: The number of values that may be evicted, in the table's order. None of them was touched.
+    #: The most values that the fast path may evict. It leaves entries whose expiry was changed by a touch to Python.
     evictions: int
-    #: The least stamp of an own value that may be evicted.
+    #: Own values with a smaller stamp may not be evicted, because a forked process may share them.
     oldest_victim: int
-    #: The greatest stamp of an own value that may be evicted.
+    #: Own values with a greater stamp may not be evicted, because no peer was sent them yet (E2).
     newest_victim: int
-    #: The greatest weight of a value that may be evicted.
+    #: The size of the largest value that may be evicted. Peers may still have to fetch a larger one from here.
     largest_victim: int
     #: Evictions end when ghosts take this many bytes.
     most_ghost_bytes: int
     #: Whether an eviction leaves no ghost. Only own values may go then.
     forgets: bool
-    #: Whether values may be evicted for `max_bytes`, too.
+    #: Whether the fast path may evict to stay within `max_bytes`, and not only within `maxsize`.
     frees_bytes: bool
-    #: Whether the batch keeps the evicted values.
+    #: Whether evicted values are returned in the batch, so that they can be written to the disk.
     keeps_values: bool
     #: A loaded value may be stored for a key without an entry if its `as_of` is at least this.
     least_as_of: int
@@ -65,9 +65,9 @@ class Batch(NamedTuple):
 
     stamps: list[int]  # the stamp of each write
     keys: list[Key]  # the key of each write
-    replaced_keys: list[Key]  # the keys of `replaced`
+    replaced_keys: list[Key]  # the key of each entry in `replaced`, in the same order
     replaced: list[Entry]  # the overwritten entries without their values, except own live ones
-    evicted_keys: list[Key]  # the keys of `evicted`
+    evicted_keys: list[Key]  # the key of each entry in `evicted`, in the same order
     evicted: list[Entry]  # the entries whose values were evicted
     loads: Sequence[tuple[int, int]] = ()  # the stamp and the `as_of` of each write that was a loaded value
 
@@ -101,7 +101,7 @@ class Batches:
             oldest_victim=lwwmap.shared + 1 if alone else 0,
             newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is spared
             largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
-            # Beyond this, writes take the slow path, where each does a step of a key GC round.
+            # Once ghosts fill half of `max_bytes`, writes take the slow path, where each advances a key GC round.
             most_ghost_bytes=most // 2,
             forgets=alone,
             frees_bytes=not others_go_first,
@@ -124,7 +124,7 @@ class Batches:
         return as_of if is_quiet and key not in lwwmap.table.entries and key not in lwwmap.counters.registers else 0
 
     def _least_as_of(self) -> int:
-        """No key without an entry was changed after this time."""
+        """The time of the latest clear or forgotten change. A load that began earlier may have been invalidated."""
         lwwmap = self._map
         return max(lwwmap.loads.latest_forgotten, lwwmap.clears.latest, lwwmap.context.clear_mark[0])
 

@@ -50,7 +50,7 @@ def closes_gaps(link: Link, origin: int) -> bool:
 
 
 def offered(link: Link, origin: int) -> int:
-    """The stamp up to which a partial peer has offered what it still stores of `origin`; 0: it has not.
+    """The stamp up to which a partial peer has sent the entries of `origin` that it still stores, or 0.
 
     No frontier rises by such offers. The next pull on this link begins behind them.
     """
@@ -78,7 +78,7 @@ def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
 
 
 def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
-    """Whether a joiner puts off its pull from a partial peer, for a replica that has been connected since `since_ns`.
+    """Whether a joiner delays its pull from a partial peer, to bootstrap from a replica linked after `since_ns`.
 
     A replica sends its values in their order of use only to a joiner that stores nearly nothing.
     """
@@ -113,7 +113,7 @@ class PartialMembers:
         self._unlogged: dict[int, int] = {}
 
     def asked(self, link: Link, question: Question, reading: Reading) -> None:
-        """A partial member asks for a key that it does not store."""
+        """Queue a partial member's question about a key that it does not store. `answer` replies later."""
         behind = self._answer(question, reading).behind
         # The question is queued without `forgotten`, which may have thousands of rows.
         link.compat.questions.append((question._replace(forgotten=[]), behind))
@@ -179,7 +179,7 @@ class TopologyWithPartial(Topology):
     """
 
     def see(self, members: Iterable[Receiver]) -> None:
-        """Compute the orders from the full members, and the replica that feeds each partial one."""
+        """Compute the routes among the full members, and choose the replica that sends writes to each partial one."""
         places = list(members)
         super().see(place for place in places if not place.partial)
         self._region_of |= {place.origin: place.region for place in places}

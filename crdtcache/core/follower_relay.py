@@ -40,7 +40,8 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Role
 
-# How far a follower's stamp may be ahead of the replica's last stamp: 10 ms, or 10,000 stamps.
+# How far a follower's stamp may be ahead of the replica's last stamp. These 10 ms have room for about 10,000 stamps, so
+# a follower can keep writing after the wall clock was set back (see `ceiling`).
 _AHEAD = 10 << COUNTER_BITS
 _MOST_TOUCHES = 2_048
 
@@ -58,7 +59,7 @@ class Record(NamedTuple):
     """One write of a follower."""
 
     origin: int  # the follower's origin
-    lo: int  # the stamp of this origin's previous write
+    lo: int  # the stamp of this origin's previous write, by which the replica detects a gap
     stamp: int  # the stamp of this write
     key: Key | None  # None for a clear
     entry: Entry | None  # None for a clear
@@ -78,7 +79,7 @@ class FollowerRelay:
         # own stamp, so that queued touches can be compared by when they were really made.
         self._touched_at: OrderedDict[tuple[int, int], int] = OrderedDict()
         self.loaders: dict[Key, int] = {}
-        self.dropped = 0  # the number of writes that came too late (N3)
+        self.dropped = 0  # the number of followers' writes that were dropped because they arrived too late (N3)
 
     def watch(self, changed: Callable[[Key | None], None] | None, keys: dict[Key, int] | None = None) -> None:
         """Register `changed`, which is called with the key of each changed entry, and with None for a clear.
@@ -89,11 +90,11 @@ class FollowerRelay:
         self._map.loads.needed |= changed is not None
 
     def watch_load(self, key: Key) -> None:
-        """A follower begins to load `key`."""
+        """Track the changes of `key` while a follower loads it, so that an invalidation is not missed."""
         self._map.loads.watch(key)
 
     def accept_stamp(self, stamp: int) -> None:
-        """Stamp further writes beyond the last `stamp` that this process made as a follower."""
+        """Advance the clock to `stamp`, so that new writes beat those that this process made as a follower."""
         self._map.clock.accept(stamp)
 
     def unsent(self, confirmed: int) -> list[tuple[Record, bool]]:
@@ -124,7 +125,7 @@ class FollowerRelay:
         return ceiling(self._map.clock.limit(reading.wall_ms), self._map.clock.last)
 
     def accepts(self, record: Record, reading: Reading) -> bool:
-        """Whether a follower can have made this write by now."""
+        """Whether a follower's write is well-formed, and is not stamped too far in the future."""
         origin, lo, stamp, key, entry = record
         if not (origin and lo < stamp <= self.limit(reading)):
             return False
@@ -135,7 +136,7 @@ class FollowerRelay:
         return fits and entry[:2] == (stamp, origin) and entry[TOUCH] <= stamp
 
     def is_contiguous(self, record: Record) -> bool:
-        """Whether all earlier writes of its origin are accounted for here."""
+        """Whether `record` follows without a gap: all earlier writes of its origin are accounted for here."""
         return self._map.context.reach(record.origin) >= record.lo
 
     def write(self, record: Record, reading: Reading) -> bool:
@@ -211,14 +212,17 @@ class FollowerRelay:
             self._map.table.promote(key)
 
     def adopt(self, record: Record, reading: Reading) -> None:
-        """N4: spread a write whose origin has a gap here, as a touch of this replica. A clear mark needs no log."""
+        """N4: spread a follower's write that cannot be logged, because earlier writes of its origin are missing.
+
+        The replica touches the entry, which puts it into the replica's own log. A clear mark spreads without a log.
+        """
         lwwmap, key = self._map, record.key
         entry = lwwmap.table.entries.get(key) if key is not None else None
         if key is not None and entry is not None and entry[:2] == (record.stamp, record.origin):
             self._renew(key, entry, entry[EXPIRES], self._made_at(entry), reading)
 
     def touch(self, key: Key, version: tuple[int, int], stamp: int, expires_at: int, reading: Reading) -> None:
-        """N5: a follower's touch at `stamp`. It concerns the version that the follower saw, or any sum of a counter."""
+        """N5: apply a touch that a follower made at `stamp`, if the key still has `version` or is a counter."""
         lwwmap = self._map
         if key in lwwmap.table.sums:
             lwwmap.touch(key, expires_at, reading)

@@ -35,7 +35,7 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
         keys = lwwmap.table.digest.keys_of_group(cursor)
         for key in keys:
             counter = counter_of(key)
-            # A counter has several entries, and is found with the first one.
+            # A counter has several entries. List it only at the first one, so that it is returned once.
             if counter is None or (counter not in entries and next(iter(registers[counter])) == key):
                 shown = key if counter is None else counter
                 if lwwmap.table.shown(shown) and text_of(shown).startswith(prefix):

@@ -34,8 +34,8 @@ from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign
 
-_new_version = tuple.__new__  # a third of the cost of calling Version
-_FOLDS = 64  # the idle registers of a counter are folded whenever the sum is a multiple of this
+_new_version = tuple.__new__  # builds a `Version` in a third of the time that its constructor takes
+_FOLDS = 64  # an increment folds idle registers only if the sum is a multiple of this, to save time
 
 
 class OverflowLookup(Protocol):
@@ -57,7 +57,7 @@ class Operations:
     """
 
     def __init__(self, state: ReplicaState, components: Components, seed: int) -> None:
-        self.origin, self.seed = state.map.origin, seed  # no properties, because each `set` reads them
+        self.origin, self.seed = state.map.origin, seed  # plain attributes, since properties would slow each `set`
         self.table, self.tuning, self.correction = state.map.table, state.tuning, state.correction
         #: Called by `take_events` with its result, under the lock. So the events are in the order of the changes.
         self.emit: Callable[[list[Event]], None] | None = None
@@ -135,7 +135,7 @@ class Operations:
             return True
         size += budget.index_bytes + weight(key)
         while not budget.admits_pin(size) and self.expire_step(reading)[1]:
-            continue  # expired pins count until they are swept
+            continue  # expired pins take room until they are swept, so sweep and check again
         if budget.admits_pin(size):
             return True
         self._map.journal.last_loss_ms["pins"] = reading.wall_ms
@@ -165,7 +165,7 @@ class Operations:
     def touch(self, key: Key, expires_at: int, reading: Reading) -> bool:
         """Give a visible entry a new expiry. False if there is none."""
         found = self._map.touch(key, expires_at, reading)
-        self._memory.enforce(reading)  # another thread may have hidden the entry by a later reading
+        self._memory.enforce(reading)  # the touch may have revived an entry that another thread had just expired
         return found
 
     @recovering
@@ -202,7 +202,7 @@ class Operations:
 
     @recovering
     def ask_members(self, key: Key, reading: Reading, within_ms: int | None) -> bool:
-        """The rest of `fetch_value`, for a value that the disk lacks. Returns whether a member was asked."""
+        """Request an evicted value from other members, if the disk lacks it. Returns whether a member was asked."""
         return self._state.fetches.fetch_value(key, reading.mono_ns, within_ms=within_ms)
 
     @recovering
@@ -364,5 +364,5 @@ class Operations:
         After the last step, the table counts no value that has expired or was cleared.
         """
         keys, more = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
-        self._memory.enforce(reading)  # keys are shown again if the clock was set back, or if this reading is older
+        self._memory.enforce(reading)  # expiry can also show keys again, as after the clock was set back
         return keys, self._map.clears.scan() or more

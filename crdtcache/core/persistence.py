@@ -22,7 +22,7 @@ _MOST_COPIED = 8_192  # the most entries that `track` copies while it holds the 
 
 
 class Persistence:
-    """The persistence interface of one replica."""
+    """The calls by which the storage layer saves and restores the entries of one replica."""
 
     def __init__(self, state: ReplicaState, components: Components) -> None:
         self._state, self._map, self._members = state, state.map, state.members
@@ -105,7 +105,7 @@ class Persistence:
 
     @recovering
     def account(self, saved: Accounted | None, *, whole: bool) -> bool:
-        """Adopt the context of a disk, after all its entries. `whole`: each of them was there, unchanged."""
+        """Adopt the saved context after restoring its entries. `whole` says that none of them was lost or damaged."""
         return checkpoint.account(self._map, saved, whole=whole and not self._members.known)
 
     def keep_evicted(
@@ -138,7 +138,7 @@ class Persistence:
         disk_reads = self._state.disk_reads
         found = eviction.take_back(self._map, key, saved, reading, is_use=not disk_reads.is_requested(key))
         if found:
-            disk_reads.answer(key)  # before it can be evicted again
+            disk_reads.answer(key)  # answer the waiting peers now, before the value can be evicted again
         self._memory.enforce(reading)
         return found
 

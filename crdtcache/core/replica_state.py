@@ -56,7 +56,7 @@ COUNTS = (
     "too_old",
     "versions_ahead",
 )
-"""The events that a replica counts."""
+"""The names of the protocol's statistics counters, which `Report.stats` returns."""
 
 
 class ReplicaState:

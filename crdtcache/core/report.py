@@ -108,7 +108,7 @@ class Report:
         return entry is not None and entry[:2] == version and not cleared(entry, self._map.clears.mark_of(key))
 
     def own_register(self, key: Key) -> Entry:
-        """The register of this replica in the counter `key`, after an increment."""
+        """The entry with this process's share of the counter `key`. It exists only after an increment here."""
         return self._map.table.entries[self._map.counters.counting[key]]
 
     def summands(self, key: Key, wall_ms: int) -> Iterable[Entry]:
@@ -158,7 +158,7 @@ class Report:
         reach, known = self._map.context.reach, self._members.known
         unlinked = {origin for origin in link.rows if origin not in known or known[origin].link is None}
         values = [clock_ms - stamp_ms(at) for origin, at in missed.items() if origin in unlinked]
-        # An idle follower announces no time, so the age of the gap bounds its lag.
+        # An idle follower's frontier does not move, and would overstate the lag. So cap the lag at the age of the gap.
         versions = [
             min(open_ms, clock_ms - stamp_ms(reach(origin)))
             for origin, open_ms in self._state.gaps.ages_ms(now_ns).items()

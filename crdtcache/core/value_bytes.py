@@ -52,7 +52,7 @@ def part_of(value: Value, offset: int, length: int) -> tuple[int, int, bytes]:
 
 
 def value_of(kind: int, content: bytes, proof: int) -> Value:
-    """The value that `part_of` has cut. `proof`: its announced hash; 0 if it was not announced.
+    """Rebuild a value from its joined chunks. `proof` is its announced hash, or 0 to skip that check.
 
     Raises ValueError if the hash differs, or if the bytes are no value.
     """

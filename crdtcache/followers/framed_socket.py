@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 ANY_LENGTH: Final = (1 << 32) - 1
-"""The limit for the frames of an upstream, which is trusted as a member is."""
+"""No limit but the 32-bit length field. It applies to frames from an upstream, which is trusted like a member."""
 
 _READ_BYTES: Final = 262_144
 _READS: Final = 16  # the most reads in one `receive`, which runs under the node's lock
@@ -81,7 +81,7 @@ class FramedSocket:
         descriptors, self.to_pass = [self.to_pass or 0], None
         try:
             return socket.send_fds(self.socket, [data], descriptors)
-        except OSError:  # too many descriptors are in flight, for example
+        except OSError:  # the descriptor cannot be passed, so the follower does without shared memory
             return self.socket.send(data)
 
     def _receive_first(self, on_descriptor: Callable[[int], None]) -> bytes:
@@ -131,7 +131,7 @@ class FramedSocket:
             poll = select.poll()  # `select` fails for descriptors above 1,024
             poll.register(self.socket, select.POLLIN | (select.POLLOUT if self.unsent else 0))
             poll.poll(1_000 * seconds)
-        except (OSError, ValueError):  # another thread has closed it
+        except (OSError, ValueError):  # another thread has closed the socket
             return
 
     def end(self) -> None:

@@ -37,7 +37,7 @@ class HostLock:
 
     @property
     def socket(self) -> Path:
-        """Where the replica answers."""
+        """The path of the Unix socket at which the replica of this host serves its followers."""
         return directory() / f"{self._name}.full"
 
     @property
@@ -47,7 +47,7 @@ class HostLock:
 
     @property
     def log(self) -> Path:
-        """Where a replica in a process of its own writes what no worker could log."""
+        """The file to which a replica process writes the log records that it could not pass to a worker."""
         return directory() / f"{self._name}.log"
 
     @property
@@ -93,7 +93,7 @@ class HostLock:
                 self._close()
 
     def inherit(self, file: int, holder: str) -> None:
-        """Go on with a `file` that is locked already."""
+        """In a new replica process: take the locked `file` from its starter, and write `holder` into it."""
         os.set_inheritable(file, False)
         self._file, self._holder = file, holder
         with contextlib.suppress(OSError):
@@ -136,7 +136,7 @@ class HostLock:
             return False
 
     def release(self) -> None:
-        """Let another process be the replica."""
+        """Release the host lock, so that another process can become the replica. The empty file shows a clean exit."""
         with self.fork_lock:
             if self._file >= 0:
                 with contextlib.suppress(OSError):
@@ -154,7 +154,7 @@ class HostLock:
             os.close(file)
 
     def holder(self) -> str:
-        """The name of the replica; "" if none is known."""
+        """The name that the host's replica has written into the lock file; "" if there is none."""
         with contextlib.suppress(OSError):
             return self._lock.read_text("utf-8", "replace")
         return ""

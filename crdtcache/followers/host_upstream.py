@@ -34,7 +34,7 @@ class Source:
     takeover_s = 2.0
 
     def __init__(self, connection: Connection) -> None:
-        #: When `poll` has something to do, in the seconds of `now`.
+        #: When the driver must next call `poll`, in seconds on the clock of `now`.
         self.due_s = 0.0
         #: Why the last attempt to connect has failed.
         self.failure = ""
@@ -42,7 +42,8 @@ class Source:
         self.refusal = ""
         #: A mistake in the settings, for which `Node.start` raises.
         self.error = ""
-        #: `has_host_lock` and `orphaned` are arguments of `RoleMachine.review_follower`.
+        #: The two reasons to become a replica (`RoleMachine.review_follower`): this process has got the host lock, or
+        #: its upstream is leaving and no other was found.
         self.has_host_lock = self.orphaned = False
         #: Makes the loop call `poll` soon. Any thread may call it.
         self.wake: Callable[[], None] = lambda: None
@@ -74,7 +75,7 @@ class Source:
 
 
 class HostSource(Source):
-    """The replica of this host. A follower that gets `lock` takes over."""
+    """Connects a follower to the replica of its host. If the follower gets the host lock, it becomes that replica."""
 
     def __init__(self, connection: Connection, lock: HostLock) -> None:
         super().__init__(connection)

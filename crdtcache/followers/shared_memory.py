@@ -26,7 +26,7 @@ from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 
-_BYTES_OF_A_VALUE: Final = 500  # a guess, for the size of the index if only `max_bytes` limits the values
+_BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the mirror's index if there is no `maxsize`
 _UNLIMITED_BYTES: Final = 1 << 32
 
 _log = logging.getLogger("crdtcache")
@@ -63,7 +63,7 @@ def shrink(table: Table) -> None:
             return
 
 
-@cache  # once for each cause, and not for each connection
+@cache  # warns once for each cause, and not for each connection
 def _warn_of_no_mirror(cause: str) -> None:
     _log.warning("workers ask their replica for each value that they do not keep, because %s", cause)
 

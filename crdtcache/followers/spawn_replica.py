@@ -72,7 +72,9 @@ _log = logging.getLogger("crdtcache")
 
 
 class ProcessSource(HostSource):
-    """The replica of this host, which is started if there is none. Raises `ConfigError` for settings that cannot work.
+    """Connects a worker to its host's replica process, which it starts if there is none.
+
+    Raises `ConfigError` for settings that cannot work.
 
     `version`: the release of this package.
     """
@@ -90,7 +92,7 @@ class ProcessSource(HostSource):
         self._retry_s = self._retry_pause_s = 0.0
         self._polled_s, self._silent_s = now(), 0.0
         self._bound: int | None = None
-        self._asked = 0  # the last request for seeds that was answered
+        self._asked = 0  # the replica's latest request to call `peers=` that this worker has answered
 
     @property
     def is_starting(self) -> bool:
@@ -199,7 +201,7 @@ class ProcessSource(HostSource):
         needed = connection.channel is not None or self.is_starting or connection.follower.queue.waiting
         if not needed:
             return None
-        connection.call("allow", (seconds,), seconds)  # a replica of release 0.4.0 takes no argument in "leave"
+        connection.call("allow", (seconds,), seconds)  # the time limit goes apart: "leave" of 0.4.0 takes none
         return connection.call("leave", (), seconds)
 
     def await_departure(self, reply: object, seconds: float) -> None:
@@ -292,7 +294,7 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
         copies: list[int] = []
 
         def above_targets(number: int) -> int:
-            """The descriptor, or a copy of it that no action below overwrites."""
+            """The descriptor, or a copy above 3, so that setting up the child's 0 to 3 cannot replace it."""
             while number <= LOCK_FILE:
                 copies.append(number := os.dup(number))
             return number
@@ -319,7 +321,8 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
             for each in copies:
                 os.close(each)
     paths = [str(Path(each).absolute()) for each in sys.path]
-    if (package := str(Path(__file__).absolute().parents[2])) not in paths:  # an import hook has found it
+    # The package may have been found by an import hook, which the child will lack. So add its folder to the path.
+    if (package := str(Path(__file__).absolute().parents[2])) not in paths:
         paths.insert(0, package)
     with suppress(OSError):  # if the replica has already died, `_hear` finds the socket closed
         ours.sendall(json.dumps({**order, "sys.path": paths}).encode() + b"\n")

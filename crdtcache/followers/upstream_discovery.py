@@ -41,7 +41,7 @@ _NOT_READY: Final = "is not ready"
 
 
 class PeerSource(Source):
-    """The replicas at `settings.peers`, and the members that they name. Raises `ConfigError`.
+    """Finds a follower's upstream among `settings.peers` and the members that they name. Raises `ConfigError`.
 
     The nearest one is in the same zone, else in the same region. Among equals the round trip decides. `larger`: F9,
     the address to try first. The node then follows only a replica with more than twice its memory.
@@ -57,7 +57,7 @@ class PeerSource(Source):
         if credentials is not None:
             if settings.exposed and not all(seed.loopback for seed in self._seeds):
                 raise ConfigError(f"peers= are on other machines, and {settings.exposed}")
-            credentials()  # it takes 0.1 s once, and raises for files that cannot be read
+            credentials()  # load them now, so that unreadable files raise here; this takes 0.1 s once
         connection.attachment.may_succeed = larger is not None
         self._resolved: dict[Address, list[str]] = {}
         self._search: _Search | None = None
@@ -186,7 +186,7 @@ class PeerSource(Source):
         try:
             credentials = self._credentials()
             *others, last = credentials.choices or (credentials,)
-            for choice in others:  # one secret after the other
+            for choice in others:  # with several secrets, as during a rotation, try each in turn
                 try:
                     return self._call(search, address, choice, ready, [WRONG_SECRET])
                 except Refused as refused:
@@ -275,7 +275,7 @@ class _Search:
         return made
 
     def win(self, address: str, connection: socket.socket, tls: TlsStream | None) -> None:
-        """Take over `connection`, unless the search is over."""
+        """Make `connection` the result of the search and abort the other attempts, unless the search is over."""
         with self._changed:
             if not self.is_over:
                 self.found, self.address = (
@@ -285,7 +285,7 @@ class _Search:
                 self._end_others()
 
     def cancel(self) -> None:
-        """Close everything."""
+        """Abort all attempts of this search, and close the connection that it may have found."""
         with self._changed:
             self._end_others()
             if self.found is not None:

@@ -100,7 +100,7 @@ class Strangers:
                 del self._of[stranger.source]
 
     def admitted(self, source: str) -> None:
-        """A member has come from this address."""
+        """Remember that a member has connected from `source`, which may therefore have more pending handshakes."""
         self._known.pop(source, None)
         self._known[source] = None
         if len(self._known) > _MOST_KNOWN:

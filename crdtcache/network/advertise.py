@@ -68,7 +68,7 @@ class ReachabilityCheck:
     async def check(self, link: int, hello: Hello, dialed: str | None) -> None:
         """Call the peer of a link where it advertises, until it answers there. The end of the link cancels this."""
         if not hello.at or hello.calls or hello.advertise in ("", dialed):
-            return  # a node of release 0.2.0, a link that no seed has made, or nothing to find out
+            return  # skip release 0.2.0, links not made through a seed, and empty or just dialled addresses
         tuning = self._replica.tuning
         wait_ms, failures = tuning.silent_ms, 0
         while True:
@@ -86,7 +86,7 @@ class ReachabilityCheck:
 
     @trio.lowlevel.enable_ki_protection
     async def watch(self) -> None:
-        """Keep the condition of the own address up to date."""
+        """Show a condition in `status()` while peers cannot reach this node at its advertised address."""
         while True:
             await trio.sleep(self._replica.tuning.silent_ms / 1_000)
             with self._lock:

@@ -100,7 +100,7 @@ def _file(content: bytes) -> Iterator[str]:
     """A path to `content`, which `ssl` wants for a key: in memory where the system can, so no disk ever stores it."""
     number = -1
     if hasattr(os, "memfd_create") and Path("/proc/self/fd").exists():
-        with suppress(OSError):  # a container may forbid it
+        with suppress(OSError):  # a container may forbid memfd_create; a temporary file is used then
             number = os.memfd_create("crdtcache")
     if number >= 0:
         try:
@@ -109,7 +109,7 @@ def _file(content: bytes) -> Iterator[str]:
         finally:
             os.close(number)
     else:
-        with tempfile.TemporaryDirectory() as folder:  # for this user only
+        with tempfile.TemporaryDirectory() as folder:  # only this user can read the folder, and so the key
             path = Path(folder, "key.pem")
             path.write_bytes(content)
             yield str(path)

@@ -26,7 +26,7 @@ class ClientPort(Protocol):
         """Serve clients until cancelled."""
 
     def abandon(self) -> None:
-        """Close every socket in this process only."""
+        """Close this process's copies of the sockets. After a fork, the parent goes on serving them."""
 
 
 class ClientPorts(dict[str, ClientPort]):
@@ -39,7 +39,7 @@ class ClientPorts(dict[str, ClientPort]):
         self._ended.set()
 
     def open(self, *, shared: bool) -> None:
-        """Let all of them listen, or none. Raises `ConfigError`."""
+        """Open all ports. If one fails, close the others and raise `ConfigError`."""
         try:
             for port in self.values():
                 port.open(shared=shared)
@@ -48,7 +48,7 @@ class ClientPorts(dict[str, ClientPort]):
             raise
 
     def start(self, nursery: trio.Nursery, conditions: Conditions) -> None:
-        """Serve them until `stop`, or until the nursery is cancelled."""
+        """Serve the clients of all ports until `stop`, or until the nursery is cancelled."""
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         nursery.start_soon(self._serve, conditions)
 
@@ -68,7 +68,7 @@ class ClientPorts(dict[str, ClientPort]):
             await self._ended.wait()
 
     def abandon(self) -> None:
-        """Close every socket in this process only."""
+        """Close this process's copies of all ports' sockets. After a fork, the parent goes on serving them."""
         for port in self.values():
             port.abandon()
 

@@ -16,8 +16,8 @@ from crdtcache.process.socket_folder import check_own, directory, is_stale, othe
 
 _Found = dict[str, Any]
 
-_AT_ONCE = 32  # nodes that are asked together
-_WORKER_S = 2.0  # a worker that takes longer to answer is missing
+_AT_ONCE = 32  # the most nodes that are queried in parallel, each by one thread
+_WORKER_S = 2.0  # a worker that takes longer to answer is reported as missing
 
 
 class NotRunning(OSError):

@@ -225,7 +225,7 @@ async def _send(stream: trio.abc.Stream, data: bytes) -> None:
 
 
 def _explain(error: FrameTooLong, credentials: Credentials) -> NoReturn:
-    """Raise the exception that the first four bytes of the other side stand for."""
+    """Raise `Refused` if the supposed frame length is a refusal code, and `NotAPeer` for any other protocol."""
     reason = _REFUSALS.get(error.start)
     if reason is not None:
         here = f", {credentials.kind} here" if error.start.startswith(b"IS:") else ""
@@ -257,7 +257,7 @@ def unpack(frame: bytes) -> Hello:
     start = 0
     for name, kind in _FIELDS.items():
         if start == len(frame) and name in Hello._field_defaults:
-            break  # an earlier release
+            break  # an earlier release sends fewer fields; the rest keep their defaults
         stop = start + 2 + int.from_bytes(frame[start : start + 2], "big")
         value = _value(frame[start + 2 : stop], kind) if start + 2 <= stop <= len(frame) else None
         if value is None:

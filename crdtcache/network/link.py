@@ -57,7 +57,7 @@ async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
     while (number := stream.socket.fileno()) >= 0:
         await trio.lowlevel.wait_readable(number)
         try:
-            return os.read(stream.socket.fileno(), READ_BYTES)  # another task may have closed it meanwhile
+            return os.read(stream.socket.fileno(), READ_BYTES)  # the socket may be closed by now, so ask for its number
         except BlockingIOError:
             continue
     await trio.lowlevel.checkpoint()
@@ -163,7 +163,7 @@ class FrameStream:
             return False
         try:
             self.unsent = data[os.write(self._below.socket.fileno(), data) :]  # type: ignore[attr-defined]
-        except OSError as error:  # full, or broken: the next `send` finds out
+        except OSError as error:  # the socket is full or broken; the next `send` retries or reports it
             if error.errno is None:  # a signal handler has raised it, perhaps after the write
                 raise
             self.unsent = data
@@ -217,6 +217,6 @@ class PeerConnection:
         self.reason = ""
 
     def end(self, reason: str) -> None:
-        """Close this link. The first reason counts."""
+        """Close this link by cancelling its tasks. Only the first `reason` is kept and reported."""
         self.reason = self.reason or reason
         self.scope.cancel()

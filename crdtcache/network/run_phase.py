@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from crdtcache.process.wait import Wakeable
 
-if TYPE_CHECKING:  # these import trio
+if TYPE_CHECKING:  # imported only for annotations, because these modules would load trio
     from crdtcache.network.client_port import ClientPorts
     from crdtcache.network.link import Traffic
     from crdtcache.network.status_conditions import Conditions
@@ -54,7 +54,7 @@ class Running(Wakeable, Protocol):
 
 
 class Run:
-    """Any thread may read it without a lock. `driver` is that of the current role, from a start until the end."""
+    """The phase of a node's network, and its current driver if it is started. Any thread may read it without a lock."""
 
     __slots__ = ("driver", "phase")
 

@@ -26,7 +26,7 @@ async def hand_over(
     seconds: float,
     is_only_seed: Callable[[], bool],
 ) -> None:
-    """Wait for less than `seconds`, and log what could not be handed over. `wake` wakes the writers.
+    """Wait less than `seconds` until a peer has all entries, and log what it lacks. `wake` wakes the writers.
 
     Up to 0.6 s are spent waiting for a first link, because a process may write and end at once. If all dials have
     failed for a second, it does not wait. A node that `is_only_seed`, and misses no member, has no peer to warn of.

@@ -42,7 +42,7 @@ class _Kind:
 
 
 class Conditions:
-    """The conditions of one node. Any thread may call any method."""
+    """The current problems of one node, which `status()` shows and the log reports. Any thread may call any method."""
 
     def __init__(self) -> None:
         self._kinds: dict[str, _Kind] = {}
@@ -59,7 +59,7 @@ class Conditions:
         return found
 
     def texts(self) -> list[str]:
-        """The lines of `current`."""
+        """The message of each current condition, as `status()` shows it."""
         return [each.text for each in self.current()]
 
     def begin(
@@ -99,7 +99,7 @@ class Conditions:
         _log.log(level, "%s", text, exc_info=shown)
 
     def end(self, case: str, text: str) -> None:
-        """`case` does not hold any more; nothing happens if it did not."""
+        """Remove the condition `case` from `status()`, and log `text`. Nothing happens if it was not active."""
         name, _, subject = case.partition(" ")
         kind = self._kinds.get(name)
         if kind is None or kind.cases.pop(subject, None) is None:
@@ -136,7 +136,7 @@ class Conditions:
             _log.warning("the clock was set back by %d ms: %d writes moved", event.back_ms, len(event.moved))
         elif isinstance(event, PeerGone) and event.reason == "down":
             text = f"{event.member.name} ({event.member.region}) is down: no member hears it"
-            self.begin(f"down {event.member.name}", text, lasts_s=0)  # one warning a minute, and no condition
+            self.begin(f"down {event.member.name}", text, lasts_s=0)  # only logs, at most one warning a minute
             _log.info("%s", text)
         elif isinstance(event, PeerUp):
             hello = event.hello
@@ -159,7 +159,7 @@ def reason(error: BaseException) -> str:
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """The exceptions in a group, cancellations left out; empty if there was nothing but a cancellation."""
-    trio = sys.modules.get("trio")  # a follower does not import it
+    trio = sys.modules.get("trio")  # not imported here, because a follower runs without trio
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)

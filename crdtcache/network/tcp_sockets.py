@@ -75,13 +75,13 @@ class Listening(NamedTuple):
     """The open listeners. The caller closes them."""
 
     listeners: Sequence[trio.abc.Listener[trio.abc.Stream]]
-    address: Address  # the first one, with its actual port
+    address: Address  # the address of the first listener, with the port that it really got
     taken: Address | None  # the wanted port, if another worker of the same service seems to have it
     hosts: Sequence[str] = ()
 
 
 def advice(listening: Listening | None, refused_by: str | None) -> str:
-    """The cure if another service of this machine refused the node, because it has the wanted port."""
+    """Advice to append to a refusal that came from another service on this machine with our port; else ""."""
     taken = listening.taken if listening is not None else None
     by = parse(refused_by, "address") if refused_by is not None else None
     if taken is None or by is None or by.port != taken.port or not by.loopback:
@@ -146,7 +146,7 @@ async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -
         return _bind_all(hosts, wanted.port, None)
     except OSError as error:
         if error.errno in FULL:
-            raise  # the arguments are right, and the next attempt may succeed
+            raise  # no `ConfigError`: the system is short of resources, and the next attempt may succeed
         if error.errno != errno.EADDRINUSE:
             raise ConfigError(f"{what}: {_why_not(wanted, error)}") from None
         if listen != "auto" and not share:
@@ -197,7 +197,7 @@ def _bind_all(hosts: Sequence[str], port: int, taken: Address | None) -> Listeni
 
 
 def _bind_any(port: int) -> socket.socket:
-    """All addresses of both families, or only those of IPv4 if IPv6 is off."""
+    """Listen at `port` on all IPv6 and IPv4 addresses, or only on those of IPv4 if IPv6 is off."""
     try:
         return _bind_one("::", port)
     except OSError as error:

@@ -33,7 +33,7 @@ class Credentials(NamedTuple):
     server: ssl.SSLContext | None = None
     client: ssl.SSLContext | None = None
     accepts: Callable[[bytes], str] | None = None  # why a peer's certificate is refused, or ""
-    session: ssl.SSLSession | None = None  # with which the forks of one process know each other (`family_session`)
+    session: ssl.SSLSession | None = None  # lets the forks of one process skip the certificates (`family_session`)
     choices: tuple[Credentials, ...] = ()  # one for each secret, in the order in which a caller tries them
     problem: str = ""  # why changed certificate files cannot be read, so that the old ones stay in use
 
@@ -71,7 +71,7 @@ def family_session(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLSes
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
         with suppress(ssl.SSLWantReadError):
-            caller.read(1)  # the session comes after the handshake
+            caller.read(1)  # TLS 1.3 sends the session ticket after the handshake, so read it
         server.num_tickets = 0
     return caller.session
 
@@ -160,7 +160,7 @@ class TlsStream(Layer):
         try:
             return self.encrypted(data) if unforked.acquire(blocking=False) else None
         except ssl.SSLError:
-            return None  # `send_all` reports it
+            return None  # the frame is left to `send_all`, which reports the error
         finally:
             try:  # noqa: SIM105 - a signal handler can raise at any call, so none may come before this one
                 unforked.release()
@@ -177,7 +177,7 @@ class TlsStream(Layer):
     async def receive_some(self, max_bytes: int | None = None) -> bytes:  # noqa: ARG002 - as much as one read brought
         """Everything that has come, decrypted, after at most one read that completes a record; b"" at the end."""
         data = b""
-        if self._fresh:  # something may have come with the end of the handshake
+        if self._fresh:  # data may have arrived with the end of the handshake, so decrypt that before reading
             self._fresh = False
             with unforked:
                 data = self.decrypted(b"")

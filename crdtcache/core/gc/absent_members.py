@@ -1,4 +1,4 @@
-"""What other processes may have done that is not known here yet. Expiry (D2) and collection (G1) both wait for it.
+"""Tracks whose writes may still be missing here. Expiry (D2) and tombstone collection (G1) wait for them.
 
 A frontier proves that every write and touch of its origin up to that time is accounted for. So no clock of an absent
 member is extrapolated: its time stops at its frontier until it is back, or out of use.
@@ -24,11 +24,11 @@ class _RelayedFrontier(NamedTuple):
 
     settled: int  # the delayed frontier, which the watermark uses now
     latest: int  # the frontier that replaces `settled` after the delay
-    since_ns: int  # since when `latest` is known
+    since_ns: int  # when `latest` was learned; the delay counts from then
 
 
 class Absences:
-    """The origins that one replica waits for. `seeded`: peers were configured."""
+    """Finds the origins whose unseen writes delay expiry and GC. `seeded` says that peers were configured."""
 
     def __init__(self, lwwmap: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
         self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning
@@ -81,7 +81,7 @@ class Absences:
         return self._gaps.origins(self._map.context.reach, now_ns)
 
     def cutoff(self, reading: Reading) -> Cutoff | None:
-        """D2: which expired entries may die now. None while `unmet`."""
+        """D2: the time limits up to which expired entries may become tombstones. None until a member is known."""
         if self.unmet:
             return None
         now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach

@@ -34,8 +34,11 @@ from crdtcache.core.table.merkle_digest import GROUPS
 
 _ROUND: Final = (b"crdtcache round",)
 _NAMES: Final = b"crdtcache names"  # the key of a batch of names is (this, the writer's origin, the batch's number)
-_SPAN: Final = struct.Struct(">QQ")  # the value of ROUND: low, high
-_HEAD: Final = struct.Struct(">QQ?")  # the start of NAMES: its round's version, done; then four bytes a name
+# The value of a ROUND entry: the low and high stamps of the keys that may be forgotten.
+_SPAN: Final = struct.Struct(">QQ")
+# The header of a NAMES entry: the version of its round, and whether it is the writer's last batch. Key hashes of four
+# bytes each follow.
+_HEAD: Final = struct.Struct(">QQ?")
 # A special low end of a span. It says that members are absent, but that their old keys can no longer be kept for them.
 _UNSPARED: Final = 1
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
@@ -101,13 +104,13 @@ class _Round:
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that `_forget` has yet to check
     passed: int = 0  # how many keys `_forget` has checked
     listed: int = 0  # how many keys the table had when the forgetting began
-    shed: int = 0  # how many keys all earlier rounds had forgotten
+    shed: int = 0  # the count of forgotten keys before this round, to tell whether the round freed any
     group: int = 0  # the next group of the digest to be tidied, after the forgetting
     kept: int = 0  # the bytes of the ghosts that the round has checked and kept
 
 
 class Rounds:
-    """The rounds of one replica. Call `step` at `due_ns`."""
+    """Runs the key GC rounds of one replica, in short steps. Call `step` at `due_ns`."""
 
     def __init__(self, state: ReplicaState) -> None:
         self._state = state
@@ -115,7 +118,8 @@ class Rounds:
         self._patience_ms = state.tuning.session_idle_ms
         self._round: _Round | None = None
         self._latest = (0, 0)  # the version of the last round that was heard of
-        self._early: dict[Key, None] = {}  # names that may have come before their round
+        # The keys of batches of names that arrived before their round. They are read again when it arrives.
+        self._early: dict[Key, None] = {}
         # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
         # After `_patience_ms` it counts as absent.
         self._unanswered: dict[int, tuple[int, int]] = {}
@@ -126,7 +130,8 @@ class Rounds:
         self._own_low: int | None = None  # the low end that a round of this replica would have
         self._check_ns = 0
         self._odd = False
-        self.may_begin = True  # False beside a much larger member (F8)
+        # False while a member with much more memory is present, because a round would make it forget keys too (F8).
+        self.may_begin = True
 
     @property
     def is_running(self) -> bool:
@@ -134,7 +139,7 @@ class Rounds:
         return self._round is not None
 
     def due_ns(self) -> int:
-        """When `step` is due."""
+        """The monotonic time at which `step` next has work: 0 for at once, `NEVER` if no round is needed."""
         if self._map.journal.notes or self._map.horizon.forgetting:
             return 0
         return self._check_ns if self._round is not None or self._is_full() else NEVER
@@ -157,7 +162,7 @@ class Rounds:
         if current is not None and lwwmap.horizon.forgetting:
             self._forget(current, reading)
         elif lwwmap.journal.notes:
-            return  # F3 needs all names that have come
+            return  # read the remaining names first, or F3 could forget a key that a member uses
         elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
@@ -178,7 +183,7 @@ class Rounds:
         return 512 * budget.sizes[GHOST] > (512 - self._map.origin % 64) * room_of(budget)
 
     def _begin(self, reading: Reading) -> None:
-        """Write a round, unless too few of the ghosts could go."""
+        """Start a key GC round by writing its entry, unless it could forget too few ghosts."""
         lwwmap, table = self._map, self._map.table
         entries = map(table.entries.__getitem__, lwwmap.table.digest.keys_from(0, _SAMPLE)[0])
         stamps = sorted([entry[TOUCH] for entry in entries if entry[STATE] == GHOST])
@@ -250,7 +255,7 @@ class Rounds:
         return content if content.__class__ is bytes else b""
 
     def _read(self, reading: Reading) -> None:
-        """Take in the rounds and names that have come."""
+        """Process the ROUND and NAMES entries that were stored since the last call."""
         lwwmap = self._map
         fresh, lwwmap.journal.notes = lwwmap.journal.notes, {}
         self._read_names(fresh)
@@ -309,7 +314,10 @@ class Rounds:
         return member.row.generation > max(own, stamp_ms(stamp) - self._patience_ms)
 
     def _name(self, current: _Round, reading: Reading) -> None:
-        """Check the next values here. After the last one, write the names that no other member has written."""
+        """Hash the next keys whose values are in memory.
+
+        At the end, publish the hashes, so that members keep the keys.
+        """
         tuning = self._map.tuning
         if current.keys is None:
             current.keys = self._map.table.snapshot(by_use=True, latest_first=True)
@@ -356,7 +364,10 @@ class Rounds:
         return True
 
     def _is_at_stake(self, current: _Round, key: Key) -> bool:
-        """Whether a member may find `key` in the span. It may not have heard of a touch since the round began."""
+        """Whether some member could forget `key` in this round.
+
+        A touch after the round began may not have reached it.
+        """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STAMP] > current.high:
             return False
@@ -365,7 +376,7 @@ class Rounds:
     # ---- F3: forgetting ---------------------------------------------------------------------------------------------
 
     def _judge(self, current: _Round, reading: Reading) -> None:
-        """Begin to forget if each member is done, or was absent from the beginning and is spared."""
+        """Begin to forget keys once every member has sent its names, except absent members whose keys are spared."""
         lwwmap, unanswered = self._map, {}
         waits = current.blocked = False
         for member in self._members(reading):
@@ -384,7 +395,7 @@ class Rounds:
             current.listed, current.shed = len(lwwmap.table.entries), lwwmap.journal.shed
 
     def _forget(self, current: _Round, reading: Reading) -> None:
-        """Check the next keys, in the order of their arrival.
+        """Forget the next batch of old keys that no member has named, in the order of their arrival.
 
         Decision: a snapshot of all keys, which takes less time than one resize of their dict. Refused: the groups of
         the digest, which need no copy. In their random order, each entry misses the CPU's caches several times.

@@ -12,7 +12,7 @@ from crdtcache.core.table.table import Table
 
 
 class MemoryLimits:
-    """The memory of one replica. `due_ns`: when `compare_limits` must check whether a larger member is still there."""
+    """Enforces `maxsize` and `max_bytes` on one replica. Call `compare_limits` at `due_ns`."""
 
     def __init__(self, state: ReplicaState, rounds: Rounds, zone: str) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
@@ -48,7 +48,7 @@ class MemoryLimits:
         return not self._state.seeded and not self._members.known
 
     def met(self, member: Member, reading: Reading) -> None:
-        """A link to `member` is up. F8: beside a much larger one, this replica forgets no keys."""
+        """F8: start no key GC rounds if the new `member` has much more memory, since it would lose keys too."""
         if is_larger(member, self._map.table):
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 
@@ -85,7 +85,7 @@ class MemoryLimits:
         if self._rounds.may_begin or lwwmap.clears.pending:
             return False
         passing = len(lwwmap.expired_entries.overdue) + len(lwwmap.tombstones)
-        # Expired entries make room by themselves.
+        # Expired entries will soon free their memory, so the table is not stuck while there are any.
         stuck = table.budget.crowded() and not table.budget.evicts() and not lwwmap.expired_entries.overdue
         return stuck or eviction.has_many_ghosts(lwwmap, passing)
 

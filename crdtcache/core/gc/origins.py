@@ -50,7 +50,7 @@ def to_prune(
 
 
 def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
-    """The greatest stamp that a node may have pruned when its clock says `wall_ms`."""
+    """The greatest prune mark that any node can have at `wall_ms`. Rows with later writes still exist everywhere."""
     return (wall_ms - lwwmap.tuning.least_prune_ms()) << COUNTER_BITS
 
 
@@ -69,7 +69,7 @@ def adopt(lwwmap: LWWMap, mark: int, reading: Reading) -> None:
 
 
 def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
-    """Whether the peer has accounted for just as much of this origin.
+    """Whether the peer's frontier for `origin` equals ours, `now`. Only then may the row be pruned.
 
     A peer without a row agrees too if the own mark covers the row. Otherwise the row would stay for as long as a peer
     lives that joined after the others had pruned it.

@@ -89,7 +89,7 @@ class Context:
         return max(self.frontier[origin], *self._dots.get(origin, ()), 0)
 
     def prune(self, origins: Iterable[int], mark: int) -> None:
-        """Drop the rows of these origins. None of them has a write beyond `mark`."""
+        """Drop the rows of these ended origins, and raise the prune mark to `mark`, which covers all their writes."""
         for origin in origins:
             del self.frontier[origin]
             self.last.pop(origin, None)
@@ -129,22 +129,23 @@ class Context:
         self.prune_mark = 0
 
     def note_last(self, origin: int, last: int) -> None:
-        """Raise the last write of `origin`, at most to its frontier."""
+        """Record `last` as the stamp of the latest write of `origin`, but never beyond its frontier."""
         last = min(last, self.frontier.get(origin, 0))
         if last > self.last.get(origin, 0):
             self.last[origin] = last
 
     def apply_row(self, row: Row, limit: int) -> bool:
-        """C4: raise the frontier to the row's `now` if it has reached its `last`. Returns whether it has.
+        """C4: advance a frontier by a peer's row, unless writes are missing here. Returns False if some are.
 
-        If it has, the last write is known already. The row's `last` may be a guess of a partial member of 0.2.0.
+        A row says that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last` can
+        move to `now`. The row's `last` is not recorded, because a partial member of 0.2.0 may have guessed it.
 
         `limit` is the greatest stamp that the drift guard accepts. No frontier passes it.
         """
         origin, last, now = row
         if origin not in self.frontier:
             if self.prune_mark and now <= self.prune_mark:
-                return True  # the row was pruned here
+                return True  # this replica has pruned the origin's row, and must not create it again
             if self.is_full(origin):
                 return True
             # From now on the low watermark waits for this origin, even if no write of it has arrived yet.

@@ -16,7 +16,7 @@ class Journal:
     """A record of changes and losses. The map writes it, and no rule depends on it."""
 
     def __init__(self) -> None:
-        self.listening = False  # whether `changes` are collected
+        self.listening = False  # whether any event handler exists; without one, `changes` stays empty
         self.changes: list[Change] = []
         self.replaced = 0  # how many changes of entries there were
         # The entries that changed since the last checkpoint, with None for a forgotten key. Without a disk, there is no
@@ -24,17 +24,20 @@ class Journal:
         self.unsaved: dict[Key, Entry | None] | None = None
         # Called with each changed key, so that followers can be notified (`FollowerRelay.watch`).
         self.on_change: Callable[[Key | None], None] | None = None
-        self.on_evicted: Callable[[Sequence[Key]], None] | None = None  # for statistics
+        # Called with the keys of evicted values, to count them in the statistics.
+        self.on_evicted: Callable[[Sequence[Key]], None] | None = None
         # The keys that followers cache. Plain writes and evictions of other keys need not reach `on_change`.
         self.watched: dict[Key, int] = {}
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
         #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
         self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
-        self.lacking: dict[Key, None] = {}  # writes that came without their values, and are to be asked for (E9)
+        # The keys of writes that arrived without their values, which `refetch` will request (E9).
+        self.lacking: dict[Key, None] = {}
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # keys from `lacking` whose values no member had
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
-        self.conflicts: list[tuple[Key, Version, Version]] = []  # the latest overwritten ones: key, winner, loser
+        # The latest writes that lost to a concurrent one: key, winning version, losing version.
+        self.conflicts: list[tuple[Key, Version, Version]] = []
         # For each kind of loss, such as a refused pin, when it last happened in Unix ms. `status()` reports recent
         # ones.
         self.last_loss_ms: dict[str, int] = {}
@@ -45,7 +48,7 @@ class Journal:
             self.changes.append(Change(kind, key, entry, previous, remote))
 
     def note_all(self, entries: Collection[tuple[Key, Entry | None]]) -> None:
-        """These entries are about to be stored, or forgotten (None). `LWWMap.replace` does the same for one."""
+        """Report a batch of changes to the disk and the followers. An entry of None means that its key is forgotten."""
         self.replaced += len(entries)
         if self.unsaved is not None:
             self.unsaved.update(entries)
@@ -60,6 +63,6 @@ class Journal:
             self.on_evicted(keys)
 
     def note_missing_value(self, key: Key, most: int = 0) -> None:
-        """The latest write of `key` came without its value. `most` raises the limit of such keys."""
+        """Queue `key` for a later fetch, because its write came without its value. `most` raises the queue's limit."""
         if len(self.lacking) < max(most, _MOST_LACKING):
             self.lacking[key] = None

@@ -62,7 +62,7 @@ def restore(
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
     journal = lwwmap.journal
     unsaved, listening = journal.unsaved, journal.listening
-    journal.unsaved, journal.listening = None, False  # the disk has them, and for the application nothing changes
+    journal.unsaved, journal.listening = None, False  # restored entries need no saving and cause no events
     try:
         for key, entry in take_new(lwwmap, entries, reading)[1]:
             lwwmap.offer(key, entry, reading, None)

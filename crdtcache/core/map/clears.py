@@ -18,7 +18,7 @@ from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
 from crdtcache.core.table.table import Table
 
-_LISTED = 4_096  # keys that are taken from a snapshot at once
+_LISTED = 4_096  # the number of keys that move from the table's snapshot into `pending` at once
 # With more namespace clears than this at once, building the prefix index is cheaper than a scan for each.
 _MOST_SCANS = 4
 # The same limit for a large native table. It scans in short steps, and so can afford more scans.
@@ -32,12 +32,13 @@ class Clears:
         self._table = table
         self._context = context
         self.marks: dict[str, tuple[int, int]] = {}
-        self.latest = 0  # no mark has a greater stamp
-        self.fresh: dict[str, None] = {}  # namespaces that were cleared; a lookup may still find their keys
+        self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `marks`
+        self.fresh: dict[str, None] = {}  # the namespaces that were just cleared, and whose keys `hide` has yet to hide
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
         self._has_scanned = False  # a namespace of a large table was cleared, so more such clears are likely
-        self._all = False  # every key is pending, whatever `pending` lists
-        self._unlisted: Iterator[Key] | None = None  # further pending keys, which come before those of `pending`
+        self._all = False  # after a clear of the whole map, True until `upcoming` begins to list all keys
+        # The rest of the snapshot of all keys, from which `upcoming` refills `pending`.
+        self._unlisted: Iterator[Key] | None = None
 
     def mark_of(self, key: Key) -> tuple[int, int]:
         """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
@@ -121,7 +122,7 @@ class Clears:
         self.pending, self._all = [""] if self._table.entries else [], True
 
     def upcoming(self, count: int) -> list[Key]:
-        """The last `count` keys of `pending`."""
+        """The next `count` keys that `clear_step` must check. They stay pending until `checked` is called."""
         if self._all:
             self.pending, self._unlisted, self._all = [], self._table.snapshot(latest_first=True), False
         if self._unlisted is not None and len(self.pending) <= count:

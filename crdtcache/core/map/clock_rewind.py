@@ -78,7 +78,7 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
         if removed > limit:
             value = None
         as_of = entry[AS_OF]
-        if version[1] == origin:  # a load keeps its duration
+        if version[1] == origin:  # `as_of` moves back with the stamp, so that a load keeps its duration
             as_of = max(stamp - (entry[STAMP] - as_of), seen + 1)
         again: Entry = (*version, stamp, origin, expires, as_of, entry[STATE], value)
         # `remote=True`, so that restamping does not count as a use of the value (V1).

@@ -61,14 +61,15 @@ def _begin(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Readi
     ended = max(removal, tally.last_expiry(removal, reading.wall_ms))
     if since and (since, lwwmap.origin) <= ended:
         return total - delta
-    lwwmap.clock.accept(max(ended[0], since))  # so that the new register is newer
+    # The new register must be newer than the counter's last reset, or it would not count.
+    lwwmap.clock.accept(max(ended[0], since))
     own = lwwmap.counters.counting[key] = register_key(key, (lwwmap.origin + lwwmap.clock.last) & _MASK or 1)
     _write(lwwmap, own, delta, expiry, since, reading)
     return total
 
 
 def fold(lwwmap: LWWMap, key: Key, reading: Reading) -> None:
-    """Fold the idle registers of `key` into one. The replica must have all writes older than `fold_ms`."""
+    """Merge the idle registers of `key` into one, to save memory. All writes older than `fold_ms` must be here."""
     found, common = lwwmap.counters.tally(key).parts(reading.wall_ms), register_key(key, FOLDED)
     until = (reading.wall_ms - lwwmap.tuning.fold_ms) << COUNTER_BITS
     resting = [entry for part, entry in found.items() if part not in (key, common) and entry[STAMP] <= until]

@@ -35,7 +35,7 @@ from crdtcache.core.table.table import Table
 
 
 class Counters:
-    """The counters of one map."""
+    """Tracks the registers of each counter in one map, and keeps the cached sums up to date."""
 
     def __init__(self, table: Table, clears: Clears, expired_entries: ExpiredEntries, journal: Journal) -> None:
         self._table, self._clears, self._expired_entries, self._journal = table, clears, expired_entries, journal
@@ -46,7 +46,7 @@ class Counters:
         self._sampled = 0  # the group of the digest at which `sample` continues
 
     def tally(self, key: Key) -> Tally:
-        """All that the value of the counter `key` depends on."""
+        """Collect the entries and the clear mark from which the value of the counter `key` is computed."""
         return Tally(key, self._table.entries.get(key), self.registers.get(key, {}), self._clears.mark_of(key))
 
     def value(self, key: Key, now_ms: int) -> Entry | None:
@@ -156,7 +156,8 @@ class Counters:
         """
         table, tally = self._table, self.tally(key)
         found = tally.parts(reading.wall_ms)
-        hidden = self.hidden_sums.pop(key, None)  # hidden by a clear, so it gets an event again
+        # A sum that a clear had hidden gets a "set" event even if it is unchanged.
+        hidden = self.hidden_sums.pop(key, None)
         was = table.show_sum(key, None) or hidden
         if clears:
             self._clears.pending += [r for r, e in tally.registers.items() if r not in found and e[STATE] == COUNT]
@@ -172,7 +173,7 @@ class Counters:
             table.show(key, after)
         if after is None and 0 < table.expiry_of(key) <= reading.wall_ms:
             table.hide(key)
-            # It is reported here, and not again by `expiry.expire`.
+            # Mark the expiry as reported, so that `expiry.expire` emits no second event.
             self._expired_entries.overdue[key] = table.entries[key][TOUCH]
         before = was or before
         if self._journal.listening and (_event_fields(after) != _event_fields(before) or hidden is not None):
@@ -191,7 +192,7 @@ class Counters:
                 self.hidden_sums[key] = whole
 
     def rebuild(self, sums: dict[Key, Entry], reading: Reading) -> None:
-        """Compute registers and sums from the entries. `sums`: those that subscribers know."""
+        """Recompute all registers and sums from the entries. `sums` are the old sums, so only changes cause events."""
         self.registers.clear()
         self.registers.update(self._listed())
         self.counting.clear()

@@ -99,7 +99,7 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
 
 
 class Evicted:
-    """The values that wait for the disk. They have about `most` bytes at most. Any more are not kept."""
+    """A buffer of evicted values that wait to be written to the disk. Beyond about `most` bytes, it refuses more."""
 
     __slots__ = ("_bytes", "_most", "_values")
 
@@ -110,7 +110,7 @@ class Evicted:
 
     @property
     def many(self) -> bool:
-        """Whether the disk should take the values soon."""
+        """Whether the buffer is over an eighth full, so that it should be written to the disk before it overflows."""
         return self._bytes > self._most // 8
 
     def add(self, key: Key, entry: Entry) -> bool:
@@ -124,15 +124,15 @@ class Evicted:
 
     @property
     def values(self) -> Mapping[Key, Entry]:
-        """The values that still wait."""
+        """The evicted entries that have not been handed to the disk yet."""
         return self._values
 
     def get(self, key: Key) -> Entry | None:
-        """The evicted entry of `key`, if it still waits."""
+        """The evicted entry of `key`, if it has not been handed to the disk yet."""
         return self._values.get(key)
 
     def take(self) -> dict[Key, Entry]:
-        """The values since the last call."""
+        """Empty the buffer, and return its entries so that they can be written to the disk."""
         values, self._values, self._bytes = self._values, {}, 0
         return values
 

@@ -17,7 +17,10 @@ from crdtcache.core.map.lwwmap import LWWMap
 
 
 def recover(lwwmap: LWWMap, mono_ns: int) -> None:
-    """Compute everything else from the entries of `lwwmap`. A tombstone that was not queued yet died at `mono_ns`."""
+    """Rebuild the map's indexes, sums and queues from its entries.
+
+    Unqueued tombstones count as dead since `mono_ns`.
+    """
     _log(lwwmap)
     table, journal, mark_of, overdue = (
         lwwmap.table,
@@ -39,7 +42,7 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
 
 
 def _log(lwwmap: LWWMap) -> None:
-    """Log the own writes and touches that were not logged yet, in order. Then apply C1."""
+    """Log the own writes and touches that were stored but not logged, and raise the own frontier to them (C1)."""
     origin, log = lwwmap.origin, lwwmap.log
     known = max(log.rebuild(origin, lwwmap.context.frontier), lwwmap.context.frontier[origin])
     own: list[tuple[int, Key, Order | None]] = []

@@ -50,7 +50,8 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
         expired_entries.recent.move_to_end(key)
         whole = named(key)
         if whole in lwwmap.counters.registers and lwwmap.counters.refresh(whole, None, reading):
-            if lwwmap.journal.on_change is not None:  # followers have only the sum, with its latest expiry
+            # Followers cache only the sum, so they cannot see that a part has expired.
+            if lwwmap.journal.on_change is not None:
                 lwwmap.journal.on_change(whole)
             if table.shown(whole) is None:  # the whole counter expires with one of its parts
                 hidden.append(whole)
@@ -87,7 +88,7 @@ def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, coun
 
 
 def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
-    """Check in turn the entries that wait for a member, perhaps for an hour. Returns whether many of them settled."""
+    """Recheck expired entries that an absent member keeps from dying. Returns whether another step is worthwhile."""
     overdue, settled = lwwmap.expired_entries.overdue, 0
     for number, key in enumerate(list(islice(overdue, count))):
         if number == _MOST_WAITING + 8 * settled:

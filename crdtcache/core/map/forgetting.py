@@ -95,7 +95,7 @@ def _ghost_bytes(table: Table, keys: list[Key]) -> int:
 
 
 def _plain_ghosts(lwwmap: LWWMap, keys: list[Key]) -> tuple[list[Key], list[Key]]:
-    """Of `keys`, the ghosts that a frontier covers and nothing else refers to; and the others."""
+    """Split `keys` into ghosts that can be dropped in bulk, and entries that need dots or other bookkeeping."""
     entries, reach = lwwmap.table.entries, lwwmap.context.frontier.get
     plain = [key for key in keys if (entry := entries[key])[STATE] == GHOST and entry[STAMP] <= reach(entry[ORIGIN], 0)]
     for special in (lwwmap.table.former, lwwmap.large.awaited, lwwmap.loads.loaded):
@@ -185,7 +185,7 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
             continue
         mark = lwwmap.clears.mark_of(key)
         if lwwmap.removes(key, entry):
-            lwwmap.context.leave_dot(*entry[:2])  # if the clear mark does not cover it
+            lwwmap.context.leave_dot(*entry[:2])  # keep the version covered, so that a peer cannot bring it back
             theirs = mark[1] != lwwmap.origin
             begun = key in lwwmap.table.sums  # the counter was incremented since the clear, which made an event
             notifies = (
@@ -203,6 +203,6 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
 
 
 def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
-    """Whether a lookup should find `entry`, and does not."""
+    """Whether `entry` is live and unexpired but still hidden by a clear, so that it must be shown again."""
     lives = entry[STATE] == LIVE and not 0 < entry[EXPIRES] <= reading.wall_ms
     return lives and lwwmap.table.shown(key) is None

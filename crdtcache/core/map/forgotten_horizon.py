@@ -25,7 +25,8 @@ from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import AS_OF, ORIGIN, STAMP, Entry, Key, is_pinned
 from crdtcache.core.table.table import Table
 
-_TICK_BITS: Final = COUNTER_BITS + 6  # the array counts in steps of 64 ms, which last for eight years
+# The array stores times in ticks of 64 ms, so that 32 bits cover eight years.
+_TICK_BITS: Final = COUNTER_BITS + 6
 _LAST_TICK: Final = (1 << 32) - 1
 # Tick 0 lies this many ticks (half a year) before the start of the process, to leave room for inherited times.
 _EARLIER: Final = 1 << 28
@@ -34,7 +35,7 @@ _SCANNED: Final = 16_384  # the number of hash ranges that one step of `export` 
 
 
 class Piece(NamedTuple):
-    """Some times of a horizon, as a peer or a disk gets them. Differences are small, so a time takes about 4 bytes."""
+    """A part of the horizon, encoded for a peer or a disk. It stores differences, so a time takes about 4 bytes."""
 
     size: int  # the number of equal ranges ("shares") into which the key hashes are divided
     base: int  # the least of the times, as Unix time in units of 64 ms
@@ -53,21 +54,21 @@ class Horizon:
         # For each origin whose frontier was reset (D7), the stamp that it had reached. The horizon applies to these
         # writes even if they are older than `since`.
         self.once_covered: dict[int, int] = {}
-        self.latest = 0  # the greatest `as_of` that was noted
+        self.latest = 0  # the `as_of` of the newest forgotten entry; later writes are never refused
         self.refused = 0  # the number of refused writes
         self.unsaved: list[int] | None = None  # the shares noted since the last checkpoint; None without a disk
         # The time of each share, in ticks of 64 ms. A share is a range of key hashes, so arrays of different sizes can
         # be merged.
         self._ticks = array("I")
-        self._zero = 0  # the time of tick 0
+        self._zero = 0  # the Unix time of tick 0, in units of 64 ms
 
     @property
     def bytes(self) -> int:
-        """The memory of the array."""
+        """The bytes that the array of times takes. They count against `max_bytes`."""
         return len(self._ticks) * self._ticks.itemsize
 
     def restart(self, wall_ms: int) -> None:
-        """The process has started at `wall_ms`, or its clock was set back to that. Earlier times mean nothing."""
+        """Empty the horizon, because the process has started at `wall_ms` or its clock was set back to that time."""
         self._table.budget.reserve(-self.bytes)
         self._ticks, self.unsaved = array("I"), None if self.unsaved is None else []
         self.born = self.since = wall_ms << COUNTER_BITS
@@ -81,7 +82,7 @@ class Horizon:
             self._table.budget.reserve(self.bytes)
 
     def note(self, hashes: Sequence[int], entries: Sequence[Entry]) -> None:
-        """These entries are forgotten. `hashes` has the `keyhash64` of each key."""
+        """Record the times of forgotten `entries`, so that older writes are refused. `hashes` are their key hashes."""
         self.allocate()
         shares, times = len(self._ticks), [entry[AS_OF] for entry in entries]
         self.latest = max(self.latest, *times, 0)
@@ -106,7 +107,7 @@ class Horizon:
         return noted > 0 and min((entry[AS_OF] >> _TICK_BITS) - self._zero, _LAST_TICK) <= noted
 
     def export(self, watermark: int, most: int) -> Iterator[Piece]:
-        """The times above `watermark`, `most` at a time.
+        """Encode the horizon's times above `watermark` for a peer or a disk, in pieces of up to `most` times.
 
         Below the watermark no unknown write can arrive. So a cluster without absent members has little to hand on.
         Times only rise, so the iterator may be used later, and without the lock.

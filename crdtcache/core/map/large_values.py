@@ -18,7 +18,8 @@ from crdtcache.tuning import Tuning
 _FRESH_MS = 60_000  # a large value younger than this is fetched even if others must be evicted for it
 _FORMER_MS = 1_000  # L2: the longest time for which a replaced value is shown while its successor is fetched
 _OUTDATED_MS = 1_500  # a replaced value is also hidden this long after the write that replaced it
-# X5: a value that was overwritten while in transit may be shown until it is this old. I23 allows 2 s.
+# X5: a value that was overwritten while in transit may be shown until it is this old. That leaves a margin below the 2
+# s of staleness that invariant I23 allows.
 _SKIPPED_MS = 1_900
 _MOST_FOLLOWERS = 4_096
 _REMEMBERED = 256  # the number of large values whose size and hash are cached
@@ -40,10 +41,11 @@ class LargeValues:
         self._tuning = tuning
         self._inline = tuning.inline_bytes
         self.largest = largest
-        self.awaited: dict[Key, tuple[int, int]] = {}  # key -> version; its value is on its way
+        # The version of each key whose large value is still on its way here.
+        self.awaited: dict[Key, tuple[int, int]] = {}
         # The keys whose version has arrived ahead of its value (X4), the oldest first.
         self.early: OrderedDict[Key, Early] = OrderedDict()
-        self._early_ns = 0  # `early` is not checked before this time
+        self._early_ns = 0  # when `undelivered` next checks `early` for values that never arrived
         # A heap of the replaced values that are still shown: (when to hide it, tie-breaker, key, version).
         self._shown: list[tuple[int, int, Key, tuple[int, int]]] = []
         self._showings = 0  # the heap's tie-breaker, because keys cannot be compared
@@ -52,9 +54,10 @@ class LargeValues:
         self._skipped: dict[Key, dict[tuple[int, int], tuple[Entry, int]]] = {}
         self._missed: dict[Key, int] = {}  # of awaited keys: the stamp of the first write whose value has not come
         self._sizes: dict[Key, int] = {}  # the size of each awaited value
-        self._coming = 0  # the sum of `_sizes`
+        self._coming = 0  # the total bytes of awaited values, for which `is_wanted` leaves room
         self.news: list[Key] = []  # awaited keys that were just announced, for `Fetches` to take
-        self._announced: dict[Key, tuple[int, int]] = {}  # versions that were sent, and that no other node has yet
+        # The large values whose versions were sent, but which no peer has fetched yet. Eviction spares them.
+        self._announced: dict[Key, tuple[int, int]] = {}
         self._followers: dict[int, None] = {}  # the latest origins that have written through this replica
         self.last_sent = 0  # the greatest stamp of a large value that was announced from here
         self._most = _REMEMBERED  # above this size, `_announced` is purged of replaced versions
@@ -79,7 +82,7 @@ class LargeValues:
         self._most = 2 * len(self._announced) + _REMEMBERED
 
     def arrived(self, key: Key, version: tuple[int, int]) -> None:
-        """Another node has the value of this version now."""
+        """Record that another node has this large value, so that eviction need not spare it any more."""
         if self._announced.get(key) == version:
             del self._announced[key]
 
@@ -88,7 +91,7 @@ class LargeValues:
         return self._announced.get(key) == entry[:2]
 
     def note_follower(self, origin: int) -> None:
-        """A follower writes as `origin`. Peers can fetch its values only here, as they do this replica's own."""
+        """Record `origin` as a follower's. Peers can fetch its large values only here, so `unshared` includes them."""
         self._followers.pop(origin, None)
         self._followers[origin] = None
         if len(self._followers) > _MOST_FOLLOWERS:
@@ -105,7 +108,10 @@ class LargeValues:
         ]
 
     def ghost_of(self, entry: Entry) -> Entry:
-        """`entry` without its value. If that is large, its size and hash stay. A whole number stays (`counters`)."""
+        """`entry` without its value.
+
+        The ghost keeps a large value's size and hash, or an integer, which counters need.
+        """
         value = entry[VALUE]
         if not self._is_large(value):
             return (*entry[:STATE], GHOST, number_of(value))
@@ -194,7 +200,7 @@ class LargeValues:
         return oldest
 
     def due_ns(self) -> int:
-        """When `overdue` or `undelivered` may have something."""
+        """The monotonic time at which to hide the next former value, or to check for values that never arrived."""
         return min(self._shown[0][0] if self._shown else NEVER, self._early_ns if self.early else NEVER)
 
     def overdue(self, now_ns: int) -> list[Key]:
@@ -227,7 +233,7 @@ class LargeValues:
         return found
 
     def settle(self, key: Key) -> None:
-        """The value of `key` is not on its way any more."""
+        """Stop waiting for the large value of `key`, because it has arrived, was replaced or was given up."""
         if self.awaited.pop(key, None) is not None:
             self._coming -= self._sizes.pop(key)
             del self._missed[key]

@@ -19,7 +19,7 @@ from crdtcache.tuning import Tuning
 
 _SHARE_SHIFT = 52
 _MOST_LOADED = 1_024
-_LAST = STEP - 1  # the last of the numbers between two stamps
+_LAST = STEP - 1  # the low bits that make an `as_of` later than one stamp, yet earlier than the next
 
 
 class LoadOrder:
@@ -39,8 +39,9 @@ class LoadOrder:
         self._shares: dict[int, int] = {}
         self.loaded: OrderedDict[Key, int] = OrderedDict()
         self._of_all = 0  # the latest forgotten change that may concern any key
-        self._of_any = 0  # the latest one that may concern any key outside `loaded`
-        self.latest_forgotten = 0  # no forgotten change of any key is later
+        # The time of the latest change that was forgotten in bulk; it applies to all keys outside `loaded`.
+        self._of_any = 0
+        self.latest_forgotten = 0  # the time of the newest forgotten change of any key
         # Whether the last change of each forgotten key is recorded. A load uses that record to notice that its key
         # was invalidated meanwhile. It is off until a load may need it.
         self.needed = False
@@ -91,7 +92,7 @@ class LoadOrder:
         return max(changed, *[entry[AS_OF] for entry in registers.values()]) if registers else changed
 
     def forgot(self, key: Key, as_of: int) -> None:
-        """Note that the latest change of `key` is forgotten."""
+        """Keep the time of a change whose entry is being forgotten, so that an older load of `key` is not stored."""
         if not self.needed:
             return
         self.latest_forgotten = max(self.latest_forgotten, as_of)
@@ -104,12 +105,12 @@ class LoadOrder:
             self.loaded[key] = max(self.loaded[key], as_of)
 
     def forgot_many(self, as_of: int) -> None:
-        """Many keys are forgotten, up to this time. The caller also calls `forgot` for those that are in `loaded`."""
+        """Record one time for a batch of forgotten keys. The caller must also call `forgot` for those in `loaded`."""
         self._of_any = max(self._of_any, as_of)
         self.latest_forgotten = max(self.latest_forgotten, as_of)
 
     def set_back(self, last: int) -> None:
-        """The clock was set back to `last`. All changes that are forgotten count as made until then."""
+        """After the clock was set back to `last`, treat every forgotten change as made at that time."""
         self._shares.clear()
         self.loaded.clear()
         self._of_any = self._of_all = self.latest_forgotten = last

@@ -15,11 +15,12 @@ from crdtcache.tuning import Tuning
 class Cutoff(NamedTuple):
     """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""
 
-    #: Entries that expired until this time are due, if the frontiers allow it.
+    #: The current time minus the usual lag of frontiers. No entry that expired later dies yet, so that all replicas let
+    #: it die at the same moment.
     usual_ms: int
     #: Every touch that any process has made until this time is known here.
     proven_ms: int
-    #: Every touch that a process which is not absent has made until this time is known here.
+    #: Like `proven_ms`, but ignoring absent members. It applies to entries that they cannot have seen.
     present_ms: int
     #: No absent member has seen a write above this stamp, so none can have touched it.
     unseen: int
@@ -30,7 +31,7 @@ class Cutoff(NamedTuple):
         return min(self.usual_ms, self.proven_ms)
 
     def of(self, entry: Entry) -> int:
-        """`entry` may die if it expired until this time."""
+        """The latest expiry time at which `entry` may become a tombstone now, without missing a remote touch."""
         return min(self.usual_ms, self.present_ms if entry[STAMP] > self.unseen else self.proven_ms)
 
 
@@ -42,8 +43,10 @@ class ExpiredEntries:
         # The keys that are hidden because they have expired. Each maps to the expiry stamp under which it expired,
         # because the key may be written again meanwhile.
         self.overdue: OrderedDict[Key, int] = OrderedDict()
-        self.recent: OrderedDict[Key, None] = OrderedDict()  # overdue keys that are not at the cutoff yet
-        self.valued: list[Key] = []  # overdue keys that may still have a value, in the same order
+        # The overdue keys that expired too recently to die (see `Cutoff.usual_ms`).
+        self.recent: OrderedDict[Key, None] = OrderedDict()
+        # The overdue keys that may still have a value, which can be freed if memory is full.
+        self.valued: list[Key] = []
         self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
         self._begun_ns: int | None = None  # when the first member was met or the disk was read; see `doubted_until_ms`
 
@@ -57,7 +60,7 @@ class ExpiredEntries:
             self._begun_ns, self._met = now_ns, met
 
     def may_die(self, entry: Entry, reading: Reading, cutoff_ms: int | None) -> bool:
-        """Whether `entry` has expired by the local clock and until `cutoff_ms` (None: there is none)."""
+        """Whether `entry` may become a tombstone: it has expired, and not after `cutoff_ms`. Never if that is None."""
         expires = entry[EXPIRES]
         is_expired = bool(expires) and cutoff_ms is not None and expires <= min(reading.wall_ms, cutoff_ms)
         return is_expired and expires > self.doubted_until_ms(reading)
@@ -86,7 +89,8 @@ class Tombstones:
         self._tuning = tuning
         self.deleted: dict[Key, int] = {}
         self.ttl_expired: dict[Key, int] = {}
-        self.aged: dict[Key, int] = {}  # entries that had been dead for long when they came here
+        # Tombstones that were already old on arrival, and so need not wait for `min_dead_age`.
+        self.aged: dict[Key, int] = {}
         self.queues = self.aged, self.ttl_expired, self.deleted  # in the order in which they are forgotten
 
     def __len__(self) -> int:
@@ -109,12 +113,15 @@ class Tombstones:
             (self.aged if old else self.ttl_expired if expires else self.deleted)[key] = reading.mono_ns
 
     def ripe_ns(self, now_ns: int) -> int:
-        """When the first of the entries that have died, or die from now on, is old enough to be forgotten."""
+        """The earliest monotonic time at which a present or future tombstone is old enough to be collected."""
         since = [at for queue in (self.ttl_expired, self.deleted) for at in islice(queue.values(), 1)]
         return min(since, default=now_ns) + self._tuning.min_dead_age_ms * MS
 
     def rebuild(self, entries: Mapping[Key, Entry], now_ns: int) -> None:
-        """Queue exactly the dead ones of `entries`. One that was not queued yet died at `now_ns`."""
+        """Rebuild the queues from the tombstones in `entries`.
+
+        One that was not queued counts as dead since `now_ns`.
+        """
         aged = dict(self.aged)
         since = {**aged, **self.ttl_expired, **self.deleted}
         for queue in self.queues:

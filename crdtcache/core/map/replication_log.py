@@ -65,7 +65,7 @@ class Log:
 
     def __init__(self, cap: int) -> None:
         self.cap = self._trim_at = cap
-        # Returns pairs of origin and stamp. Another region lacks the records after these.
+        # Returns (origin, stamp) pairs: another region still lacks the records after each, so `trim` keeps them.
         self.backlog: Callable[[], Iterable[tuple[int, int]]] = tuple
         #: Gets the keys of all new records, for statistics.
         self.on_logged: Callable[[Sequence[Key | None]], None] | None = None
@@ -176,7 +176,7 @@ class Log:
         column.floor = max(column.floor, floor)
 
     def clear(self) -> None:
-        """Forget all records. New slices begin from here."""
+        """Forget the records of all origins, so that later slices contain only what is logged from now on."""
         self._columns.clear()
         self.count, self.least, self._trim_at = 0, 0, self.cap
 

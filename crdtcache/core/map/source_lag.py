@@ -11,7 +11,7 @@ from crdtcache.tuning import Tuning
 
 
 class Changes(Protocol):
-    """The operations of a replica, or a follower."""
+    """What `SourceLag` needs from a backend. A replica's `Operations` and a follower both provide it."""
 
     tuning: Tuning
 
@@ -38,14 +38,17 @@ class SourceLag(NamedTuple):
     began_ms: int
 
     def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
-        """The time by which the result is ordered, instead of `as_of`. It stays above all known changes."""
+        """Move a load's `as_of` back by the source's lag, but not before the latest known change of `key`."""
         if not self.lag_ms:
             return as_of
         shown = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
         return min(as_of, max(shown, changes.latest(key)) | (STEP - 1))
 
     def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
-        """When the result expires, instead of `expires_at` (0: never). `keys`: its own, and those of its tags."""
+        """Shorten `expires_at` to the end of the lag if the load may have read outdated data.
+
+        `keys` are the value's own key and those of its tags. An expiry of 0 means never.
+        """
         changed = max(map(changes.latest, keys))
         trusted_ms = stamp_ms(changed) + self.lag_ms
         if not self.lag_ms or self.began_ms >= trusted_ms:

@@ -137,7 +137,7 @@ class Directory:
         member = self.members.known.get(hello.origin)
         if entry.seed and (member is None or member.link is None):
             self.learn(_row_of(hello), now_ns)
-            entry.origin = hello.origin  # behind NAT, only the seed leads to it
+            entry.origin = hello.origin  # link the seed to this member: behind NAT, its advertised address may not work
             direct = self.book.addresses.get(hello.advertise)
             if direct is not None and not direct.failures:
                 direct.due_ns = now_ns
@@ -162,7 +162,7 @@ class Directory:
                 self.book.back_off(entry, now_ns)
 
     def back(self, member: Member, now_ns: int) -> None:
-        """A member seemed dead and refutes it. Dial it soon, however many dials have failed."""
+        """Dial a member soon, however many dials have failed, because it has refuted the claim that it is dead."""
         for address, entry in self.book.addresses.items():
             if entry.origin == member.row.origin or address == member.row.advertise:
                 entry.failures = 0
@@ -170,7 +170,10 @@ class Directory:
                 self.book.note_due(entry)
 
     def is_vacant(self, member: Member) -> bool:
-        """Whether nothing listened at the member's address at the last dial. A firewall may say so, too."""
+        """Whether the last dial of the member was refused, which suggests that it has ended.
+
+        A firewall can refuse too.
+        """
         entry = self.book.addresses.get(member.row.advertise)
         return entry is not None and entry.vacant
 
@@ -186,7 +189,7 @@ class Directory:
         return entry.seed or (member is not None and self.members.is_in_use(member, since_ns))
 
     def renamed(self, origin: int) -> None:
-        """This replica has a new origin. Another process may now use an address where it once met itself."""
+        """Take a new origin, and forget which addresses were our own, since other processes may have them now."""
         self.members.origin = origin
         for entry in self.book.addresses.values():
             entry.own = False

@@ -56,7 +56,7 @@ class ClockOffset(NamedTuple):
     moved: bool = False
 
     def error_at(self, now_ns: int) -> int:
-        """The error at `now_ns`. Clocks drift, so it grows by a thousandth of its age."""
+        """The error of this measurement in ms at `now_ns`. Clocks drift, so it grows by 1 ms each second."""
         return self.error_ms + (now_ns - self.since_ns) // (1_000 * MS)
 
     def followed_by(self, later: ClockOffset) -> ClockOffset:
@@ -81,7 +81,7 @@ class Correction:
         self.state = (offset_of(*reading), 0)
         self.reason = ""
         self.holds = False
-        self.jumped_ns = 0  # when the own offset last jumped
+        self.jumped_ns = 0  # when the own wall clock last jumped; older measurements of absent peers are ignored
         self._half = max_drift_ms // 2
 
     @property
@@ -103,7 +103,10 @@ class Correction:
         return Reading(wall_ms + ms, mono_ns) if ms else reading
 
     def judge(self, peers: list[tuple[bool, ClockOffset]], now_ns: int) -> int:
-        """Compare with the peers' clocks, each with whether it is older. Returns by how many ms the time has moved."""
+        """Correct the own clock by the peers' clocks, and return the change of the correction in ms.
+
+        `peers` has, for each peer, whether it started before this replica, and the offset of its clock.
+        """
         if not peers:
             return 0
         own, before = self.state

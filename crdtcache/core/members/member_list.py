@@ -56,7 +56,7 @@ class Claim(NamedTuple):
 
 
 _MOST_CONFIRMATIONS = 3
-_SPAN = 6  # a suspect with a single accuser has this many times the least time
+_SPAN = 6  # a suspect with only one accuser gets this many times the minimum time to refute
 
 
 class Suspicion:
@@ -83,13 +83,13 @@ class Suspicion:
         return True
 
     def restart(self, now_ns: int) -> None:
-        """Begin again, because this process was stalled. It could not hear the suspect meanwhile."""
+        """Give the suspect its full time again, as after a stall in which this process could not hear it."""
         self._start_ns = now_ns
 
     @property
     def ends_ns(self) -> int:
         """When the suspect is declared down, unless it refutes."""
-        others = max(0, len(self._accusers) - 1)  # without the first one
+        others = max(0, len(self._accusers) - 1)  # the number of accusers that have confirmed the first one
         share = math.log(others + 1) / math.log(self._expected + 1) if self._expected else 1.0
         most = self._least_ns * _SPAN
         return self._start_ns + max(self._least_ns, round(most - (most - self._least_ns) * share))
@@ -108,9 +108,9 @@ class Member:
     heard_ns: int = 0
     offset: ClockOffset | None = None  # its clock compared with the own one
     claim: Claim = field(init=False)  # the greatest claim about it
-    suspicion: Suspicion | None = None  # while it is a suspect
+    suspicion: Suspicion | None = None  # the countdown to declaring it down; None unless it is a suspect
     vouched_ns: int = 0  # when another member last heard it
-    doubt_ns: int = 0  # it was heard lately, so it need not be checked before this
+    doubt_ns: int = 0  # the failure detector skips this member until then, because it was heard lately
     asked_ns: int = 0  # when others were asked whether they hear it; 0: not asked
     witness: bool = False  # this replica has asked others, and none of them hears it
     round_trip_ms: int = 0
@@ -139,7 +139,7 @@ class Members:
     _recent: dict[int, Member] = field(default_factory=dict)
 
     def meet(self, row: MemberRow) -> Member:
-        """Add a member."""
+        """Add a newly discovered member to the list, and give it the next sequence number."""
         self.met += 1
         member = self.known[row.origin] = self._recent[row.origin] = Member(row, self.met)
         return member
@@ -170,7 +170,7 @@ class Members:
         self.note_generation(member.row)
 
     def note_generation(self, row: MemberRow) -> None:
-        """Note the generation of a member, which may succeed others of its name."""
+        """Record the latest generation of a member's name, so that earlier processes of that name count as ended."""
         # The maximum is cached, because `succeeded` is called for every address whenever a dial is due. An invalid
         # generation is ignored, or it would make every later process of that name look outdated.
         self.latest[row.name] = max(self.latest.get(row.name, 0), row.generation if row.generation < MOST else 0)
@@ -198,9 +198,9 @@ class Members:
         return [member for member in self.known.values() if self.is_in_use(member, since)]
 
     def former(self, hello: Hello) -> list[Member]:
-        """The ended process with the name of this peer that had the latest generation; [] if the peer has a later one.
+        """The latest ended process whose name the peer has taken, if its generation is not below the peer's; else [].
 
-        The clock of such a process was ahead.
+        That process had a fast clock. The peer must raise its generation, or it would look like the outdated one.
         """
         ended = [
             member
@@ -262,9 +262,12 @@ class Members:
         ]
 
     def worth(self, origin: int) -> bool:
-        """Whether a link to this member is useful."""
+        """Whether the routes need a direct link to this member.
+
+        In a small cluster, every replica links to all others.
+        """
         return self.mesh is None or origin in self.mesh
 
     def succeeded(self, member: Member) -> bool:
-        """Whether a later process has the same name. Then this one is gone for good."""
+        """Whether a later process has taken the name of `member`, which has therefore ended for good."""
         return member.row.generation < self.latest[member.row.name]

@@ -38,7 +38,7 @@ class Pauses:
         send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
-        self.due_ns = NEVER  # when `advance` must be called again
+        self.due_ns = NEVER  # when `advance` must next run, to show that the process is not paused
         self._members, self._book = directory.members, directory.book
         self._links = links
         self._send_after_rows = send_after_rows
@@ -50,12 +50,12 @@ class Pauses:
         self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
-        """Whether the entries may be those of before a pause. Any thread may ask, without the lock."""
+        """Whether the replica was paused, and may still lack the writes of that time. Needs no lock."""
         # `advance` sets `_behind` before `_ran_ns`. Reading them in the opposite order is safe without the lock.
         return now_ns - self._ran_ns >= PAUSE_NS or self._behind
 
     def paused_ms(self, now_ns: int) -> int:
-        """How long ago the pause began after which the replica is behind; 0 if it is not."""
+        """The ms since the start of the pause from which the replica is still catching up; 0 if it is up to date."""
         return (now_ns - (self._paused_ns if self._behind else self._ran_ns)) // MS if self.is_behind(now_ns) else 0
 
     def reset(self) -> None:
@@ -63,7 +63,10 @@ class Pauses:
         self._behind, self._ran_ns, self.due_ns = False, NEVER, NEVER
 
     def advance(self, reading: Reading) -> int:
-        """The replica runs: apply the rules. Returns the length of a pause that has just ended, in ns, or 0."""
+        """Detect a pause, and check whether the replica has caught up.
+
+        Returns the ns of a pause that just ended, or 0.
+        """
         now = reading.mono_ns
         pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
         if pause_ns:
@@ -105,7 +108,7 @@ class Pauses:
         members = self._members
         if self._book.is_untried(self._resumed_ns, end_ns):
             return True
-        # A member that does not listen calls again by itself.
+        # A member without a listening address cannot be dialled, so give it time to dial this replica again.
         return now_ns - self._resumed_ns < members.tuning.redial_ms * MS and any(
             member.link is None and member.down_ns > self._paused_ns and not member.row.advertise
             for member in members.alive(now_ns)

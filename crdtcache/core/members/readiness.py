@@ -39,7 +39,7 @@ class Joining:
     ) -> None:
         self.pauses = Pauses(directory, links, send_after_rows, missing)
         self.stage = JoinStage.READY
-        self.due_ns = NEVER  # when `advance` has something to do
+        self.due_ns = NEVER  # when `advance` must next check whether the replica has become ready
         # True once the seeds can lead to no further member. Only the reasons given to `doubt` then keep the replica
         # searching (R2).
         self.only_doubts = False
@@ -57,7 +57,7 @@ class Joining:
         # members, and need not search the seeds.
         self._former: str | None = None
         self._began_ns: int | None = None  # when the seeds were first known
-        self._lacks_ns = 0  # since when no ready member is linked
+        self._lacks_ns = 0  # since when no ready member has been linked; the search for one times out from then
 
     @property
     def ready(self) -> bool:
@@ -65,7 +65,7 @@ class Joining:
         return self.stage is JoinStage.READY
 
     def begin(self, *, seeded: bool = True) -> None:
-        """The driver starts. A replica without seeds founds a cluster at once."""
+        """Start the search for a ready member. A replica without seeds founds a cluster at once."""
         self.stage, self.due_ns = (JoinStage.SEARCHING, 0) if seeded else (JoinStage.READY, NEVER)
         self._former, self._began_ns, self.only_doubts = None, None, False
         self._begun = self._book.searching = seeded
@@ -87,12 +87,12 @@ class Joining:
         self.wake()
 
     def wake(self) -> None:
-        """A dial has ended, or the seeds have changed."""
+        """Have readiness checked again at once, because a dial has ended or the seeds have changed."""
         if not self.ready:
             self.due_ns = 0
 
     def met(self, link: ControlLink, reading: Reading) -> None:
-        """A link is up. The stage may have changed since the handshake."""
+        """Tell a newly linked peer our progress toward readiness, which may have changed since the handshake."""
         if self._begun and (self.ready or (link.hello.joining and self.stage is not JoinStage.SEARCHING)):
             self._send_after_rows(link.number, encode(Progress(self.stage)), reading)
 
@@ -107,7 +107,7 @@ class Joining:
         return self.stage is JoinStage.REFUSED and not open_seeds and not hopes
 
     def advance(self, reading: Reading) -> None:
-        """Apply the rules, and announce a new stage to the peers."""
+        """Decide whether the replica is ready by now (R1 to R4), and announce a new stage to the peers."""
         pause_ns = self.pauses.advance(reading)
         if self.ready:
             return
@@ -150,7 +150,7 @@ class Joining:
         return JoinStage.READY if in_vain or agreed else JoinStage.EXHAUSTED
 
     def _note_sources(self) -> None:
-        """Note what each ready member has, once it has sent its rows. Forget that when its link ends."""
+        """Record which writes of each ready member are missing here. They must arrive before this replica is ready."""
         self._bootstraps = {
             number: self._bootstraps.get(number) or self._missing()
             for number, link in self._links.items()
@@ -186,7 +186,7 @@ class Joining:
         return seed.own or unneeded or self._is_linked(seed)
 
     def _misses_member(self, now_ns: int) -> bool:
-        """Whether a living member should be linked and is not. It may be ready."""
+        """Whether a living member is not linked yet. It may be ready, so this replica should not found a cluster."""
         members = self._members
         for member in members.alive(now_ns):
             entry = self._book.addresses.get(member.row.advertise)

@@ -70,7 +70,7 @@ class Contact:
     own: bool = False  # the address is that of this replica
     shared: bool = False  # the last node to answer has another address, as behind a load balancer
     answers: int = 0  # answers at this address since the driver started
-    seed_answers: int = 0  # answers of a shared seed since the replica is ready
+    seed_answers: int = 0  # answers of a load-balanced seed since readiness; the more, the rarer its dials
     vacant: bool = False  # at the last dial, no process listened there
     refusing: bool = False  # at the last dial, a node of another cluster answered
     refused_ns: int | None = None  # when such a node last answered
@@ -94,8 +94,8 @@ class AddressBook:
         # Long-gone members are dialled one after another. These are the times of the last scheduled dial, for members
         # that were lost and for those that left.
         self._last_slow_ns = [0, 0]
-        self._burst_ns = 0  # when the current `redial_ms` of dials ends
-        self._begun = 0  # the dials that began within it
+        self._burst_ns = 0  # when the current period ends in which at most `_BURST` dials may begin
+        self._begun = 0  # the number of dials that began in the period that ends at `_burst_ns`
 
     def learn_seeds(self, seeds: list[str], now_ns: int) -> None:
         """Replace the seeds by these resolved addresses, and dial the new ones at once.
@@ -158,7 +158,7 @@ class AddressBook:
         return min(max(usual_ms, needed_ms), PATIENT * usual_ms)
 
     def answered(self, address: str, *, shared: bool) -> None:
-        """A node of this cluster answers at `address`. `shared`: its own address is another one."""
+        """Record that a node of this cluster answered at `address`. `shared`: it did so from behind a load balancer."""
         entry = self.addresses.get(address)
         if entry is not None:
             entry.shared, entry.vacant, entry.refusing = shared, False, False
@@ -166,7 +166,7 @@ class AddressBook:
             entry.refused_ns = entry.refused_ns if shared else None
 
     def redial_seed(self, entry: Contact, now_ns: int) -> None:
-        """After an answer: if the address is a shared seed, dial it again."""
+        """Schedule another dial of a load-balanced seed that has answered, to find the other nodes behind it."""
         if not (entry.seed and entry.shared):
             return
         if self.searching:
@@ -320,7 +320,7 @@ class AddressBook:
         )
 
     def note_due(self, entry: Contact) -> None:
-        """The due time of an address has changed."""
+        """Make sure that the dial timer fires in time for this address. Call it after changing the entry's `due_ns`."""
         self.next_call_ns = min(self.next_call_ns, max(entry.due_ns, self._call_ends(entry)))
 
     def _call_ends(self, entry: Contact) -> int:
@@ -329,7 +329,7 @@ class AddressBook:
         return entry.calling_ns + most_ms * MS if entry.calling_ns else 0
 
     def wants(self, address: str) -> bool:
-        """Whether a dial of this address is of use now."""
+        """Whether `address` still needs a dial. An address that is not in the book does."""
         entry = self.addresses.get(address)
         return entry is None or self._wanted(entry)
 

@@ -31,7 +31,7 @@ class Answers:
         return bool(self._queue)
 
     def send(self, message: Message) -> None:
-        """Queue a small message, or GONE."""
+        """Queue a finished message. Unlike an offer, it needs no lookup of entries when it is sent."""
         keys = [key for key, _, _ in message.versions] if isinstance(message, Gone) else []
         self._append(message, keys)
 

@@ -54,14 +54,14 @@ class Sessions:
     # ---- when -----------------------------------------------------------------------------------------------------
 
     def joined(self, link: Link, reading: Reading) -> None:
-        """A link is up: compare soon, after the first pushes and pulls."""
+        """Schedule a digest comparison soon after a link came up, leaving time for the first pushes and pulls."""
         remote, now = self._remote(link), reading.mono_ns
         soon = now + round(self._map.tuning.compare_ms * self._rng.uniform(0.1, 0.2) * MS)
         if not now < self._due_ns[remote] < soon:
             self._due_ns[remote] = soon
 
     def due_ns(self) -> int:
-        """When the next comparison is due."""
+        """The monotonic time of the next periodic digest comparison, within this region or with another one."""
         near, remote = self._due_ns
         return min(near or NEVER, remote or NEVER)
 
@@ -145,7 +145,7 @@ class Sessions:
         return cutoff._replace(usual_ms=max(cutoff.usual_ms, their_ms)) if cutoff is not None else None
 
     def _swept(self, reading: Reading, their_ms: int = 0) -> bool:
-        """Let expired entries die; False if there are more than one step may take."""
+        """Turn expired entries into tombstones, so that digests can match. False if one step was not enough."""
         _, more = expiry.expire(self._map, reading, self._cutoff(reading, their_ms), self._map.tuning.step_entries)
         return not more
 
@@ -189,7 +189,7 @@ class Sessions:
         return link.repairs.opens > _MOST_OPENS
 
     def _taken(self, link: Link, message: wire.Open, reading: Reading) -> bool:
-        """Whether enough sessions are running: one incoming, two for joiners, none during an own bootstrap."""
+        """Whether to answer BUSY: a replica serves one session (two for joiners), and none during its own bootstrap."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
         is_small = 4 * len(self._map.table.entries) < message.size
         # This replica is being filled by pulls, perhaps from its own region (X3).
@@ -275,7 +275,7 @@ class Sessions:
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None
         link.repairs.compared += 1
-        if not session.comparison.found:  # nothing came from other peers meanwhile
+        if not session.comparison.found:  # the peer's prune mark is safe only if no entry came from others meanwhile
             origins.adopt(self._map, link.prune_mark, reading)
 
     def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
@@ -287,7 +287,7 @@ class Sessions:
         session.answers.window(session.number, gone, better, offer.window, session.complete)
 
     def _on_better(self, link: Link, offer: wire.Offer, reading: Reading) -> None:
-        """Entries that answer something offered from here; in a session or outside of one."""
+        """Apply the newer entries with which the peer has answered our offers, in a session or outside of one."""
         session = link.session if link.session is not None and link.session.number == offer.session else None
         self._counts["entries_received"] += len(offer.entries)
         gone, _ = self._offers(session, offer.entries, reading, self._state.cutoff_ms(reading))
@@ -322,7 +322,8 @@ class Sessions:
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
         """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
-        lwwmap, cutoff_ms = self._map, self._state.cutoff_ms(reading)  # once: it scans all members
+        # Computed before the loop, because it scans all members.
+        lwwmap, cutoff_ms = self._map, self._state.cutoff_ms(reading)
         entries = lwwmap.table.entries
         lately = range((cutoff_ms or reading.wall_ms) - lwwmap.tuning.max_drift_ms, reading.wall_ms + 1)
         session.comparison.listed(message.nodes, dict(message.entries))
@@ -450,7 +451,7 @@ class Sessions:
         origins.prune(self._map, gone, 0, self._links.values())
         for other in self._links.values() if adopts else ():
             if other.session is None:
-                self._drop_refusals(other)  # a joiner is not ready while it has one
+                self._drop_refusals(other)  # a joiner cannot become ready while any link still records a TOO_OLD
 
 
 def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:

@@ -44,7 +44,7 @@ _SUCCESSOR_NS = 4_000_000_000  # how long a follower gets to look for other repl
 
 
 class Handover:
-    """The handover of one replica. Call `step` until it returns True."""
+    """Makes sure that another member has all entries before this replica closes. Call `step` until it is True."""
 
     def __init__(self, state: ReplicaState, sessions: Sessions) -> None:
         self._state, self._map, self._links, self._book = state, state.map, state.links, state.directory.book
@@ -56,7 +56,7 @@ class Handover:
         # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
         self._latest: dict[int, Link] = {}  # origin -> the last link on which it was notified, even if that has ended
-        self._equal_ns: dict[int, int] = {}  # link -> when a later session had left no difference
+        self._equal_ns: dict[int, int] = {}  # link -> when a session after the notice had found both maps equal
         # Whether the table has entries that the context does not cover; None until it is checked. If so, only a session
         # can prove that a peer has everything.
         self._unaccounted: bool | None = None
@@ -64,10 +64,10 @@ class Handover:
         self._answered_ns = 0
         self._undelivered = self._delivered_ns = 0  # how many requested values are unconfirmed, and when that changed
         self._named = False  # whether a larger member was sent the keys of the values here
-        self._successor_ns = 0  # until when a follower may connect as a replica
+        self._successor_ns = 0  # until when the handover waits for a follower that is becoming a replica
 
     def await_successor(self, reading: Reading) -> None:
-        """N6, F10: a follower may be becoming a replica. Without a member that stays, wait for it."""
+        """N6, F10: give a follower time to become a replica and take the entries, in case no other member stays."""
         self._successor_ns = reading.mono_ns + _SUCCESSOR_NS
 
     def owes(self) -> bool:
@@ -80,7 +80,7 @@ class Handover:
         return unsent and not self._links and (self._state.seeded or self._book.next_call_ns < NEVER)
 
     def expects(self, reading: Reading) -> bool:
-        """Whether a link may soon come up."""
+        """Whether a peer may soon connect, because the seeds are still being resolved or a dial may yet succeed."""
         return (self._state.seeded and not self._book.resolved) or self._book.hopeful(reading.mono_ns)
 
     def full_members(self) -> int:
@@ -153,7 +153,7 @@ class Handover:
                 self._named, self._answered_ns = True, now
                 self._state.send(successor, InUse(self._recent()))
             return True
-        self._state.rng.shuffle(links)  # one that is busy must not be asked for ever
+        self._state.rng.shuffle(links)  # vary the peer, so that one that always answers BUSY cannot block the handover
         for link in links:
             self._sessions.open(link, reading, differs=True, rows=True)
             if link.session is not None:
@@ -198,7 +198,7 @@ class Handover:
         return any(member.link is None and now_ns - member.down_ns < _PATIENCE_NS for member in alive)
 
     def left_behind(self) -> int:
-        """The number of values that no member accounts for, as far as is known. One that was just lost counts."""
+        """The number of values that closing now would lose, because no connected or just lost member has them."""
         lwwmap, links = self._map, [*self._links.values(), *(self._latest[each.row.origin] for each in self._lost())]
         reach = {o: max((_reach(link, o) for link in links), default=0) for o in lwwmap.context.frontier}
         unshared = dict.fromkeys(lwwmap.large.unshared(lwwmap.origin))

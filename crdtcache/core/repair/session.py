@@ -46,7 +46,7 @@ _WIDE = 256  # the root of a large map is sent with this many descendants, which
 
 
 class Comparison:
-    """One side of the comparison. Its result is `found`, and the `streams`: nodes below which everything is offered."""
+    """One side of a digest comparison. It yields the keys to offer (`found`), and whole branches (`streams`)."""
 
     def __init__(self, number: int, lwwmap: LWWMap, *, opener: bool) -> None:
         self._number, self._table, self._tuning = number, lwwmap.table, lwwmap.tuning
@@ -56,7 +56,8 @@ class Comparison:
         self.limited = False
         self._below: deque[int] = deque()  # digest nodes whose children's sums are to be sent
         self._leaves: deque[int] = deque()  # digest nodes whose entries are to be listed
-        self._sent: dict[int, None] = {ROOT: None} if opener else {}  # nodes that the peer has sums of, and may answer
+        # The digest nodes whose sums we sent; the peer may answer only these.
+        self._sent: dict[int, None] = {ROOT: None} if opener else {}
         self._their_lists = 0  # the number of digest nodes that the peer has listed
         self._listing = 0  # the number of digest nodes listed or streamed by either side
         # The estimated number of differing leaves below the nodes of this turn. With `_listing`, it counts against
@@ -65,7 +66,7 @@ class Comparison:
         self._wanted: deque[Key] = deque()
         self.streams: dict[int, None] = {}
         self._unannounced: list[int] = []  # the streams that are not yet announced to the peer
-        self._spoke = False  # NODES or LIST was sent in this turn
+        self._spoke = False  # whether NODES or LIST was sent in this turn; if not, the comparison ends
         # The keys to offer, each with the version that the peer stores, if that is known.
         self.found: dict[Key, tuple[int, int] | None] = {}
 
@@ -77,7 +78,7 @@ class Comparison:
             self.compare_node(message.nodes[i // fan] * fan + i % fan, total, count)
 
     def compare_node(self, node: int, total: int, count: int) -> None:
-        """The peer has `count` entries below `node`, and the visible ones sum up to `total`."""
+        """Compare a digest node with the peer's `total` and `count`. If they differ, descend, list or offer it all."""
         own_total, own_count = self._table.digest.node(node)
         if own_total == total:
             return
@@ -119,7 +120,7 @@ class Comparison:
         self._unannounced.append(ROOT)
 
     def listed(self, nodes: tuple[int, ...], keys: dict[Key, Entry]) -> None:
-        """The peer has listed its entries below `nodes`: offer what is not in it."""
+        """Mark for offering our entries below the digest `nodes` that are missing from the peer's list, `keys`."""
         self._answering(nodes)
         self._listing += len(nodes)
         self._their_lists += len(nodes)
@@ -131,12 +132,12 @@ class Comparison:
                 self.find([key for key in group if key not in keys])
 
     def want(self, key: Key) -> None:
-        """The peer has listed an entry that is not accounted for here."""
+        """Queue a request for an entry that the peer has listed, and that this replica lacks."""
         if self._notes():
             self._wanted.append(key)
 
     def find(self, keys: list[Key], version: tuple[int, int] | None = None) -> None:
-        """The peer lacks these entries. It stores `version`, which is older or has an older expiry stamp."""
+        """Mark `keys` to be offered to the peer. `version` is the one that the peer stores, if that is known."""
         if self._notes():
             self.found.update((key, version) for key in keys)
 
@@ -148,14 +149,14 @@ class Comparison:
         return not full
 
     def turn(self, message: Turn) -> None:
-        """The turn of the peer has ended."""
+        """Take over the turn from the peer, and note the branches of which it wants all entries exchanged."""
         self._answering(message.streams)
         self.streams |= dict.fromkeys(message.streams)
         self._sent = {}
         self.our_turn = True
 
     def next_message(self, budget: int) -> Message:
-        """The next message of our turn."""
+        """The next message of our turn in the comparison: NODES, LIST or WANT, and finally TURN."""
         digest = self._table.digest
         if self._below:
             wide = self._below[0] == ROOT and len(self._table.entries) > _WIDE * self._tuning.list_entries
@@ -205,7 +206,7 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 _MOST_IN_DICT = 80_000
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
 _FILLING = 4  # a bootstrap keeps this many times more offers in flight, though they may delay new writes
-_SCANNED = 4_096  # the entries that are scanned for one window
+_SCANNED = 4_096  # after scanning this many entries, send a window even if it is empty, to release the lock
 
 
 def needs_order(budget: Budget, their_max_bytes: int) -> bool:
@@ -221,8 +222,9 @@ class Windows:
         self.rest: list[Key] = []  # keys that did not fit into the last window
         self.used = False  # whether the values now being offered are in use here (V3)
         self.last = 0  # the number of the last window
-        self.unanswered: dict[int, None] = {}  # by number, as an answer may come twice
-        self.ended = False  # END was sent
+        # The numbers of unanswered windows; a count would fail if an answer came twice.
+        self.unanswered: dict[int, None] = {}
+        self.ended = False  # whether END was sent, which says that this side has nothing more to offer
 
 
 class Session:
@@ -233,17 +235,17 @@ class Session:
     ) -> None:
         self.number = number
         self._map = lwwmap
-        self.own = own  # our first message
+        self.own = own  # our READY message, with our rows at the start of the session
         self.opener = opener
         self._their_max_bytes = their_max_bytes
         self.phase = Phase.ASKED
         self.rows: list[wire.Row] | None = None
         self.prune_mark = 0  # the peer's prune mark, as of its first message
-        self._known: dict[int, int] = {}  # up to where the peer had accounted for each origin, in that message
-        self._theirs: tuple[int, ...] = ()  # the origins that the peer will adopt
+        self._known: dict[int, int] = {}  # the peer's frontier of each origin at the start of the session
+        self._theirs: tuple[int, ...] = ()  # the origins whose rows the peer will adopt from us at the end
         self.size = 0  # entries that the peer stored when it began
         self.active_ns = now_ns
-        self.complete = True  # nothing in it was parked, rejected or left unapplied
+        self.complete = True  # False once an entry could not be applied; no rows are adopted then
         self.bootstrapping = False  # this side stores much less than the peer, and is being bootstrapped
         self.moved = 0  # the number of entries that both sides have offered
         self.sent_bytes = 0
@@ -251,7 +253,7 @@ class Session:
         self.comparison = Comparison(number, lwwmap, opener=opener)
         self.windows = Windows()
         self.answers = Answers()
-        self.horizon: Iterator[Piece] = iter(())  # to be sent after the offers
+        self.horizon: Iterator[Piece] = iter(())  # the pieces of our horizon, which the peer gets after the offers (F5)
         self.inherited = 0  # the first hash range of the peer's horizon that has not been received yet
 
     # ---- comparing ------------------------------------------------------------------------------------------------
@@ -277,7 +279,7 @@ class Session:
         the value is offered to the peer. After the offers have begun it is too late: the session is repeated.
         """
         if self.rows is None:
-            self.comparison.found.update(dict.fromkeys(keys))  # judged as soon as the rows are here
+            self.comparison.found.update(dict.fromkeys(keys))  # `begin` checks these keys when the peer's rows arrive
         elif self.own.adopts or self.prune_mark > self.own.prune_mark:
             for key in keys:
                 entry = self._map.table.entries.get(key)
@@ -306,7 +308,7 @@ class Session:
         self.bootstrapping = wide and len(self._map.table.entries) < self.size
 
     def answered(self, window: int, complete: bool) -> None:
-        """The peer has settled one of our windows."""
+        """Record the peer's answer to one window of our offers. `complete` says that it could apply them all."""
         self.windows.unanswered.pop(window, None)
         self.complete = self.complete and complete
 

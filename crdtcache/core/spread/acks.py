@@ -32,7 +32,7 @@ class Owed(NamedTuple):
 class _Deferred(NamedTuple):
     """A request that has come before its writes. It is answered again, and passed on, when they are here."""
 
-    last: int  # the last of those writes
+    last: int  # the stamp of the last write that must arrive first
     asker: int  # the link on which the request came
     scope: Scope
 
@@ -48,24 +48,24 @@ class AckBook:
         self._acks: dict[int, dict[int, int]] = {}
         # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
         self._asked: dict[int, tuple[int, int]] = {}
-        self._deferred: dict[int, _Deferred] = {}  # by origin
+        self._deferred: dict[int, _Deferred] = {}  # by origin, the requests for acks that arrived before their writes
         # For each (member, origin), the stamp of the last ack that was relayed. No ack is relayed twice.
         self._passed: dict[tuple[int, int], int] = {}
         # The acks that stopped short of a large value which is still being fetched: origin -> (stamp, link). Another
         # ack follows when the value is here.
         self._short: dict[int, tuple[int, int]] = {}
         self.followed = False
-        self.owed: dict[int, Owed] = {}  # by origin
+        self.owed: dict[int, Owed] = {}  # by origin, the acks that wait until this replica's followers show the writes
         self.on_owed: Callable[[], None] = _nothing
 
     def renamed(self) -> None:
-        """The replica has become another member."""
+        """Drop the received acks, because the replica has taken a new origin."""
         self._acks.clear()
 
     # ---- the writer -----------------------------------------------------------------------------------------------
 
     def ask(self, reading: Reading, origin: int = 0, *, region: str | None = None) -> None:
-        """Request from all members at once how far they have accounted for the own writes, or for a follower's.
+        """Ask all members to acknowledge the own writes, or those of the follower `origin`, without delay.
 
         `region`: only its members are asked.
         """
@@ -190,7 +190,7 @@ class AckBook:
                 self._state.send(link, HasFollowers(followed))
 
     def met(self, link: Link) -> None:
-        """A link is up. Call it before any row is sent on it."""
+        """Tell a newly linked peer if there are followers here. Call it before any row, which could pass for an ack."""
         if self.followed:
             link.send(encode(HasFollowers(any=True)))
 
@@ -228,7 +228,7 @@ class AckBook:
         return min([self._map.context.frontier.get(origin, 0), *before])
 
     def take(self, ack: Ack) -> None:
-        """An ack for this replica, or for another member without a link to its sender. Then it is forwarded.
+        """Record an ack for this replica or its followers. Forward any other ack toward the writer that waits for it.
 
         It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
         """
@@ -250,4 +250,4 @@ class AckBook:
 
 
 def _nothing() -> None:
-    """In place of a lambda, because the explorer of the simulator pickles replicas."""
+    """The default for `on_owed`. It is no lambda, because the simulator's explorer pickles replicas."""

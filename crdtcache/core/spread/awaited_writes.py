@@ -12,7 +12,7 @@ from crdtcache.core.replica_state import ReplicaState
 
 
 class AwaitedWrites:
-    """A view of the gaps, the sessions and the fetches of one replica. It has no state of its own."""
+    """Answers whether a replica has caught up with its peers, from its gaps, sessions and fetches."""
 
     def __init__(self, state: ReplicaState) -> None:
         self._state, self._map, self._links = state, state.map, state.links

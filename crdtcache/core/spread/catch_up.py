@@ -34,14 +34,14 @@ class _Gap:
 
     target: int
     due_ns: int
-    since_ns: int  # when it was first due
+    since_ns: int  # when the first pull was due; the age of the gap counts from then
     asked: int | None = None  # the link of the pull that is under way
     asked_ns: int = 0
     source: int = 0  # the link of the last pull
-    quiet_ns: int = 0  # since when nothing has come; 0: it was not checked yet
+    quiet_ns: int = 0  # since when no missing write has arrived; 0 until the gap is first checked
     fed: bool = False  # a slice without a gap before it has arrived since the last pull, even if only a duplicate
     ahead: int = 0  # versions up to this stamp have overtaken their slices (X4)
-    feeder: int = 0  # the link on which they came
+    feeder: int = 0  # the link that delivered the versions up to `ahead`, and should deliver their slices
     lo: int | None = None  # the frontier at the last check; None: no further slices are expected
     is_fill: bool = False  # no write of the origin was accounted for when the gap opened
     is_gateway: bool = False  # slices beyond the gap have come to this replica as the gateway
@@ -99,7 +99,7 @@ class Gaps:
             gap.quiet_ns = now_ns
 
     def fed(self, origin: int, now_ns: int) -> None:
-        """A slice of `origin` has come that left no hole. More are probably on their way."""
+        """Note that a contiguous slice of `origin` has arrived. More probably follow, so another pull can wait."""
         gap = self._wanted.get(origin)
         if gap is not None:
             gap.fed, gap.quiet_ns = True, now_ns
@@ -144,7 +144,10 @@ class Gaps:
         return [*self._wanted, *self._open]
 
     def role(self, origin: int, link: int) -> Role:
-        """The role in which this replica receives writes of `origin` on this link. It depends on its own pull."""
+        """How writes of `origin` reach us on `link`: pushed, or by our pull.
+
+        That decides to whom they are forwarded.
+        """
         gap = self._wanted.get(origin)
         if gap is None or gap.source != link:
             return Role.MEMBER
@@ -157,7 +160,7 @@ class Gaps:
             gap.asked, gap.due_ns = None, due_ns
 
     def redirect(self, origin: int, link: int, now_ns: int) -> bool:
-        """The caller is about to pull `origin` on `link`. False if such a pull is under way."""
+        """Record that the caller will pull `origin` on `link`. Returns False if that pull is already under way."""
         gap = self._wanted.get(origin)
         if gap is not None:
             if gap.source == link and (gap.asked == link or gap.fed):
@@ -172,7 +175,7 @@ class Gaps:
             gap.due_ns, gap.lo, gap.source, gap.fed = due_ns, None, 0, False
 
     def reached(self, origin: int, frontier: int) -> None:
-        """The own frontier of `origin` has moved to `frontier`."""
+        """Close the gap of `origin` if its new `frontier` has reached the last missing write."""
         gap = self._wanted.get(origin)
         if gap is not None and frontier >= gap.target:
             del self._wanted[origin]
@@ -180,12 +183,12 @@ class Gaps:
             gap.ahead = 0
 
     def clear(self) -> None:
-        """Drop all gaps: this replica begins again."""
+        """Drop all gaps, because the replica restarts with an empty context."""
         self._wanted.clear()
         self._open.clear()
 
     def dropped(self, link: int, now_ns: int) -> None:
-        """A link is gone, and so are the answers that were expected on it."""
+        """Make the pulls that were sent on a lost link due again, so that another peer is asked."""
         for gap in self._wanted.values():
             if link in (gap.asked, gap.source):
                 gap.asked, gap.due_ns = None, now_ns
@@ -216,7 +219,7 @@ class Gaps:
             moved = gap.lo is not None and lo > gap.lo
             gap.due_ns = now + self._tuning.context_ms * MS
             if not lo and any(link.rows.get(origin, 0) >= gap.target for link in adopting):
-                continue  # C8: that session delivers these writes
+                continue  # C8: a running session with a peer of this region will deliver these writes
             if moved or not gap.quiet_ns:
                 gap.lo, gap.quiet_ns = lo, now
             if moved and gap.fed and any(link.number == gap.source and _has(link, origin, lo) for link in links):
@@ -241,7 +244,10 @@ class Gaps:
         return asked
 
     def _give_up(self, origin: int, now_ns: int) -> None:
-        """No connected peer has these writes, and perhaps none ever will. A peer that gets them sends a row."""
+        """Stop pulling writes that no connected peer has.
+
+        A peer that gets them later sends a row, which reopens the gap.
+        """
         gap = self._wanted.pop(origin)
         if len(self._open) < self._tuning.origins:
             self._open[origin] = gap.target, now_ns

@@ -28,14 +28,14 @@ class Detours:
     def __init__(self, state: ReplicaState) -> None:
         self.via: dict[str, str] = {}
         self._state = state
-        self._received: dict[int, Routes] = {}  # the latest on each link
+        self._received: dict[int, Routes] = {}  # the latest ROUTES message from each link
         self._sent: dict[int, Routes] = {}
         # After this much silence a link counts as broken for routing. Writes then take a detour, long before
         # `silent_ms` closes the link.
         self._doubt_ns = state.tuning.keepalive_ms * MS * 3 // 2
 
     def take(self, link: Link, routes: Routes, now_ns: int) -> None:
-        """A peer reports its routes."""
+        """Store a peer's report of the regions that it reaches, and select the detours again."""
         self._received[link.number] = Routes(*(field[:_MOST_REGIONS] for field in routes))  # type: ignore[arg-type]
         self.review(now_ns)
 
@@ -63,7 +63,7 @@ class Detours:
                 self._sent[link.number] = routes[link.hello.region]
                 state.send(link, routes[link.hello.region])
         if len(routes) < 2:
-            return NEVER  # no third region could stand in
+            return NEVER  # a detour needs links to at least two other regions
         return min((link.heard_ns + self._doubt_ns for link in working), default=NEVER)
 
     def _select(self, working: list[Link], reached: dict[str, int]) -> dict[str, str]:
@@ -85,7 +85,7 @@ class Detours:
 
 
 def _differ(new: Routes, old: Routes) -> bool:
-    """Whether more has changed than the noise in round trips."""
+    """Whether routes must be reported again: their regions have changed, or a round trip by more than noise."""
     if (new.regions, new.forward) != (old.regions, old.forward):
         return True
     pairs = zip(new.round_trips_ms, old.round_trips_ms, strict=True)

@@ -41,18 +41,18 @@ class Window:
         self._is_queued = False  # whether the last mark was delayed by a queue
         # The largest window sizes that marks have justified, in the previous period and in this one.
         self._fits = [0, 0]
-        self._period_ns = 0  # when this period began
-        self._used_ns = 0  # when the bytes in flight last justified the size
+        self._period_ns = 0  # when the current period of `_fits` began
+        self._used_ns = 0  # when the window was last well used; a window that stays idle shrinks
         self._excess = 0  # the bytes that were sent since the window became full
         self._epoch = 0  # the epoch (see `_measure`) in which the last mark returned
         # Until this time only a third of the window is used, so that queues drain and the route can be measured. It is
         # 0 otherwise.
         self._drain_ns = 0
-        self._drained_ms = 0  # the shortest round trip during that draining
+        self._drained_ms = 0  # the shortest round trip since the queues began to drain; it becomes `_least_ms`
 
     @property
     def full(self) -> bool:
-        """Whether chunks of large values and sessions must wait."""
+        """Whether the bytes in flight have reached the window, so that chunks and session messages must wait."""
         return 0 < self.size <= (self._sent - self._arrived) * (3 if self._drain_ns else 1)
 
     @property
@@ -80,7 +80,7 @@ class Window:
         return Mark(self._sent, self._sent - self._arrived, now_ns // MS, returned=False, window=self.size)
 
     def returned(self, mark: Mark, reading: Reading, late_ms: int) -> None:
-        """The peer has processed all that was sent before `mark`. `late_ms`: how long the answer was queued."""
+        """Free the bytes sent before `mark`, and resize the window. `late_ms` is the queueing delay on the way back."""
         self._arrived = min(self._sent, max(self._arrived, mark.upto))
         now_ns = reading.mono_ns
         took_ms = max(1, now_ns // MS - mark.sent_ms)

@@ -26,7 +26,7 @@ from crdtcache.core.wire.messages import Ahead
 
 _AT_ONCE = 32  # up to this many members, routes are recomputed at each change; with more, after a delay
 _MOST_WAITING = 1_048_576  # a link with this many bytes of unsent control messages gets no more AHEAD messages
-_QUICK = 64  # the delay grows with each this many members, whose routes take about 10 ms to compute
+_QUICK = 64  # the delay grows by one `graft_delay` per this many members, whose routes take about 10 ms
 
 
 class Forwarding:
@@ -44,16 +44,16 @@ class Forwarding:
         self.link_of: dict[int, Link] = {}  # the link of each member, as of the last computation of routes
         self._deliveries: dict[tuple[int, Role], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
-        self.due_ns = NEVER  # when the view is computed again, after a change
+        self.due_ns = NEVER  # when the routes are next recomputed, after a change of the members
         state.map.log.backlog = self._backlog
 
     def renamed(self) -> None:
-        """The replica has become another member, without links."""
+        """Recompute the routes, because the replica has taken a new origin."""
         self._spread.origin = self._map.origin
         self._compute_view(0)
 
     def changed(self, reading: Reading) -> None:
-        """A link has come or gone, a member has become ready, or its standing has changed."""
+        """Recompute the routes after a change of links or members: at once, or in a large cluster after a delay."""
         # Routes are also recomputed at once when the cluster first outgrows a full mesh. Otherwise all members would be
         # dialled during the delay.
         known = len(self._members.known)
@@ -63,7 +63,8 @@ class Forwarding:
         elif self.due_ns == NEVER:
             # The delay grows with the cost of the computation, so a peer cannot keep this node busy by inventing
             # members or regions.
-            useful = len(self._members.mesh or ())  # at most 75, unless there are many regions
+            # The number of links that the routes need; at most 75 with few regions.
+            useful = len(self._members.mesh or ())
             slow = max(1, known // _QUICK) * min(16, 1 + useful // self._tuning.full_mesh // 2)
             self.due_ns = reading.mono_ns + self._wait_ns * slow
 
@@ -101,7 +102,7 @@ class Forwarding:
                 link.feed.due_rows[own] = None
                 self._ready[link.number] = None
             if delivery in (Delivery.COPY, Delivery.GATEWAY):
-                # It begins at the end of the log, with a row. The peer pulls the earlier writes that it lacks.
+                # A new receiver gets only future writes. Our row shows it which earlier ones it must pull.
                 link.feed.cursors.setdefault(own, context.frontier[own])
             elif link.feed.cursors.get(own, 0) >= context.last.get(own, 0):
                 link.feed.cursors.pop(own, None)
@@ -156,7 +157,7 @@ class Forwarding:
         return True
 
     def turn(self, origin: int) -> int:
-        """X3: how many members of this region pull writes of `origin` from another one before this replica does."""
+        """X3: how many members of this region get to pull `origin` from another region before this replica does."""
         return self._spread.gateways(self._spread.region, group_of(origin)).index(self._map.origin)
 
     def _keep_gateways(self, origin: int, targets: dict[int, Delivery]) -> dict[int, Delivery]:
@@ -187,7 +188,7 @@ class Forwarding:
         yield from ((origin, stamp) for (_, origin), stamp in reached.items())
 
     def drained(self, link: Link, reading: Reading) -> None:
-        """A link has no backlog. If its peer was a gateway only for that backlog, its successor takes over."""
+        """Recompute the routes when a link's backlog ends, if its peer was kept as gateway only for that backlog."""
         if link.hello.origin in self._kept:
             self.changed(reading)
 

@@ -42,14 +42,14 @@ class Receiver(NamedTuple):
 
     origin: int
     region: str
-    partial: bool = False  # see `compat`
+    partial: bool = False  # whether it is a node of release 0.2.0 that stores only some keys (`compat`)
 
 
 class Role(IntEnum):
     """How a replica has received writes of an origin."""
 
-    MEMBER = 0  # from its parent
-    GATEWAY = 1  # as the gateway
+    MEMBER = 0  # from the member above it in the region's forwarding tree
+    GATEWAY = 1  # as the gateway, which must forward them within its region
     WRITER = 2  # it wrote them itself
     PULLED = 3  # by a pull: the member that should have sent them may have reached no others either
     JOINED = 4  # by a pull for all writes of the origin: others get a row, and pull if they lack them too
@@ -59,18 +59,18 @@ class Role(IntEnum):
 class Delivery(IntEnum):
     """The form in which a member is notified of writes."""
 
-    ROW = 0  # only that there are new ones
+    ROW = 0  # only the origin's row, from which the member sees that it can pull new writes
     COPY = 1
     GATEWAY = 2  # a copy that makes the receiver the gateway
 
 
 def group_of(origin: int) -> int:
-    """The group of an origin. All origins of a group share their order and their tree."""
+    """The routing group of an origin. Writes of one group use the same gateways and the same forwarding tree."""
     return origin % GROUPS
 
 
 class Topology:
-    """The receivers of one replica. `see` takes its view: the members that are alive or suspect."""
+    """Computes to which members one replica sends writes. `see` gives it the members that are alive or suspect."""
 
     def __init__(self, origin: int, region: str, star: int, fan_out: int) -> None:
         self.origin = origin
@@ -83,7 +83,7 @@ class Topology:
         self.see(())
 
     def see(self, members: Iterable[Receiver]) -> None:
-        """Compute the regions again, because the view has changed."""
+        """Replace the set of members from which routes are computed, and group them by region."""
         receivers = [Receiver(self.origin, self.region), *(each for each in members if each.origin != self.origin)]
         regions: dict[str, list[int]] = {}
         for each in receivers:
@@ -131,7 +131,7 @@ class Topology:
         """Whether this replica sends these writes to the other regions."""
         order = self.order(self.region, group_of(origin))
         if role is Role.WRITER and len(order) > self._star and order[0] != self.origin:
-            return False  # the gateway does
+            return False  # in a large region, the writer leaves that to the region's gateway
         at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
         return role is not Role.MEMBER and at_home
 
@@ -177,7 +177,7 @@ class Topology:
 
 
 def nearest(origins: Sequence[int], origin: int) -> int:
-    """The one of `origins` that hashes highest with `origin`."""
+    """Pick one of `origins` for `origin` by rendezvous hashing, so that all nodes make the same choice."""
     hashes = [hash64((other ^ origin).to_bytes(8)) for other in origins]  # a `max` of pairs takes twice as long
     return origins[hashes.index(max(hashes))]
 

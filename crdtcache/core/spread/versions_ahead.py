@@ -18,7 +18,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
-_VERSION_NS = MS // 5  # at most 5,000 versions a second
+_VERSION_NS = MS // 5  # the pause per overtaking version: at most 5,000 a second, to spare the receiver's CPU
 _MOST_CREDIT = 1_048_576
 _MOST_DELETE_CREDIT = 32_768
 _SCANNED = 8_192  # records of the log that are searched for deletes at a time

@@ -1,4 +1,4 @@
-"""Keys in numbered groups, in memory that follows the number of keys."""
+"""Sets of keys by number, for the expiry wheel and the prefix index. They shrink when keys are removed."""
 
 from __future__ import annotations
 
@@ -37,5 +37,5 @@ class Buckets(dict[int, dict[Key, None]]):
         count = len(keys)
         if not count:
             del self[number]
-        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:  # checked when it has halved
+        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:  # checked only at powers of two
             self[number] = dict.fromkeys(iter(keys))

@@ -88,7 +88,7 @@ class Budget(ABC):
 
     @abstractmethod
     def over(self) -> bool:
-        """Whether a limit is exceeded."""
+        """Whether the table exceeds `maxsize` or `max_bytes`, so that memory must be freed."""
 
     @abstractmethod
     def evicts(self) -> bool:
@@ -136,7 +136,7 @@ class PythonBudget(Budget):
         self.reset()
 
     def reset(self) -> None:
-        """Account for nothing."""
+        """Set all byte counts to zero, as for an empty table."""
         self.bytes = self.overhead = 0
         self.sizes = dict.fromkeys((GHOST, DEAD, LOADING, COUNT), 0)
 

@@ -44,11 +44,11 @@ class Expiring(ABC):
 
     @abstractmethod
     def __len__(self) -> int:
-        """How many keys expire."""
+        """The number of keys that are scheduled to expire."""
 
     @abstractmethod
     def first_slots(self) -> tuple[int | None, int | None]:
-        """The numbers of the first near slot and of the first far slot."""
+        """The earliest occupied slot of 64 ms and the earliest one of 65 s, by number. None where there is none."""
 
     def next_ms(self) -> int | None:
         """The wall time at which `Table.due` may next return a key, at most 64 ms early or late."""
@@ -91,7 +91,7 @@ class Wheel(Expiring):
             self._far.add(far, key)
 
     def discard(self, key: Key, was_ms: int) -> None:
-        """`key` was to expire at `was_ms`, and does not any more."""
+        """Unschedule `key`. Its former expiry, `was_ms`, identifies the slot that holds it."""
         far = was_ms >> _FAR
         self._far.keys.discard(far, key)
         if far < self._moved:
@@ -121,7 +121,7 @@ class Wheel(Expiring):
         return list(ready)
 
     def _move_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
-        """Move the keys of the far slots that begin within a minute."""
+        """Spread the keys of the 65 s slots that begin within a minute over slots of 64 ms."""
         while (far := self._far.first()) is not None and (far - 1) << _FAR <= now_ms:
             self._moved = far + 1
             keys = self._far.keys[far]
@@ -137,5 +137,5 @@ class Wheel(Expiring):
             del self._far.keys[far]
 
     def first_slots(self) -> tuple[int | None, int | None]:
-        """The numbers of the first near slot and of the first far slot."""
+        """The earliest occupied slot of 64 ms and the earliest one of 65 s, by number. None where there is none."""
         return self._near.first(), self._far.first()

@@ -47,7 +47,7 @@ class InOrder(OrderedDict[Key, Entry]):
 
 _item_of = cast("Callable[[dict[Key, Entry], Key], Entry]", dict.__getitem__)
 _set_in_place = cast("Callable[[dict[Key, Entry], Key, Entry], None]", OrderedDict.__setitem__)
-_EXACT: Final = 1_000  # up to this `maxsize`, the order is exact
+_EXACT: Final = 1_000  # up to this `maxsize`, used values are kept in exact LRU order
 _AGING: Final = 64  # `_age` runs after this many new values, and makes up to four times as many young ones old
 
 
@@ -62,7 +62,7 @@ class Lru:
     `young` and `old` are never replaced by other dicts, because readers without a lock hold references to them.
     """
 
-    DOES: ClassVar[str] = "evicts the least recently used values"  # for messages
+    DOES: ClassVar[str] = "evicts the least recently used values"  # describes it in the error for a wrong `policy=`
     __slots__ = ("_budget", "_new", "_unused_bytes", "old", "unused", "young")
 
     def __init__(self, budget: PythonBudget, *, exact: bool = True) -> None:
@@ -96,7 +96,7 @@ class Lru:
         self.enter(key, entry, used=True)
 
     def enter(self, key: Key, entry: Entry, used: bool) -> None:
-        """Show an entry that was just written. The write of another node is no use: a value in use keeps its place."""
+        """Show an entry that was just written. Another node's write (not `used`) does not protect it from eviction."""
         if used:
             self.young[key] = entry
             if self.old.pop(key, None) is None and self.unused:
@@ -118,7 +118,7 @@ class Lru:
         self._unused_bytes += value_bytes
 
     def grew(self, count: int, size: int) -> None:
-        """`count` values are new or much larger, and take `size` more bytes."""
+        """Note that `count` values were added or enlarged by `size` bytes, and age the young group if due."""
         self._new += count
         most = self._budget.max_bytes
         # A large growth in bytes triggers aging at once.
@@ -146,7 +146,7 @@ class Lru:
         return self.old.pop(key, None) is not None or self.young.pop(key, None) is not None or self._drop_unused(key)
 
     def forget_all(self, keys: Iterable[Key]) -> None:
-        """These keys, which are in no group, have no entry any more."""
+        """A hook for policies that remember evicted keys: `keys` have left the table. LRU has nothing to do."""
 
     def hide_all(self) -> None:
         """Take every key out of the groups."""
@@ -176,7 +176,7 @@ class Lru:
             del young[key]
 
     def rest(self) -> None:
-        """Make all young values old."""
+        """Move all young values to the old group, so that `young` then shows which values were used since."""
         for key in [*self.young]:  # a copy: a reader may change the order meanwhile
             self.old[key] = _item_of(self.young, key)
             del self.young[key]

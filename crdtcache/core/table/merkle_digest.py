@@ -156,8 +156,9 @@ class Digest(Tree):
     def rebuild(self) -> None:
         """Compute the tree from the entries."""
         self.sums = array("Q", bytes(8 << BUCKET_BITS))
-        self._counts = array("I", bytes(array("I").itemsize << BUCKET_BITS))  # tombstones included
-        self.total = 0  # of all sums; `root` reduces it mod 2**64
+        # The entries in each bucket, tombstones included.
+        self._counts = array("I", bytes(array("I").itemsize << BUCKET_BITS))
+        self.total = 0  # the total of all buckets' sums; `root` reduces it mod 2**64
         # The keys in each of 4,096 parts of the hash space; a list is made when it is first used. A forgotten key stays
         # in its list until the list is next read, or until half of it is stale. Removal at once would need a scan.
         self._groups: list[list[Key] | None] = [None] * GROUPS
@@ -269,7 +270,7 @@ class Digest(Tree):
         return version + expires if touch == stamp else hash64(_row(touch, toucher, expires), version)
 
     def _list(self, key: Key, bucket: int) -> None:
-        """Count and list a new key."""
+        """Count a new key in its bucket, and add it to its group's list, from which sessions read the keys."""
         self._counts[bucket] += 1
         group = bucket >> _GROUP_WIDTH
         listed = self._groups[group]

@@ -25,22 +25,22 @@ class Pins(OrderedDict[Key, Entry]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.bytes = 0  # accounted, with keys and index
+        self.bytes = 0  # the accounted memory of all pins, with their keys and index
         self._sizes: dict[Key, int] = {}
 
     def put(self, key: Key, entry: Entry, size: int) -> None:
-        """Make `entry`, which takes `size` bytes, the last one."""
+        """Store a pinned `entry` of `size` bytes as the most recently changed one."""
         self.bytes += size - self._sizes.get(key, 0)
         self._sizes[key], self[key] = size, entry
         self.move_to_end(key)
 
     def remove(self, key: Key) -> bool:
-        """Take `key` out. Returns whether it was there."""
+        """Remove the pin of `key`, and release its bytes. Returns whether it was pinned."""
         self.bytes -= self._sizes.pop(key, 0)
         return self.pop(key, None) is not None
 
     def clear(self) -> None:
-        """Take every key out."""
+        """Remove all pins, and reset their byte count."""
         super().clear()
         self._sizes.clear()
         self.bytes = 0

@@ -45,7 +45,7 @@ class Prefixes:
         self.waiting: Iterator[Key] | None = None
 
     def prepare(self, begin: str) -> None:
-        """Begin to build the level for `begin`, unless it is there."""
+        """Start to build the index level for prefixes with as many colons as `begin`, unless it exists."""
         depth = min(begin.count(":"), _DEEPEST)
         if depth and depth not in self.levels:
             self.waiting = self._snapshot() if self._entries else None
@@ -55,7 +55,7 @@ class Prefixes:
         return iter(list(self._entries))
 
     def step(self, count: int | None) -> None:
-        """Add the next `count` keys that wait; with None, all of them."""
+        """Index the next `count` keys that a new level still lacks; with None, all of them."""
         keys = list(islice(self.waiting or (), count))
         self.add([key for key in keys if key in self._entries])
         if len(keys) != count:
@@ -84,7 +84,7 @@ class Prefixes:
         self.change(keys, new=True)
 
     def change(self, keys: Iterable[Key], *, new: bool) -> None:
-        """These keys have an entry now (`new`), or none any more. Only the table calls it."""
+        """Add `keys` to all levels of the index if they are `new`, or else remove them. Only the table calls it."""
         grown = 0
         for key in keys if self.levels else ():
             text = key if key.__class__ is str else self._text_of(key)

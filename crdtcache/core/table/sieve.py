@@ -25,14 +25,14 @@ _MOST_SPARED: Final = 64
 
 
 class Sieve(Lru):
-    """The young group has the keys that were used since the hand last came by."""
+    """The SIEVE eviction policy. Its young group holds the keys that were used since the hand last passed them."""
 
     DOES = "also resists scans"
     __slots__ = ("_ahead", "_evicted", "_generation", "_noted", "_passed")
 
     def __init__(self, budget: PythonBudget) -> None:
-        super().__init__(budget, exact=False)  # the order of use does not count here
-        self._ahead: OrderedDict[Key, None] = OrderedDict()  # from the hand on to the newest key
+        super().__init__(budget, exact=False)  # SIEVE orders keys by arrival, not by use
+        self._ahead: OrderedDict[Key, None] = OrderedDict()  # the keys that the hand has yet to visit, the oldest first
         self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
         # The keys of ghosts, each with the generation in which it was evicted. A generation lasts as many evictions as
         # the cache has values, and defines "soon" for `enter`.
@@ -47,7 +47,7 @@ class Sieve(Lru):
             self._ahead.setdefault(key)
 
     def enter(self, key: Key, entry: Entry, used: bool) -> None:
-        """A key that was not shown counts as used only if it returns soon by an own write."""
+        """Show a written entry. A new key counts as used only if this process rewrites it soon after its eviction."""
         if key not in self._passed and key not in self._ahead:
             self._ahead[key], self.old[key] = None, entry
             used = self._evicted.pop(key, -2) >= self._generation - 1 and used
@@ -97,7 +97,7 @@ class Sieve(Lru):
                 self._ahead.move_to_end(key, last=False)
 
     def is_used(self, key: Key) -> bool:
-        """Whether `key` was used since the hand came by, or before that."""
+        """Whether `key` was used since the hand last passed it, or was spared then for an earlier use."""
         return key in self.young or key in self._passed
 
     def _age(self) -> None:
@@ -107,7 +107,7 @@ class Sieve(Lru):
         """The key that is evicted next. There must be one."""
         spared = 0
         while True:
-            if len(self._ahead) < 2:  # the newest key has just come, and is not to go at once
+            if len(self._ahead) < 2:  # restart the hand before the newest key, which has had no chance to be used
                 self._turn()
             key = next(iter(self._ahead))
             if key not in self.young or spared == _MOST_SPARED:

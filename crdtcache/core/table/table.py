@@ -86,7 +86,7 @@ class Table(ABC):
 
     @property
     def digest(self) -> Tree:
-        """The tree of sums."""
+        """The hash tree over all versions, by which replicas find differences. Only a table with a seed has one."""
         assert self._digest is not None, "this table was made without a seed"
         return self._digest
 
@@ -149,7 +149,7 @@ class Table(ABC):
 
     @abstractmethod
     def hide_all(self) -> None:
-        """Show nothing, not even the sums."""
+        """Hide all values and counter sums from lookups, as a clear must. The entries stay stored."""
 
     def share(self, _key: Key, /) -> None:
         """In a replica: copy the value of this key to the `mirror`, until it changes or is hidden."""
@@ -202,7 +202,7 @@ class Table(ABC):
         return keys
 
     def scan_step(self) -> list[Key]:
-        """Some of the keys that `hide_cleared` has left out; perhaps none. Call it while there are `scans`."""
+        """Return the next batch of cleared keys that `hide_cleared` deferred. Call it while `scans` is not 0."""
         return []
 
     def _near(self, name: str) -> Collection[Key]:
@@ -248,7 +248,7 @@ class Table(ABC):
 
     @abstractmethod
     def due(self, now_ms: int, most: int) -> list[Key]:
-        """About `most` of the keys that have expired at `now_ms`. Each is returned once, and stays as it is."""
+        """Take about `most` keys that have expired by `now_ms` off the schedule. Their entries are not changed."""
 
     @abstractmethod
     def schedule(self, key: Key) -> None:
@@ -288,4 +288,4 @@ class NewTable(Protocol):
         seed: int | None = None,
         text_of: Callable[[Key], str] = no_text,
     ) -> Table:
-        """The new table."""
+        """Return an empty table with these limits. It keeps a digest only if it gets a `seed`."""

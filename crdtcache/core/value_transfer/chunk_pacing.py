@@ -26,18 +26,18 @@ _SPELL_NS = 30_000 * MS  # the quickest round trip is measured again after this 
 
 
 class FetchPace:
-    """The chunks that were requested on one link."""
+    """Limits the chunk requests that are open on one link, with a window that adapts to their delay."""
 
     def __init__(self) -> None:
         self.waiting = 0  # bytes that were requested and have not come
         self.owed = 0  # the number of unanswered requests, including those since repeated on another link
         self.heard_ns = 0  # when the last chunk came, or when the first was requested
-        self.window = 0  # the most bytes that may wait
+        self.window = 0  # the most bytes that may be requested and not yet received
         self._former = 0  # the window to restore after it was shrunk to measure the round trip
-        self._grows = True  # the window doubles, until chunks wait for the first time
+        self._grows = True  # the window doubles each round, until chunks are first delayed by a queue
         self._least_ns = 0
-        self._measured_ns = 0  # when the least time was measured
-        self._since_ns = 0  # when this round began
+        self._measured_ns = 0  # when `_least_ns`, the quickest round trip, was measured
+        self._since_ns = 0  # when the window was last adjusted; chunks requested earlier are not timed
         self._answers = self._came = 0  # chunks that were requested and came in this round, and their bytes
         self._quickest_ns = 0
         self._follows = False  # whether the sender limits the bytes in flight, so that `follow` sets the window
@@ -62,14 +62,14 @@ class FetchPace:
         return min(most, max(_LEAST_PART, self.window // (4 if self._follows else 8)))
 
     def asked(self, length: int, now_ns: int) -> None:
-        """A chunk is requested."""
+        """Count a request for a chunk of `length` bytes against the window."""
         if not self.waiting:
             self.heard_ns = now_ns
         self.waiting += length
         self.owed += 1
 
     def answered(self, length: int, asked_ns: int, now_ns: int) -> None:
-        """The chunk that was requested at `asked_ns` has come."""
+        """Free an arrived chunk's share of the window, and time its round trip from `asked_ns`."""
         self.waiting -= length
         self.heard_ns = now_ns
         if asked_ns < self._since_ns or self._follows:
@@ -84,7 +84,7 @@ class FetchPace:
             self._since_ns = now_ns
 
     def _judge(self, now_ns: int) -> None:
-        """Change the window at the end of a round."""
+        """At the end of a round, shrink the window if even the quickest chunk was delayed, and otherwise grow it."""
         if self.window <= _FEWEST or not self._least_ns:
             # With so small a window, chunks hardly queue. So this round has measured the bare round trip.
             self._least_ns, self._measured_ns = self._quickest_ns, now_ns

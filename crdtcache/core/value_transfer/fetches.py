@@ -35,13 +35,13 @@ from crdtcache.core.wire.regional import ABSENT, is_foreign
 PROMISED = 254
 """The kind of PUSH that promises a value. The receiver does not request it, unless an `ABSENT` PUSH withdraws that."""
 
-_UNREAD = Reading(0, 0)  # for changes that need no clock
+_UNREAD = Reading(0, 0)  # a placeholder for the time, for changes of the map that do not use it
 _MOST_REQUESTS = 1_024  # a peer with more unanswered requests than this loses its link
 _MOST_LOST = 4_096
 _MOST_ABSENT = 16_384
 # How long to remember that no member had a value. It is limited, because a busy disk may have denied one that it has.
 _ABSENT_NS = 60_000 * MS
-_LIKELIEST = 3  # members that a caller asks first
+_LIKELIEST = 3  # how many members are asked first for an evicted value, its writer among them
 _LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
 _ROUNDS = 3  # rounds of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
@@ -56,30 +56,30 @@ class _Denial(NamedTuple):
     end_ns: int
 
     def answers(self, version: tuple[int, int], within_ms: int | None, now_ns: int) -> bool:
-        """Whether a request for `version` would go to the same members, or to fewer."""
+        """Whether this denial makes a new request useless: it is recent, and covers that version and those members."""
         is_covered = (NEVER if within_ms is None else within_ms) <= self.within_ms
         return is_covered and version == self.version and now_ns < self.end_ns
 
 
 class Fetches:
-    """The transfers of one replica, and its answers to those of others."""
+    """Fetches large and evicted values for one replica, and answers the chunk requests of its peers."""
 
     def __init__(
         self, lwwmap: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None], region: str
     ) -> None:
-        self.answers = 0  # requests for chunks that were answered
+        self.answers = 0  # the number of chunk messages sent; a handover watches it to see whether peers still fetch
         self._map = lwwmap
         self._members = members
         self._links = links
         self._ready = ready
         self.region = region
         self._transfers: dict[Key, Transfer] = {}
-        self._begun: dict[Key, Transfer] = {}  # those of which chunks were requested
+        self._begun: dict[Key, Transfer] = {}  # the transfers that have requested chunks, and so have reserved memory
         # The versions whose values no member had. Each member that connects is asked again, as it may have them on
         # disk.
         self._lost: dict[Key, tuple[int, int]] = {}
         self._absent: dict[Key, _Denial] = {}
-        self.due_ns = NEVER  # when `advance` has something to do
+        self.due_ns = NEVER  # when `advance` must next retry a fetch, or give up on a slow source
 
     def bytes_here(self, key: Key) -> int | None:
         """How many bytes have come of the value of `key`; None if it is not on its way."""
@@ -101,7 +101,7 @@ class Fetches:
             self._begin(key, link.number, now_ns)
 
     def fetch_value(self, key: Key, now_ns: int, announcer: int = 0, within_ms: int | None = None) -> bool:
-        """The value of a ghost is wanted. Returns whether a member is being asked for it.
+        """Begin to fetch the value of a ghost from other members. Returns whether a member is being asked.
 
         A value that is nearer than any member, such as one on disk, is to be looked up before this call.
         `announcer`: the link to a member that is known to have it. `within_ms`: a caller waits, and can load the value
@@ -198,7 +198,7 @@ class Fetches:
         return sorted(links, key=lambda link: self._step_of(link, transfer))
 
     def _step_of(self, link: Link, transfer: Transfer) -> int:
-        """L7: in which step of a caller's search the peer is asked."""
+        """L7: when the peer is asked for a value: 0 with the likeliest, 1 with this region, 2 with other regions."""
         return 2 if link.hello.region != self.region else int(link.number not in transfer.likeliest)
 
     def _is_in_reach(self, key: Key, transfer: Transfer, link: Link) -> bool:
@@ -343,12 +343,12 @@ class Fetches:
         return needs <= free or not self._begun
 
     def _restart(self, key: Key, transfer: Transfer) -> None:
-        """Drop all chunks."""
+        """Discard the chunks that a transfer has received, and release its reserved memory."""
         transfer.restart()
         self._begun.pop(key, None)
 
     def part(self, link: Link, part: Part, reading: Reading) -> None:
-        """A chunk has come, or the answer that the value is not there."""
+        """Store a chunk that a peer has sent, and request more. If the peer lacks the value, ask another one."""
         key, now_ns = part.key, reading.mono_ns
         link.values.pace.owed -= 1
         transfer = self._transfers.get(key)
@@ -418,7 +418,7 @@ class Fetches:
         return True
 
     def resume(self, link: Link, key: Key, now_ns: int) -> None:
-        """A promise has ended. Request what is still missing of the value."""
+        """Request the missing chunks of a value that the peer had promised to push, but no longer will."""
         link.values.fetches[key] = None
         self._ask(link, now_ns)
 
@@ -429,10 +429,10 @@ class Fetches:
             self._choose(key, transfer, now_ns)
 
     def _finish(self, key: Key, transfer: Transfer, link: Link, reading: Reading) -> None:
-        """All chunks are here."""
+        """Store a value whose chunks have all arrived. If its hash is wrong, fetch it from another member."""
         try:
             value = value_of(transfer.kind, transfer.content(), transfer.proof)
-        except ValueError:  # two processes have used one identity, or a member lies
+        except ValueError:  # wrong hash: two processes have used one origin, or the peer is faulty
             self._restart(key, transfer)
             self._refused(key, transfer, link, reading.mono_ns)
             return
@@ -452,7 +452,7 @@ class Fetches:
             transfer.take_back(link)
             link.values.fetches.pop(key, None)
         self._serve_waiters(key, transfer, ends=True)
-        if self._begun.pop(key, None) is not None:  # it has made room for others
+        if self._begun.pop(key, None) is not None:  # its reserved memory is free, so waiting transfers may begin
             self._ask_all(now_ns)
 
     # ---- answering ------------------------------------------------------------------------------------------------
@@ -461,7 +461,7 @@ class Fetches:
         """A peer requests a chunk. Answer when the link has nothing else to send."""
         link.values.note_request(fetch)
         if not fetch.length:
-            if not fetch.offset:  # otherwise it declines a push
+            if not fetch.offset:  # offset 0 confirms that the peer has the value; offset 1 declines a push
                 self._map.large.arrived(fetch.key, fetch[1:3])
             return
         link.values.requested += 1
@@ -510,7 +510,7 @@ class Fetches:
                 self._answer_soon(link, fetch)
 
     def answer(self, link: Link) -> Part:
-        """The answer to the first request of a link. There must be one."""
+        """Answer the link's oldest request, which must exist, with its chunk or with ABSENT."""
         link.values.requested -= 1
         self.answers += 1
         (key, stamp, origin, offset, length), entry = link.values.requests.popleft()
@@ -545,7 +545,7 @@ class Fetches:
                 self._choose(key, transfer, now_ns)
 
     def advance(self, now_ns: int) -> None:
-        """Ask again for what no member had, and leave sources that do not answer."""
+        """Retry the values that no member had, and switch to another source where one does not answer."""
         if now_ns < self.due_ns:
             return
         for key, transfer in list(self._transfers.items()):
@@ -559,5 +559,5 @@ class Fetches:
             elif due and transfer.source is not None:
                 transfer.slow[transfer.source] = None
                 self._refused(key, transfer, self._links[transfer.source], now_ns)
-        self._ask_all(now_ns)  # those that have ended may have made room
+        self._ask_all(now_ns)  # ended transfers may have freed memory for waiting ones
         self.due_ns = max(min(map(self._next_ns, self._transfers.values()), default=NEVER), now_ns + MS)

@@ -25,7 +25,7 @@ from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
-_DECLINED = 1  # the offset of a FETCH that ends a push
+_DECLINED = 1  # a FETCH with length 0 and this offset tells the sender to stop its push
 _MOST_PROMISED = 512  # the most values that are promised on one link; the peer must request any others
 
 
@@ -93,7 +93,7 @@ class Pushes:
     # ---- the receiver ---------------------------------------------------------------------------------------------
 
     def take(self, link: Link, push: Push, reading: Reading) -> None:
-        """A promise has come, a chunk, or the withdrawal of a promise."""
+        """Handle a PUSH message, which promises a large value, carries a chunk of it, or withdraws the promise."""
         values, key, version = link.values, push.key, push[1:3]
         if push.kind == PROMISED:
             if key in values.promised or len(values.promised) < 2 * _MOST_PROMISED + len(self._map.large.awaited):
@@ -103,7 +103,7 @@ class Pushes:
         else:
             if not push.offset:
                 values.incoming, values.chunks, values.got = (key, version), [], 0
-            if values.incoming == (key, version):  # otherwise it was declined
+            if values.incoming == (key, version):  # ignore further chunks of a push that we have declined
                 self._take_chunk(link, push, reading)
 
     def _take_chunk(self, link: Link, push: Push, reading: Reading) -> None:
@@ -121,7 +121,7 @@ class Pushes:
         if skipped is not None:
             try:
                 value = value_of(push.kind, b"".join(values.chunks), skipped[VALUE][1])  # type: ignore[index,arg-type]
-            except ValueError:  # two processes have used one identity, or a member lies
+            except ValueError:  # wrong hash: two processes have used one origin, or the peer is faulty
                 pass
             else:
                 lwwmap.show_skipped(key, (*skipped[:STATE], LIVE, value), reading)

@@ -21,20 +21,20 @@ from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 
 _BATCH = 256
-_PATIENCE_NS = 1_000_000_000  # for the answers to a batch
+_PATIENCE_NS = 1_000_000_000  # how long to wait for one batch of values before requesting the next
 
 _MOST_WAITING = 1_024  # the most requests of peers that wait for the disk; further ones are answered without it
 
 
 class Refetch:
-    """The values that one replica lacks. True if some of them can be fetched now."""
+    """Fetches, in the background, values that did not come with their writes. It is truthy while it has work."""
 
     def __init__(self, lwwmap: LWWMap, fetches: Fetches, disk_reads: DiskReads) -> None:
         self._map = lwwmap
         self._fetches = fetches
         self._disk_reads = disk_reads
         self._asked: list[Key] = []
-        self._unread: dict[Key, None] = {}  # those of them for which the disk has not answered
+        self._unread: dict[Key, None] = {}  # the keys of the current batch for which the disk has not answered
         self._rests = False  # a whole batch was not found, so refetching pauses until another member connects
         self._until_ns = 0
 
@@ -43,7 +43,7 @@ class Refetch:
         return bool(self._asked or (lwwmap.journal.lacking and not self._rests and lwwmap.table.budget.has_room(0)))
 
     def joined(self) -> None:
-        """A member is connected. It may have what the others did not have."""
+        """Queue the values that nobody had for another try, because a newly connected member may have them."""
         self._rests = False
         self._map.journal.lacking.update(dict.fromkeys(self._map.journal.missed))
         self._map.journal.missed.clear()
@@ -55,7 +55,7 @@ class Refetch:
                 self._fetches.fetch_value(key, now_ns, link)
 
     def disk_answered(self, key: Key) -> None:
-        """The disk has answered. If it lacks the value, the members are being asked by now."""
+        """Stop waiting for the disk to read `key`. If the disk lacked the value, the members are being asked by now."""
         self._unread.pop(key, None)
 
     def advance(self, now_ns: int, target: Callable[[int], int]) -> None:
@@ -111,7 +111,10 @@ class DiskReads:
         self._count = 0
 
     def request(self, link: Link, fetch: Fetch) -> None:
-        """A peer requests a chunk of a value."""
+        """Handle a peer's request for a chunk.
+
+        If the value was evicted, hold the request until the disk has read it.
+        """
         entry = self._map.table.entries.get(fetch.key)
         evicted = entry is not None and entry[STATE] == GHOST and entry[:2] == fetch[1:3]
         comes = self._fetches.bytes_here(fetch.key) is not None
@@ -127,7 +130,7 @@ class DiskReads:
         return key in self._waiting
 
     def answer(self, key: Key) -> None:
-        """The disk has answered. Its value is in memory again if it had one."""
+        """Resume the peers' requests that waited for the disk to read `key`, whether it had the value or not."""
         waiting = self._waiting.pop(key, [])
         self._count -= len(waiting)
         for number, fetch in waiting:

@@ -11,11 +11,11 @@ from crdtcache.core.wire.messages import Fetch
 
 
 class Transfer:
-    """One value that is fetched."""
+    """The progress of fetching one value: its received chunks, and the members that were asked."""
 
     def __init__(self, version: tuple[int, int], announced: tuple[int, int] | None, announcer: int) -> None:
         self.version = version
-        self.size: int | None  # of the whole value, in bytes
+        self.size: int | None  # the bytes of the whole value; if it was not announced, None until the first chunk
         self.size, self.proof = announced or (None, 0)
         self.kind = 0
         self.announcer = announcer  # the link on which the write came; 0: a caller wants the value
@@ -31,16 +31,18 @@ class Transfer:
         self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
         self.patient = False  # the last peers are being asked, or the slow ones again, with more time
         self.rounds = 0  # how often all members have refused, since one was connected
-        self.due_ns = 0  # when the members are asked again
+        self.due_ns = 0  # when to ask all members again, after none had the value
         self.upto = 0  # all chunks before this offset were requested once
         self.missing: list[tuple[int, int]] = []  # (offset, length) of chunks to be requested again
-        self.asked: dict[int, tuple[int, int, int]] = {}  # offset -> length, link, when
+        # The open requests: offset -> (length, link, time of the request).
+        self.asked: dict[int, tuple[int, int, int]] = {}
         # Chunks are written into one buffer as they come. Joining 8 MB at the end would block other work for 9 ms.
         self._content = BytesIO()
         self._whole = 0  # all bytes before this offset are here
-        self._ahead: dict[int, int] = {}  # offset -> length, of chunks after it
-        self.got = 0  # the bytes that are here
-        self.waiters: deque[tuple[int, Fetch]] = deque()  # link and request, for chunks that are not here yet
+        self._ahead: dict[int, int] = {}  # offset -> length of the chunks that arrived out of order, beyond `_whole`
+        self.got = 0  # the number of bytes that have arrived
+        # Peers' requests, with their links, for chunks that we still await.
+        self.waiters: deque[tuple[int, Fetch]] = deque()
         self.deferred: dict[int, None] = {}  # the links whose peers ask again when the first chunk is here
 
     def left(self, links: Collection[Link]) -> list[Link]:
@@ -52,7 +54,7 @@ class Transfer:
         return left
 
     def add(self, offset: int, data: bytes) -> None:
-        """A chunk is here."""
+        """Write an arrived chunk into the value's buffer. Chunks may come in any order."""
         if not self.got:
             self._content = BytesIO(bytes(self.size or 0))  # zeroed pages take no memory until they are written
         self._content.seek(offset)
@@ -69,11 +71,11 @@ class Transfer:
         return self._content.read(min(length, here))
 
     def content(self) -> bytes:
-        """All chunks in one."""
+        """The bytes of the whole value, once all chunks have arrived."""
         return self._content.getvalue()
 
     def restart(self) -> None:
-        """Drop all chunks."""
+        """Forget the received chunks, so that the value is requested from its start again."""
         self._ahead.clear()
         self.missing.clear()
         self.got = self._whole = self.upto = 0
@@ -89,7 +91,7 @@ class Transfer:
         return offset, length
 
     def take_back(self, link: Link) -> None:
-        """Request the chunks again that are on their way on this link."""
+        """Mark the chunks that were requested on `link` as missing, so that they are requested again."""
         for offset, (length, number, _) in list(self.asked.items()):
             if number == link.number:
                 del self.asked[offset]

@@ -58,9 +58,9 @@ def as_pair(value: object) -> tuple[int, int]:
 
 def as_rows(value: object) -> list[Row]:
     rows = [row[:3] if row.__class__ is tuple else as_list(row) for row in as_list(value)]
-    for origin, last, now in rows:  # without a call for each number: a new link carries thousands of rows
+    for origin, last, now in rows:  # the checks are inlined, because a new link carries thousands of rows
         if not (type(origin) is type(last) is type(now) is int and origin > 0 and 0 <= last <= now):
-            as_numbers((as_origin(origin), last, now))  # it names the fault
+            as_numbers((as_origin(origin), last, now))  # raises a more precise error if one of the numbers is invalid
             raise FrameError("a row with a last write after its now")
     return rows
 

@@ -35,7 +35,7 @@ def regional_key(region: str, key: Any) -> Key:
 
 
 def plain_key_of(key: Any) -> Any:
-    """The reverse of `regional_key`."""
+    """The user's key inside a key that `regional_key` has made."""
     return key[2]
 
 
@@ -53,12 +53,12 @@ def is_foreign(key: object, home: str) -> bool:
 
 
 def exported(key: object, entry: Entry, home: str) -> Entry:
-    """`entry` as a process with this home may get it."""
+    """`entry` for a receiver in the region `home`. Another region's regional value becomes a ghost."""
     return (*entry[:STATE], GHOST, None) if entry[STATE] in (LIVE, GHOST) and is_foreign(key, home) else entry
 
 
 def restricted(message: Message, home: str) -> Message:
-    """`message` as a member with this home may get it."""
+    """`message` for a member in the region `home`, without the regional values of other regions."""
     if message.__class__ is Slice:
         items = ItemColumns.of(message.items)
         if not _has_foreign(items.keys, home):
@@ -67,7 +67,7 @@ def restricted(message: Message, home: str) -> Message:
         return message._replace(items=ItemColumns(items.keys, entries, items.odd))
     if message.__class__ is Part or message.__class__ is Push:
         return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, home) else message
-    pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())  # also of messages that are added later
+    pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())  # covers future message types, too
     if not pairs or not _has_foreign([key for key, _ in pairs], home):
         return message
     allowed = [(key, exported(key, entry, home)) for key, entry in pairs]

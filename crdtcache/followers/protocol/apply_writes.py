@@ -137,7 +137,10 @@ class WriteApplier:
                 self.withdrawn.append((key, version, since_ns))
 
     def note_safe(self, follower: FollowerState, now_ns: int) -> None:
-        """N4: count the writes of a follower that it need not send again."""
+        """N4: mark a follower's writes as safe once a second replica has them, or after `_SAFE_NS`.
+
+        It then drops them.
+        """
         while follower.unsafe and not (self.stranded and self.is_stranded(follower)):
             applied, versions, at_ns = follower.unsafe[0]
             shared = all(self._replica.acks.acknowledged((stamp, origin)) for origin, stamp in versions)

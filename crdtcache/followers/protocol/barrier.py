@@ -33,7 +33,7 @@ class Barrier(NamedTuple):
 
 
 class Barriers:
-    """The barriers of one upstream. `make_due` schedules a report for a follower."""
+    """Lets an upstream wait until no follower shows outdated entries. `make_due` schedules a follower's report."""
 
     def __init__(
         self, replica: Replica, followers: Mapping[int, FollowerState], make_due: Callable[[FollowerState], None]
@@ -52,7 +52,7 @@ class Barriers:
         self.changed()
 
     def arrived(self, follower: int) -> None:
-        """A follower has attached, so it has dropped its cache."""
+        """Stop waiting for a follower of the former replica: it has attached here, and so has dropped its old cache."""
         self._expected.pop(follower, None)
 
     def awaits_writes(self, reading: Reading) -> bool:
@@ -105,7 +105,7 @@ class Barriers:
         return [*expected, *(each.identity for each in followers if each.identity is not None)]
 
     def is_busy(self) -> bool:
-        """Whether a member waits for a confirmation."""
+        """Whether a member's ack is being held back until the followers here show its writes."""
         return bool(self._confirming or self._replica.acks.owed)
 
     def advance(self, reading: Reading) -> None:
@@ -114,7 +114,7 @@ class Barriers:
         if self._expected and reading.mono_ns >= self._expected_ns:
             self._expected.clear()
             self.changed()
-        # A large value may still be on its way here.
+        # Begin a barrier only for writes whose large values have arrived. The others stay owed.
         if owed := [each for each in acks.owed.values() if self._replica.report.has_seen((each.upto, each.origin))]:
             for each in owed:
                 del acks.owed[each.origin]

@@ -41,7 +41,7 @@ class Call:
     undo: tuple[str, Sequence[Any]] | None = None  # the call that reverts it, as the upstream has sent it
 
     def request(self, now_ns: int) -> Sequence[object]:
-        """The request as it is sent."""
+        """This call as a GET or CALL request for the upstream. A CALL carries the time that its caller still waits."""
         if not self.name:
             return GET, self.number, self.arguments[0]
         return CALL, self.number, self.name, max(0, self.until_ns - now_ns) // MS, self.arguments
@@ -71,7 +71,7 @@ class Calls:
         return call
 
     def get_sent(self, key: Key, now_ns: int) -> Call:
-        """A new GET, which the caller sends itself."""
+        """Register a GET of `key` as already sent. The lookup's fast path sends it without the queue."""
         self._count = number = self._count + 1
         call = self.open[number] = self.asked[key] = Call(number, "", (key,), now_ns + ASK_NS, False, 0, True)
         if now_ns < self.since_ns:
@@ -79,7 +79,10 @@ class Calls:
         return call
 
     def expect(self, reading: Reading) -> None:
-        """Note that a request is on its way that the upstream answers at once."""
+        """Start timing the upstream's silence, because a request needs an immediate answer.
+
+        A long one shows a stall.
+        """
         self.since_ns = min(self.since_ns, reading.mono_ns)
 
     def take(self, sent: int, now_ns: int) -> list[Sequence[object]]:
@@ -142,11 +145,11 @@ class Wait(Protocol[T_co]):
     """Work that takes time: call `step` until it returns True or the time is over, then `result`."""
 
     def step(self) -> bool:
-        """Go on. Returns whether it is done."""
+        """Advance the work by one step. Returns whether it is done."""
         ...
 
     def result(self) -> T_co:
-        """The result so far."""
+        """The result of the work, which may be incomplete if the time ran out before `step` returned True."""
         ...
 
 
@@ -162,11 +165,11 @@ class Done(Generic[T]):
         self._result = result
 
     def step(self) -> bool:
-        """Always True."""
+        """Report that the wait is over, since there is nothing to wait for."""
         return True
 
     def result(self) -> T:
-        """The result."""
+        """The result that was given to the constructor."""
         return self._result
 
 

@@ -24,31 +24,31 @@ from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.core.wire.regional import exported
 from crdtcache.tuning import LONGEST_KEY
 
-# The codes of a follower's requests, each with its fields. The first three are writes, which `applied` and `safe`
-# count.
-WRITE: Final = 0  # origin, the origin's stamp before, stamp, key, entry; a clear has neither key nor entry
-ADD: Final = 1  # stamp, key, delta, expiry of a new counter
-TOUCH: Final = 2  # key, stamp and origin of the version, expiry, stamp of the touch (not from release 0.3.0)
-ATTACH: Final = 3  # `Identity`, its home (H1), the number of its queued writes
-GET: Final = 4  # number of the call, key; the follower caches the key from now on
-DROP: Final = 5  # keys that it no longer caches
-USED: Final = 6  # keys that it has read lately
-CALL: Final = 7  # number, name, ms to wait at most, arguments
-LISTEN: Final = 8  # whether it wants all changes as events
-LEAVE: Final = 9  # it writes no more, and returns its origin
+# The codes of a follower's requests. Each comment lists the fields that follow the code. WRITE, ADD and TOUCH are the
+# writes that the upstream counts as `applied` and `safe`.
+WRITE: Final = 0  # a set or delete: origin, its previous stamp, stamp, key, entry; a clear has no key or entry
+ADD: Final = 1  # an increment: stamp, key, delta, and the expiry if the counter is new
+TOUCH: Final = 2  # a new expiry: key, the version's stamp and origin, expiry, own stamp (not in release 0.3.0)
+ATTACH: Final = 3  # the first request: the follower's `Identity`, its region (H1), the number of its queued writes
+GET: Final = 4  # a lookup: number of the call, key; the follower caches the key from now on
+DROP: Final = 5  # keys that the follower no longer caches, and so needs no updates for
+USED: Final = 6  # keys that the follower has read lately, so that the upstream does not evict them as unused
+CALL: Final = 7  # a remote call: its number, its name, the most ms to wait, its arguments
+LISTEN: Final = 8  # whether the follower wants all changes as events
+LEAVE: Final = 9  # the follower writes no more, so its origin can be lent to another one
 SUCCEED: Final = 10  # answers RETIRE: the follower becomes a replica if it finds no other, and then bootstraps
 
 # The codes of an upstream's notices, each with its fields or its meaning.
-WELCOME: Final = 0  # an origin, its last stamp, the largest value in bytes, its home (H1)
-ENTRY: Final = 1  # key, entry
-FOUND: Final = 2  # number of the GET, entry
-REPLY: Final = 3  # number of the CALL, result, error
-FLUSH: Final = 4  # a namespace, or nil for all keys
-PEERS: Final = 5  # the upstream itself, the other members, and the followers of its host
-CHANGE: Final = 6  # the fields of `core.events.Change`
-MEMBER: Final = 7  # "up", "down" or "gone", origin, name, region, reason
+WELCOME: Final = 0  # answers ATTACH: a lent origin, its last stamp, the largest value in bytes, the region (H1)
+ENTRY: Final = 1  # a key that the follower caches has changed: key, new entry
+FOUND: Final = 2  # answers a GET: its number, the entry
+REPLY: Final = 3  # answers a CALL: its number, result, error
+FLUSH: Final = 4  # drop cached keys after a clear: the namespace, or nil for all keys
+PEERS: Final = 5  # the list of peers: the upstream itself, the other members, and the followers of its host
+CHANGE: Final = 6  # an event for the follower's handlers: the fields of `core.events.Change`
+MEMBER: Final = 7  # a membership event: "up", "down" or "gone", origin, name, region, reason
 RETIRE: Final = 8  # the upstream is about to leave, and serves on meanwhile
-DISMISS: Final = 9  # it reads to the end of the stream, and sends nothing more
+DISMISS: Final = 9  # the follower must hang up; the upstream still reads its writes, but sends nothing more
 HOST: Final = 10  # from a replica process: a map with its status and this worker's duties, and its log records
 UNDO: Final = 11  # number of a CALL, and the name and arguments of the call that reverts it
 
@@ -76,7 +76,7 @@ class Identity(NamedTuple):
 
 
 def portable(entry: Entry | None, key: Key | None, home: str) -> Sequence[object] | None:
-    """`entry` as `pack` takes it, for a receiver with this `home` (H1). msgpack would send `Packed` as plain bytes."""
+    """Prepare `entry` for `pack`: tag a `Packed` value, and withhold regional values foreign to `home` (H1)."""
     if entry is not None and key.__class__ is tuple:
         entry = exported(key, entry, home)
     if entry is None or entry[VALUE].__class__ is not Packed:
@@ -85,12 +85,12 @@ def portable(entry: Entry | None, key: Key | None, home: str) -> Sequence[object
 
 
 def portable_value(value: object) -> object:
-    """A stored value as `pack` takes it."""
+    """Wrap a `Packed` value in a msgpack extension type, so that the receiver can tell it from plain bytes."""
     return msgpack.ExtType(_PACKED, value) if value.__class__ is Packed else value
 
 
 def pack(fields: Sequence[object]) -> bytes:
-    """One frame."""
+    """Encode the fields of one frame in msgpack, including integers of more than 64 bits."""
     try:
         return pack_plain(fields)
     except OverflowError:
@@ -126,7 +126,7 @@ def _extension(code: int, data: bytes) -> object:
 
 
 def checked_key(key: Any) -> Key:
-    """`key`, if it is one. Raises `Broken`."""
+    """Return a follower's `key` if it has a valid type and length. Otherwise raise `Broken`."""
     short = key.__class__ is str and 4 * len(key) < LONGEST_KEY
     if not short and not (is_key(key) and len(key_bytes(key)) <= LONGEST_KEY + REGISTER_BYTES):
         raise Broken("a key is malformed")
@@ -141,14 +141,14 @@ def check_numbers(*numbers: object, bits: int = 63) -> None:
 
 
 def checked_value(value: Any) -> Any:
-    """`value`, if a live entry can have it. Raises `Broken`."""
+    """Return a follower's `value` if it is a scalar that a replica can store. Otherwise raise `Broken`."""
     if value.__class__ not in _SCALARS or (value.__class__ is int and not -(1 << 63) <= value < 1 << 64):
         raise Broken("a value is malformed")
     return value
 
 
 def checked_entry(entry: Any) -> Entry:
-    """`entry`, if a follower can have written it. Raises `Broken`."""
+    """Return a follower's `entry` if all its fields are valid. Otherwise raise `Broken`."""
     stamp, origin, touch, toucher, expires, as_of, state, value = entry
     check_numbers(stamp, touch, as_of, state)
     check_numbers(origin, toucher, bits=64)

@@ -59,7 +59,7 @@ class RoleMachine:
         return self.role in (Role.DEMOTING, Role.PROMOTING)
 
     def review_replica(self, replica: Replica, now_ns: int) -> bool:
-        """F9. Returns whether the node begins to demote."""
+        """F9: begin to become a follower if the index does not fit, and a much larger member is there. True if so."""
         if self.role is not Role.REPLICA or not self._may_demote or now_ns < self._stays_until_ns:
             return False
         self.larger = replica.report.outgrown()
@@ -68,7 +68,7 @@ class RoleMachine:
         return self.larger is not None
 
     def review_follower(self, now_ns: int, *, connected: bool, has_host_lock: bool, orphaned: bool) -> bool:
-        """Apply F10, or take over a host. Returns whether the node begins to promote.
+        """Begin to become a replica on getting the host lock, or on losing the larger member (F10). True if so.
 
         `orphaned`: its upstream is about to leave, and a search has found no other one.
         """
@@ -81,7 +81,7 @@ class RoleMachine:
         return self.role is Role.PROMOTING
 
     def become_follower(self) -> None:
-        """The node has a follower as its backend."""
+        """Record that the node now runs as a follower, which ends a demotion."""
         self.role, self._alone_since_ns = Role.FOLLOWER, NEVER
 
     def become_replica(self, now_ns: int) -> None:
@@ -146,5 +146,5 @@ def confirmed_until(replica: Replica) -> int:
 
 
 def unsent_writes(replica: Replica, confirmed: int = NEVER) -> list[QueuedWrite]:
-    """The queue of the follower that the process of `replica` turns into. A member has the writes up to `confirmed`."""
+    """The writes that `replica` must queue when it becomes a follower. A member has those up to `confirmed`."""
     return [QueuedWrite(WRITE, *record, sent) for record, sent in replica.relay.unsent(confirmed)]

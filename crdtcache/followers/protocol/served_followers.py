@@ -37,7 +37,7 @@ class LastReport(NamedTuple):
 
     clock: int  # the replica's latest stamp
     applied: int  # the number of the follower's writes that it had applied
-    ready: bool  # whether it was ready
+    ready: bool  # whether the replica had all entries of the cluster
     authoritative: bool  # whether a miss there proved that the key is absent
 
 
@@ -46,16 +46,16 @@ _NO_REPORT: Final = LastReport(0, 0, ready=False, authoritative=False)
 
 @dataclass(slots=True, eq=False)
 class FollowerState:
-    """The follower at one connection."""
+    """What an upstream knows of one connected follower. A "report" is the batch of frames that it sends at a time."""
 
     link: int  # the number of the connection
     bit: int  # identifies it in the bit masks of `KeyTracker`
     same_host: bool  # whether it runs on the upstream's host
     heard_ns: int  # when its last frame arrived
-    identity: Identity | None = None  # None until its ATTACH
+    identity: Identity | None = None  # the follower's name and region; None until its ATTACH arrives
     home: str = ""  # the region whose regional values it may get; none if it runs an earlier release
-    origin: int = 0  # the origin that it was lent
-    upstream: int = 0  # the origin of the replica at that time
+    origin: int = 0  # the origin that the follower was lent for its writes
+    upstream: int = 0  # the replica's origin when the follower attached; if that changes, it must attach again
     cached: dict[Key, None] = field(default_factory=dict)  # the keys in its cache
     stale: dict[Key, None] = field(default_factory=dict)  # cached keys that have changed since they were last sent
     flushes: dict[str | None, None] = field(default_factory=dict)  # the namespaces to clear; None for all keys
@@ -65,16 +65,17 @@ class FollowerState:
     versions: dict[int, int] = field(default_factory=dict)  # by origin, the last stamp that was written for it
     unsafe: deque[Batch] = field(default_factory=deque)  # applied writes that it must keep for another upstream
     backlog: int = 0  # the number of writes in its queue when it attached
-    backlog_touches: dict[Key, None] = field(default_factory=dict)  # the keys that those have touched so far
+    # The keys that the writes of `backlog` have touched. Only the first touch of each is checked for being outdated.
+    backlog_touches: dict[Key, None] = field(default_factory=dict)
     applied: int = 0  # the number of its writes that were applied
-    safe: int = 0  # the number of those that it need not keep
+    safe: int = 0  # the number of applied writes that the follower need no longer keep for resending
     unreported: int = 0  # the number of its lost writes that no `wait_replicated` has reported
     number: int = 0  # the number of the last report that was sent to it
     acknowledged: int = 0  # the last report that it has acknowledged
     news: int = 0  # the last report that changed its cache
     asked: int = 0  # the oldest report whose requested ack may be outstanding
-    echo_ms: int = 0  # the time at which it sent its last frame, on its own clock
-    reported: LastReport = _NO_REPORT  # what it knows of the upstream
+    echo_ms: int = 0  # the follower's time in its last frame; it is echoed, so that it can time its lease
+    reported: LastReport = _NO_REPORT  # the state that the last report told the follower
     requests_ack: bool = False  # the next report asks for an immediate ack
     listens: bool = False  # whether it wants all changes as events
     dismissed: bool = False  # whether it was asked to hang up
@@ -119,7 +120,7 @@ class KeyTracker:
         self._by_bit: dict[int, FollowerState] = {}
 
     def add(self, link: int, now_ns: int, *, same_host: bool) -> FollowerState:
-        """A new follower, with the lowest bit that is free."""
+        """Register a new follower. It gets the lowest free bit, which identifies it in the masks of `by_key`."""
         bit = next(1 << index for index in range(len(self._by_bit) + 1) if 1 << index not in self._by_bit)
         follower = self._by_bit[bit] = FollowerState(link, bit, same_host, now_ns)
         return follower
@@ -157,7 +158,7 @@ class KeyTracker:
         bits = self.by_key.get(key, 0)
         # The keys are compared as sets, by hash first, because `python -bb` forbids comparing text with bytes.
         if bits and self.writing is not None and {self.writing[1]} == {key}:
-            bits &= ~self.writing[0].bit  # `WriteApplier.write` checks whether the writer knows the result
+            bits &= ~self.writing[0].bit  # `WriteApplier.write` updates the writer, if it needs that
         while bits:
             follower = self._by_bit[bits & -bits]
             follower.stale[key] = None

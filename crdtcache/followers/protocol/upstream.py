@@ -53,7 +53,7 @@ class Upstream:
         self.ready = False  # whether the replica has all entries of the cluster
         # Whether locks may rely on the replica; also true if it is unready but reaches no member.
         self.authoritative = False
-        self.address = ""  # where it listens
+        self.address = ""  # the "host:port" where the replica listens, for its followers' lists of peers
         self.changes = 0  # a count of the requests that may have given the replica something to send
         self.followers: dict[int, FollowerState] = {}
         self.due: dict[FollowerState, None] = {}  # the followers that are due a report
@@ -147,7 +147,7 @@ class Upstream:
         return follower
 
     def end(self) -> None:
-        """Serve no more. In a forked child, the followers go on with the parent."""
+        """Detach from the replica without notifying any follower. After a fork, they stay with the parent."""
         self._stop_watching()
         self._relay.loaders.clear()
         self._replica.acks.owed.clear()
@@ -160,7 +160,7 @@ class Upstream:
         return any(follower.listens for follower in self.followers.values())
 
     def siblings(self) -> list[Peer]:
-        """The followers of this host, as peers."""
+        """The followers on this host as `Peer` records, so that lists of peers include the other workers."""
         found = [
             follower.identity
             for follower in self.followers.values()
@@ -213,7 +213,7 @@ class Upstream:
         return pack((*state, ((messages.FOUND, call, portable(entry, key, follower.home)),), self.authoritative))
 
     def receive(self, number: int, frame: bytes, reading: Reading) -> None:
-        """Process one frame. Raises `Broken`."""
+        """Carry out the requests in a frame from the follower `number`. Raises `Broken` if it must be disconnected."""
         follower, self._now = self.followers[number], reading
         applied = follower.applied
         if follower.identity is not None and follower.upstream != self._replica.origin:
@@ -374,7 +374,7 @@ class Upstream:
         )
 
     def advance(self, reading: Reading) -> list[int]:
-        """Do what is due. Returns the connections to close.
+        """Advance the waiting calls, barriers and stranded writes. Returns the numbers of the connections to close.
 
         Their followers are silent, do not take their events, or have made a malformed call.
         """

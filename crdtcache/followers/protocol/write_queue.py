@@ -42,12 +42,12 @@ class QueuedWrite:
 
     @property
     def is_removal(self) -> bool:
-        """Whether the caller has deleted or cleared."""
+        """Whether this write is a user's delete or clear, and not a tombstone that replaces a lost value."""
         return self.entry is None or (self.entry[STATE] == DEAD and not self.is_lost)
 
     @property
     def size(self) -> int:
-        """About how many bytes of memory it takes."""
+        """The estimated memory of this write in bytes, which counts against the queue's limit."""
         return _WRITE_BYTES + weight(self.key) + weight(self.entry and self.entry[VALUE])
 
     @property
@@ -148,7 +148,7 @@ class Queue:
         return len(self.unsent) + len(self._unapplied)
 
     def put(self, write: QueuedWrite) -> None:
-        """Add a write."""
+        """Append a write to the unsent ones, and index it by key, so that lookups show it before it is applied."""
         self.unsent.append(write)
         self.of_key.setdefault(write.key, []).append(write)
         self.bytes += write.size
@@ -209,7 +209,7 @@ class Queue:
     def _assign(
         self, unsafe: deque[QueuedWrite], unapplied: deque[QueuedWrite], unsent: deque[QueuedWrite], safe: int
     ) -> None:
-        """Set the contents and what follows from them. If a signal handler raises, nothing has changed."""
+        """Replace the three queues, their key index and their byte count, safely against signal handlers."""
         of_key: dict[Key | None, list[QueuedWrite]] = {}
         for write in chain(unapplied, unsent):
             of_key.setdefault(write.key, []).append(write)
@@ -218,7 +218,7 @@ class Queue:
         self.of_key, self.bytes, self.safe = of_key, size, safe
 
     def is_full(self) -> bool:
-        """Whether it is beyond its limit. One write is always possible."""
+        """Whether the queue exceeds `most_bytes`. A single write never does, however large it is."""
         return self.most_bytes is not None and self.bytes > self.most_bytes and len(self) > 1
 
     def shrink(self, is_cached: Callable[[Key], bool]) -> dict[int, int]:
@@ -246,7 +246,7 @@ class Queue:
         return self._drop(dropped)
 
     def _drop(self, dropped: Container[QueuedWrite]) -> dict[int, int]:
-        """Take unsent writes out.
+        """Remove the unsent writes in `dropped` from the queue, and count them as lost.
 
         The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
         it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
