@@ -1,6 +1,6 @@
-"""Shows how the traffic and the delays of writes grow with the number of nodes, from 10 to 1,000.
+"""Shows how the traffic and the delays of writes grow with the number of nodes, from 10 to 250.
 
-The figures are in `growth.json`, because a thousand nodes take minutes. `python -m sim.studies.growth` measures them
+The figures are in `growth.json`, because the large sizes take minutes. `python -m sim.studies.growth` measures them
 again.
 """
 
@@ -19,7 +19,7 @@ from sim.studies.traffic import measure
 
 __all__ = ["SIZES", "Cost", "copies", "delays", "links", "measured", "recorded"]
 
-SIZES = (10, 30, 100, 1_000)
+SIZES = (10, 30, 100, 250)
 """Numbers of nodes."""
 
 _FILE = Path(__file__).with_suffix(".json")
@@ -36,7 +36,7 @@ class Cost(NamedTuple):
 
 
 def measured(nodes: int) -> Cost:
-    """Measure one size. 100 nodes take half a minute of one processor."""
+    """Measure one size. 100 nodes take about two minutes of one processor."""
     figures = measure(nodes)
     return Cost(*(getattr(figures, name) for name in Cost._fields))
 

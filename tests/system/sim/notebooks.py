@@ -29,7 +29,7 @@ COVERS = {
     "find_one_difference": "The way to",
     "deleted_stays_deleted": "each node: crdtcache",
     "wrong_clocks": "each node: crdtcache",
-    "a_thousand_nodes": "Time until",
+    "hundreds_of_nodes": "Time until",
     "small_memories": "The keys of a full cache",
     "workers_take_over": "set-ups of a host",
     "your_topology": "Keys behind",

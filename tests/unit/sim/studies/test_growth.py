@@ -1,4 +1,4 @@
-"""The recorded figures of clusters of 10 to 1,000 nodes."""
+"""The recorded figures of clusters of 10 to 250 nodes."""
 
 from __future__ import annotations
 
