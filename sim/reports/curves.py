@@ -69,6 +69,8 @@ def curves(title: str, lines: Sequence[Curve], *, x: str, y: str, log: str = "")
     drawing.rect(LEFT, TOP + 16, right - LEFT, _HIGH, "panel")
     points = [point for line in lines for point in line.points]
     across = _Scale([a for a, _ in points], (LEFT, right), log="x" in log)
+    if "x" in log and (last := max(a for a, _ in points)) > across.ticks[-2]:
+        across.ticks[-1] = last  # on a longer axis, the lines that lead to the names would look like measurements
     up = _Scale([b for _, b in points], (bottom, TOP + 16), log="y" in log)
     for tick in across.ticks:
         drawing.line(across.at(tick), TOP + 16, across.at(tick), bottom, "grid")
