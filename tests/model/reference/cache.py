@@ -57,7 +57,8 @@ class Cache:
 
     def _fetched(self, key) -> Entry | None:
         if entry := self._present(key):
-            self._world.update(self._slot(key), evicted_for=entry.evicted_for - {self._caller})
+            own = {self._caller}
+            self._world.update(self._slot(key), evicted_for=entry.evicted_for - own, evicted_by=entry.evicted_by - own)
         return entry
 
     # ---- reading ----------------------------------------------------------------------------------------------------
@@ -107,7 +108,9 @@ class Cache:
         required, optional = [], [(key, ANY) for key in self._tag_keys()]
         for key in self._all_keys():
             if entry := self._present(key):
-                (optional if self._caller in entry.evicted_for else required).append((key, entry.value))
+                is_evicted = self._caller in entry.evicted_for
+                may_be_missing = is_evicted or (entry.evicted_by and self._world.may(Freedom.LIST_UPSTREAM))
+                (optional if may_be_missing else required).append((key, entry.value))
         return required, optional
 
     def items(self):
@@ -270,7 +273,7 @@ class Cache:
 
     def clear(self, local=False):
         if local:
-            self._world.evict(self._world.keys)
+            self._world.evict(self._world.keys, by=[self._caller])
         else:
             self.invalidate_tags(self._world.tags)
             for key in self._world.keys:
@@ -279,7 +282,7 @@ class Cache:
 
     def evict(self, key):
         """Its result is about one memory, which may also hold a value that has expired."""
-        self._world.evict([self._slot(key).key])
+        self._world.evict([self._slot(key).key], by=[self._caller])
         return not self._world.may(Freedom.EVICT_NOTHING)
 
     def check_expiry(self, key=None):
@@ -318,7 +321,7 @@ class Namespace(Cache):
 
     def clear(self, local=False):
         if local:
-            self._world.evict([self._slot(key).key for key in self._all_keys()])
+            self._world.evict([self._slot(key).key for key in self._all_keys()], by=[self._caller])
             return
         for slot in map(self._slot, self._all_keys()):
             self._world.remove(slot)

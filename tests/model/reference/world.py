@@ -20,6 +20,7 @@ class Freedom(Enum):
 
     MISS_EVICTED = "capacity.md: eviction is local, so a call that reads only memory may miss an evicted value"
     EVICT_NOTHING = "followers.md: `evict` concerns only this process, which need not have the value"
+    LIST_UPSTREAM = "followers.md: a follower lists the memory of its replica, which may be the other caller"
     COUNT_INVALIDATED = "tags.md: an invalidated value stays in memory, where `len` and `delete` count it"
     COUNT_GUARD = "regions.md: the guard of a regional key counts as a value"
     DELETE_IN_DOUBT = "cached.md: `writes` and `put` delete the key if this process cannot know the tags"
@@ -54,6 +55,7 @@ class Entry(NamedTuple):
     loaded: bool = False  # it is the result of a function
     outlived_renewal: bool = False  # one in the background, which stored nothing
     evicted_for: frozenset[str] = frozenset()  # the callers whose node may lack the value
+    evicted_by: frozenset[str] = frozenset()  # those that have evicted it themselves, and not fetched it since
 
 
 @dataclass
@@ -128,11 +130,11 @@ class World:
         finally:
             self.transaction, self.runs = of_caller
 
-    def evict(self, keys) -> None:
+    def evict(self, keys, by=()) -> None:
         """Every replica has a disk, so no value is lost."""
         for slot, entry in self.state.entries.items():
             if slot.key in keys and not entry.pinned:
-                self.update(slot, evicted_for=CALLERS)
+                self.update(slot, evicted_for=CALLERS, evicted_by=entry.evicted_by.union(by))
 
     def pass_time(self, seconds: float) -> None:
         state = self.state
