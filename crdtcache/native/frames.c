@@ -1,13 +1,19 @@
-/* Reads the frame that an idle link carries: one slice with one live write. `crdtcache.core.wire.frames` is the
- * reference, and takes all that is declined here. Cold Python code needs an eighth of a receiver's time for it.
+/* Reads the frame that a quiet link carries: one slice with one write, touch, increment, loaded value or delete.
+ * `crdtcache.core.wire.frames` is the reference, and takes all that is declined here. Cold Python code needs an eighth
+ * of a receiver's time for it.
  *
- *     [ms, [SLICE, origin, lo, hi, last, [clear mark], [], [key],
- *           [[origin], nil, stamp, expiry or nil, nil, nil, is packed, [value]], [], is for the gateway]]
+ *     [ms, [SLICE, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]]
+ *
+ *     columns: [[writer], nil, stamp, expiry or nil, touch or nil, state or nil, is packed, [value], [load time] if any]
+ *     touch:   [[0, stamp, toucher]]
+ *     span:    [0, first, latest, nil or [as of, stamp, writer]]
  */
 #include "input.h"
 
-enum { SLICE = 2, LIVE = 0 };
-enum { ARRAY = 0x90, NIL = 0xc0, YES = 0xc3, BYTES = 0xc4, UINT8 = 0xcc, UINT64 = 0xcf }; /* heads of MessagePack */
+enum { SLICE = 2, SLICE_FIELDS = 10, FLAGS = 3, COLUMNS = 8 };
+enum { LIVE = 0, DEAD = 2, COUNT = 4 };
+/* The heads of MessagePack. */
+enum { ARRAY = 0x90, NIL = 0xc0, NO = 0xc2, YES = 0xc3, BYTES = 0xc4, UINT8 = 0xcc, UINT64 = 0xcf };
 
 static bool read_unsigned(Input *input, uint64_t *number)
 {
@@ -16,9 +22,9 @@ static bool read_unsigned(Input *input, uint64_t *number)
     return *number < 0x80 || (UINT8 <= *number && *number <= UINT64 && read_number(input, 1 << (*number - UINT8), number));
 }
 
-static bool read_column(Input *input, uint64_t *number)
+static bool read_column(Input *input, int size, uint64_t *number)
 {
-    return skip(input, BYTES) && skip(input, 8) && read_number(input, 8, number);
+    return skip(input, BYTES) && skip(input, (uint8_t)size) && read_number(input, size, number);
 }
 
 /* A scalar, or a short tuple of them. The caller checks that it is a key. */
@@ -42,24 +48,91 @@ static PyObject *read_scalar(Input *input, PyObject *packed, Py_ssize_t longest)
     return value;
 }
 
+/* The value of a tombstone: None, or the earlier version that it has removed. */
+static PyObject *read_removed(Input *in, uint64_t stamp)
+{
+    uint64_t removed, writer;
+    if (!skip(in, NIL) || !skip(in, ARRAY + 1))
+        return NULL;
+    if (skip(in, NIL))
+        Py_RETURN_NONE;
+    bool is_valid = skip(in, ARRAY + 2) && read_unsigned(in, &removed) && read_unsigned(in, &writer) && writer != 0
+                    && removed < stamp;
+    return is_valid ? Py_BuildValue("KK", removed, writer) : NULL;
+}
+
+static bool read_touch(Input *in, uint64_t *touch, uint64_t *toucher)
+{
+    return skip(in, ARRAY + 1) && skip(in, ARRAY + 3) && skip(in, 0) && read_unsigned(in, touch)
+           && read_unsigned(in, toucher) && *toucher != 0;
+}
+
+/* The entry in the columns. Its stamp is also stored in `stamp`. */
+static PyObject *read_entry(Input *in, PyObject *packed, Py_ssize_t longest, uint64_t *stamp)
+{
+    uint64_t writer, expiry = 0, state = LIVE, load_time = 0;
+    bool has_load_time = skip(in, ARRAY + COLUMNS + 1);
+    if (!((has_load_time || skip(in, ARRAY + COLUMNS)) && skip(in, ARRAY + 1) && read_unsigned(in, &writer)
+          && writer != 0 && skip(in, NIL) && read_column(in, 8, stamp)))
+        return NULL;
+    uint64_t touch = *stamp, toucher = writer;
+    if (!((skip(in, NIL) || read_column(in, 8, &expiry)) && (skip(in, NIL) || read_touch(in, &touch, &toucher))
+          && (skip(in, NIL) || read_column(in, 1, &state)) && (state == LIVE || state == DEAD || state == COUNT)))
+        return NULL;
+    PyObject *value = state == DEAD ? read_removed(in, *stamp) : read_scalar(in, packed, longest), *entry = NULL;
+    if (value != NULL && (!has_load_time || (skip(in, ARRAY + 1) && read_unsigned(in, &load_time) && load_time < *stamp)))
+        entry = Py_BuildValue("KKKKKKKO", *stamp, writer, touch, toucher, expiry, *stamp - load_time, state, value);
+    Py_XDECREF(value);
+    return entry;
+}
+
+/* `ItemColumns.odd` of a slice of `origin` in (lo, hi], whose entry has the stamp `written`. */
+static PyObject *read_span(Input *in, uint64_t origin, uint64_t lo, uint64_t hi, uint64_t written)
+{
+    uint64_t first, latest, as_of, stamp, writer;
+    if (skip(in, ARRAY))
+        return lo < written && written <= hi ? PyDict_New() : NULL;
+    if (!(skip(in, ARRAY + 1) && skip(in, ARRAY + 4) && skip(in, 0) && read_unsigned(in, &first)
+          && read_unsigned(in, &latest) && lo < first && first <= latest && latest <= hi))
+        return NULL;
+    if (skip(in, NIL))
+        return Py_BuildValue("{i(KKO)}", 0, first, latest, Py_None);
+    bool is_valid = skip(in, ARRAY + 3) && read_unsigned(in, &as_of) && read_unsigned(in, &stamp)
+                    && read_unsigned(in, &writer) && writer != 0 && as_of <= stamp
+                    && (stamp < latest || (stamp == latest && writer == origin));
+    return is_valid ? Py_BuildValue("{i(KK(KKK))}", 0, first, latest, as_of, stamp, writer) : NULL;
+}
+
+static bool read_flags(Input *in, uint64_t count, PyObject **flags)
+{
+    for (uint64_t i = 0; i < count; i++) {
+        if (skip(in, YES))
+            flags[i] = Py_True;
+        else if (!skip(in, NO))
+            return false;
+    }
+    return true;
+}
+
 static PyObject *read_frame(Input *in, PyObject *packed, Py_ssize_t longest)
 {
-    uint64_t ms, origin, lo, hi, last, cleared_at, cleared_by, writer, stamp, expiry = 0;
-    bool is_usual = skip(in, ARRAY + 2) && read_unsigned(in, &ms);
-    bool is_for_gateway = is_usual && skip(in, ARRAY + 11);
-    is_usual = is_usual && (is_for_gateway || skip(in, ARRAY + 10)) && skip(in, SLICE) && read_unsigned(in, &origin)
-               && read_unsigned(in, &lo) && read_unsigned(in, &hi) && read_unsigned(in, &last) && skip(in, ARRAY + 2)
-               && read_unsigned(in, &cleared_at) && read_unsigned(in, &cleared_by) && skip(in, ARRAY) && skip(in, ARRAY + 1);
-    PyObject *key = is_usual ? read_key(in) : NULL;
-    is_usual = key != NULL && skip(in, ARRAY + 8) && skip(in, ARRAY + 1) && read_unsigned(in, &writer) && skip(in, NIL)
-               && read_column(in, &stamp) && (skip(in, NIL) || read_column(in, &expiry)) && skip(in, NIL) && skip(in, NIL)
-               && origin != 0 && writer == origin && lo < stamp && stamp <= hi && last <= hi;
-    PyObject *value = is_usual ? read_scalar(in, packed, longest) : NULL, *frame = NULL;
-    if (value != NULL && skip(in, ARRAY) && (!is_for_gateway || skip(in, YES)) && in->next == in->end)
-        frame = Py_BuildValue("K(KKKK(KK)())O(KKKKKKiO)O", ms, origin, lo, hi, last, cleared_at, cleared_by, key, stamp,
-                              origin, stamp, origin, expiry, stamp, LIVE, value, is_for_gateway ? Py_True : Py_False);
+    uint64_t ms, head, origin, lo, hi, last, cleared_at, cleared_by, stamp = 0;
+    if (!(skip(in, ARRAY + 2) && read_unsigned(in, &ms) && read_number(in, 1, &head) && ARRAY + SLICE_FIELDS <= head
+          && head <= ARRAY + SLICE_FIELDS + FLAGS && skip(in, SLICE) && read_unsigned(in, &origin) && origin != 0
+          && read_unsigned(in, &lo) && read_unsigned(in, &hi) && read_unsigned(in, &last) && last <= hi
+          && skip(in, ARRAY + 2) && read_unsigned(in, &cleared_at) && read_unsigned(in, &cleared_by) && skip(in, ARRAY)
+          && skip(in, ARRAY + 1)))
+        return NULL;
+    PyObject *key = read_key(in);
+    PyObject *entry = key != NULL ? read_entry(in, packed, longest, &stamp) : NULL;
+    PyObject *span = entry != NULL ? read_span(in, origin, lo, hi, stamp) : NULL;
+    PyObject *flags[FLAGS] = {Py_False, Py_False, Py_False}, *frame = NULL;
+    if (span != NULL && read_flags(in, head - ARRAY - SLICE_FIELDS, flags) && in->next == in->end)
+        frame = Py_BuildValue("K(KKKK(KK)())OOO(OOO)", ms, origin, lo, hi, last, cleared_at, cleared_by, key, entry,
+                              span, flags[0], flags[1], flags[2]);
     Py_XDECREF(key);
-    Py_XDECREF(value);
+    Py_XDECREF(entry);
+    Py_XDECREF(span);
     return frame;
 }
 

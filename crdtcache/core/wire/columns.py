@@ -39,10 +39,7 @@ def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
     if not entries:
         return (), None, b"", None, None, None, None, ()
     if len(entries) == 1:
-        stamp, origin, touch, toucher, end, begin, state, value = entries[0]
-        if stamp == touch == begin and origin == toucher and state < 255:
-            ends, marks = end.to_bytes(8) if end else None, state.to_bytes() if state else None
-            return (origin,), None, stamp.to_bytes(8), ends, None, marks, value.__class__ is Packed or None, (value,)
+        return _encode_one(entries[0])
     stamps, origins, touches, touchers, expires, begins, states, values = zip(*entries, strict=True)
     table = {origin: i for i, origin in enumerate(dict.fromkeys(origins))}
     makers = [table[origin] for origin in origins] if len(table) > 1 else None
@@ -61,6 +58,22 @@ def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
         True if kinds == {Packed} else packed,
         values,
         *(([stamp - begin for stamp, begin in zip(stamps, begins, strict=True)],) if begins != stamps else ()),
+    )
+
+
+def _encode_one(entry: Entry) -> tuple[object, ...]:
+    """The short form of `encode_entries` for a single entry, which is all that most frames of a quiet link carry."""
+    stamp, origin, touch, toucher, end, begin, state, value = entry
+    return (
+        (origin,),
+        None,
+        stamp.to_bytes(8),
+        end.to_bytes(8) if end else None,
+        ((0, touch, toucher),) if touch != stamp or toucher != origin else None,
+        min(state, 255).to_bytes() if state else None,
+        value.__class__ is Packed or None,
+        (value,),
+        *(((stamp - begin,),) if begin != stamp else ()),
     )
 
 

@@ -6,11 +6,13 @@ import msgpack
 import pytest
 
 from crdtcache import native
-from crdtcache.core.entry import Packed, live_entry
+from crdtcache.core.entry import COUNT, DEAD, LIVE, Packed, live_entry
 from crdtcache.core.wire import frames
 from crdtcache.core.wire.messages import Item, Slice
 
 pytestmark = pytest.mark.skipif(native.extension is None, reason="it needs the extension")
+
+ORIGIN = (1 << 64) - 9
 
 
 def changed_fields(field):
@@ -31,14 +33,19 @@ def decoded(data):
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "expires", "gateway"),
-    [("key", "t\u00e9xt", 1_000, True), (("user", 7, b"x"), Packed(b"packed"), 0, False), (-5, 0.5, 0, False)],
+    ("item", "flags"),
+    [
+        (Item(6, 6, None, "key", live_entry(6, ORIGIN, 1_000, "t\u00e9xt")), (True,)),
+        (Item(6, 6, None, ("user", 7, b"x"), live_entry(6, ORIGIN, 0, Packed(b"packed"))), ()),
+        (Item(6, 8, None, -5, live_entry(8, ORIGIN, 0, 0.5)), (False, True)),
+        (Item(6, 6, (2, 3, 9), "key", (3, 9, 6, ORIGIN, 1_000, 2, LIVE, None)), ()),
+        (Item(6, 6, (2, 6, ORIGIN), (b"count", "key", 1), (6, ORIGIN, 2, 9, 0, 2, COUNT, 4)), ()),
+        (Item(6, 6, None, "key", (6, ORIGIN, 6, ORIGIN, 0, 6, DEAD, (3, 9))), (False, True, True)),
+    ],
+    ids=["write", "packed", "overwrite", "touch", "increment", "delete"],
 )
-def test_with_any_field_or_byte_changed(monkeypatch, key, value, expires, gateway):
-    origin = (1 << 64) - 9
-    part = Slice(
-        origin, 5, 70_000, 6, (1, 300), (), [Item(6, 6, None, key, live_entry(6, origin, expires, value))], gateway
-    )
+def test_with_any_field_or_byte_changed(monkeypatch, item, flags):
+    part = Slice(ORIGIN, 5, 70_000, 6, (1, 300), (), [item], *flags)
     data = frames.frame(1_234, [frames.encode(part)])
     assert native.compiled.decode_one_write(data, Packed, 64) is not None
     assert frames.decode(data, frames.Limits(64, 64)) == (1_234, [part], 0)
