@@ -212,12 +212,15 @@ def merge(a: Entry, b: Entry) -> Entry:
     """
     if a[:2] != b[:2]:
         return a if beats(a, b) else b
-    if a == b and a[VALUE].__class__ is b[VALUE].__class__ is not float:  # 0.0 == -0.0, and their bytes differ
-        return a
-    ranks = _rank(a[STATE]), _rank(b[STATE])
-    if ranks[0] == ranks[1]:  # only then are the values hashed: they may be large
-        ranks = _content(a), _content(b)  # type: ignore[assignment]
-    content = a if ranks[0] >= ranks[1] else b
+    # Equal floats may still differ in their bytes, as 0.0 and -0.0 do.
+    if a[VALUE].__class__ is b[VALUE].__class__ is not float and a[STATE:] == b[STATE:]:
+        if a[TOUCH:STATE] == b[TOUCH:STATE]:
+            return a
+        content = a
+    elif _rank(a[STATE]) != _rank(b[STATE]):
+        content = a if _rank(a[STATE]) > _rank(b[STATE]) else b
+    else:  # only now are the values hashed: they may be large
+        content = max(a, b, key=_content)
     latest = max(a, b, key=_ending if content[STATE] == DEAD else _expiry_order)
     if latest is content or latest[TOUCH:STATE] == content[TOUCH:STATE]:
         return content
