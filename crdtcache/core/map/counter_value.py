@@ -17,6 +17,7 @@ up more, and its sum wins.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from crdtcache.core.clock import COUNTER_BITS
@@ -32,6 +33,7 @@ from crdtcache.core.entry import (
     STAMP,
     STATE,
     TOUCH,
+    TOUCHER,
     VALUE,
     Entry,
     Key,
@@ -41,6 +43,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.internal_keys import FOLDED, register_key
 
 _MOST: Final = 1 << 63
+_version, _expiry, _as_of = itemgetter(STAMP, ORIGIN), itemgetter(TOUCH, TOUCHER, EXPIRES), itemgetter(AS_OF)
 
 
 class Tally(NamedTuple):
@@ -66,15 +69,21 @@ class Tally(NamedTuple):
     def parts(self, now_ms: int) -> dict[Key, Entry]:
         """The entries that count at `now_ms`: the number that was set, if there is one, and registers."""
         since, number = self.last_removal(), self.number
-        ended, folded = max(since, self.last_expiry(since, now_ms)), self.folded(since)
+        folded, ended = self.folded(since), None
         found: dict[Key, Entry] = {}
-        if number is not None and number[STATE] in (LIVE, GHOST) and not cleared(number, self.mark):
+        is_set = number is not None and number[STATE] in (LIVE, GHOST) and not cleared(number, self.mark)
+        if number is not None and is_set and not 0 < number[EXPIRES] <= now_ms:
             found[self.key] = number
         for register, entry in self.registers.items():
             rests = entry[STAMP] <= folded and register[2] != FOLDED  # type: ignore[index]
-            if entry[STATE] == COUNT and not rests and not cleared(entry, since if entry[EXPIRES] else ended):
+            if entry[STATE] != COUNT or rests or 0 < entry[EXPIRES] <= now_ms:
+                continue
+            mark = since
+            if not entry[EXPIRES]:  # such a register ends with the expiry of another part
+                mark = ended = ended or max(since, self.last_expiry(since, now_ms))
+            if not cleared(entry, mark):
                 found[register] = entry
-        return {part: entry for part, entry in found.items() if not 0 < entry[EXPIRES] <= now_ms}
+        return found
 
     def last_removal(self) -> tuple[int, int]:
         """The last clear, delete or set of the key. Registers that were begun before it do not count."""
@@ -104,14 +113,11 @@ class Tally(NamedTuple):
 def sum_of(parts: Collection[Entry]) -> Entry:
     """The sum of `parts`, with the latest version among them, and the expiry of the counter."""
     registers = [entry for entry in parts if entry[STATE] == COUNT] or parts
-    stamp, origin = max([entry[:2] for entry in parts])
-    as_of = min([entry[AS_OF] for entry in registers])
-    return (stamp, origin, *max(parts, key=_rank)[TOUCH:AS_OF], as_of, LIVE, sum(map(amount, parts)))
-
-
-def _rank(entry: Entry) -> tuple[int, ...]:
-    """The top-ranked part sets the counter's expiry: the number that was set, else the latest with an expiry."""
-    return entry[STATE] != COUNT, entry[EXPIRES] > 0, *entry[TOUCH:AS_OF]
+    numbers = [entry for entry in parts if entry[STATE] != COUNT]
+    # The counter has the expiry of the number that was set, else the latest one that a register was given.
+    touch, toucher, expires = max(map(_expiry, numbers or [entry for entry in parts if entry[EXPIRES]] or parts))
+    stamp, origin = max(map(_version, parts))
+    return stamp, origin, touch, toucher, expires, min(map(_as_of, registers)), LIVE, sum(map(amount, parts))
 
 
 def with_later_expiry(entry: Entry, other: Entry) -> Entry:
