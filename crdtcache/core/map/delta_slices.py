@@ -19,6 +19,7 @@ account for an overwrite and still show the old value.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -88,10 +89,10 @@ def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
     stamps, keys, bases, sinces = lwwmap.log.records(origin)
     if len(stamps) > 1 and stamps[-2] <= lo < (stamp := stamps[-1]) and (key := keys[-1]) is not None:
         entry = lwwmap.table.entries.get(key, _ABSENT)  # the fast path for a single unsent record, as on a quiet link
-        current = entry[:2] == (stamp, origin) > context.clear_mark and entry[AS_OF] == stamp
+        current = entry[:2] == (stamp, origin) > context.clear_mark
         if (
             current
-            and stamp not in bases
+            and bases.get(stamp) == span_of(entry)[2]
             and stamp not in sinces
             and wire_size(entry[VALUE]) <= lwwmap.tuning.inline_bytes
         ):
@@ -224,7 +225,10 @@ def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | 
     gone: list[tuple[Key, int, int]] = []
     ended: list[Key] = []
     upto = origin, hi
-    taken, others = take_new(lwwmap, zip(items.keys, items.entries, strict=True), reading)
+    taken: list[Key] = []
+    others: Iterable[tuple[Key, Entry]] = zip(items.keys, items.entries, strict=True)
+    if not all(map(lwwmap.table.entries.__contains__, items.keys)):
+        taken, others = take_new(lwwmap, others, reading)
     firsts = {items.keys[index]: first for index, (first, _, _) in items.odd.items()}
     for key, entry in others:
         within = firsts.get(key, entry[STAMP]) <= hi
@@ -252,6 +256,11 @@ def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | 
 
 def _log(log: Log, part: Slice, items: ItemColumns, frontier: int, hi: int) -> int:
     """Log a slice's writes in `(frontier, hi]`, in their order. Returns the stamp of the last one."""
+    if len(items.keys) == 1 and not part.clears:  # the usual slice of a quiet link needs no sorting
+        first, latest, base = items.odd.get(0) or span_of(items.entries[0])
+        if frontier < first == latest <= hi:
+            log.append(part.origin, latest, items.keys[0], base)
+            return latest
     stamps = [entry[STAMP] for entry in items.entries]
     plain = stamps and not items.odd and not part.clears and frontier < stamps[0] and stamps[-1] <= hi
     if plain and [entry[AS_OF] for entry in items.entries] == stamps == sorted({*stamps}):  # nearly all slices
