@@ -5,6 +5,7 @@ from __future__ import annotations
 from crdtcache.core.entry import DEAD, STATE, expired_entry, live_entry
 from crdtcache.core.gc import origins
 from crdtcache.core.map import causal_context
+from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import Item, Slice
 from sim.engine.manual import MS, World
 
@@ -28,6 +29,25 @@ def test_a_write_of_a_new_origin_is_taken_although_the_context_is_full(monkeypat
     monkeypatch.setattr(causal_context, "MOST_SENT", 2)
     world.inject("b", "a", one_write(world))
     assert world.get("a", "k") == "v"
+
+
+def test_a_write_needs_only_the_timers_of_the_map_unless_it_shows_a_gap():
+    for lo, is_complete in ((0, True), (5, False)):
+        world, link = pair()
+        data = frame(world.reading("b").mono_ns // MS, [encode(one_write(world, lo))])
+        assert world["a"].receive(link.number, data, world.reading("a")) is is_complete
+        assert world.get("a", "k") == "v"
+
+
+def test_the_deadline_of_writes_includes_the_expiry_of_a_received_touch():
+    world, _ = pair()
+    world.put("b", "k", "v")
+    world.carry()
+    soon_ns = world.reading("a").mono_ns + 200 * MS
+    assert world["a"].deadline_of_writes() > soon_ns
+    assert world.touch("b", "k", 50)
+    world.carry()
+    assert world["a"].deadline_of_writes() <= soon_ns
 
 
 def test_a_running_session_learns_of_a_write_behind_a_gap():
