@@ -1038,7 +1038,10 @@ class Node(MutableMapping[K, V]):
             return value
         if is_current and timeout and (value := lookups.from_disk(key)) is not MISSING:
             return value
-        return block(lookups.fetch(key, default, Patience(seconds(timeout), seconds(timeout)), missed=is_current))
+        timeout_s = seconds(timeout)
+        if is_current and lookups.is_missing(key):
+            return default
+        return block(lookups.fetch(key, default, Patience(timeout_s, timeout_s), missed=is_current))
 
     @overload
     async def afetch(self, key: K, default: None = None, timeout: Seconds = 10.0) -> V | None: ...  # noqa: ASYNC109

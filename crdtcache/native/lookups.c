@@ -29,7 +29,8 @@ static PyObject *find_value(FastPath *fast, PyObject *key, bool is_use)
     if (record == NULL && fast->is_follower)
         return mirror_find(table, key, now_ms, is_use, true, &shared) ? shared.value : NULL;
     if (record == NULL || !record_is_shown(table, record)) {
-        bool is_miss = !fast->is_follower && is_plain_key(key, fast->longest_key)
+        bool is_known = !fast->is_follower || record->state == DEAD;
+        bool is_miss = is_known && is_plain_key(key, fast->longest_key)
                        && (PyDict_GET_SIZE(table->sums) == 0 || PyDict_Contains(table->sums, key) == 0);
         return is_miss ? Py_NewRef(fast->objects[MISSING]) : NULL;
     }

@@ -72,6 +72,11 @@ class Lookups:
         self._doubted_s = at_s
         return False
 
+    def is_missing(self, key: Any, *, strict: bool = False) -> bool:
+        """After a `get` that has missed: whether that answer is final, so that there is nothing to wait for."""
+        state, own = self._state, self._loads.forms.as_key(key)
+        return self.is_sure(strict=strict) and state.is_absent(own) and own not in state.table.sums
+
     def _gives_up(self, patience: Patience, end_s: float) -> bool:
         is_over = not self.is_sure(strict=patience.strict) and now() - self._outage_s >= patience.outage_s
         return now() >= end_s or (is_over and (patience.strict or self._roles.cluster.readiness().is_settled))
@@ -113,7 +118,7 @@ class Lookups:
     def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
         """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""
         state, own = self._state, self._loads.forms.as_key(key)
-        if missed and self.is_sure(strict=patience.strict) and state.is_absent(own) and own not in state.table.sums:
+        if missed and self.is_missing(own, strict=patience.strict):
             return default
         end_s = now() + max(patience.outage_s, patience.value_s)
         with Prefetch(state, [own], to_read=True) as prefetch:
