@@ -40,8 +40,8 @@ if TYPE_CHECKING:  # these import trio
 _BATCH_NS: Final = 1_000_000
 _BURST_S: Final = 0.005  # the loop's interval while lookups read the socket themselves
 _REVIEW_S: Final = 0.1  # the interval at which the conditions of `status()` are updated
-# The loop never sleeps longer, because a lookup may have consumed a frame that the loop must act on.
-_LONGEST_SLEEP_S: Final = 0.25
+_POLL_S: Final = 0.25  # the loop's longest sleep while its upstream is missing, late or not ready
+_IDLE_S: Final = 1.0  # its longest sleep otherwise, because `tick` must run that often
 _PATIENCE_S: Final = 0.8  # how long `close` waits for a silent upstream
 
 _log = logging.getLogger("crdtcache")
@@ -79,11 +79,12 @@ class FollowerDriver:
         self._wakeup: tuple[socket.socket, socket.socket] | None = None
         self._started, self._ended = threading.Event(), threading.Event()
         self._active = self._stopping = self._forked = False
+        self._is_troubled = True  # whether the last review found no valid lease
         self._sent_ns = self._lost_writes = 0
         self._pid = os.getpid()
         self._review_s = self._connected_s = now()
         connection.open()
-        source.wake = self._wake_loop
+        source.wake = connection.wake_loop = self._wake_loop
 
     @property
     def address(self) -> str:
@@ -274,7 +275,7 @@ class FollowerDriver:
         with suppress(Exception):  # there may be no memory left to log it
             self.conditions.note_failure(error)
             self._connection.detach("the follower has failed")
-        return _LONGEST_SLEEP_S
+        return _POLL_S
 
     def _release(self) -> None:
         self._source.close()
@@ -292,6 +293,7 @@ class FollowerDriver:
         connection, source = self._connection, self._source
         self.asleep = True
         connection.exchange()
+        connection.attachment.has_news = False  # the rest of this step acts on it
         if (found := source.poll()) is not None:
             connection.attach(found)
         if self._channel is not connection.channel or found is not None:
@@ -303,7 +305,8 @@ class FollowerDriver:
         facts = {"connected": channel is not None, "has_host_lock": source.has_host_lock, "orphaned": source.orphaned}
         if self._stopping or self._role.review_follower(int(at_s * 1e9), **facts):
             return
-        seconds = min(_LONGEST_SLEEP_S, source.due_s - at_s)
+        is_settled = self.has_started and not self._is_troubled and connection.attachment.is_settled()
+        seconds = min(_IDLE_S if is_settled else _POLL_S, source.due_s - at_s)
         if channel is not None:
             seconds = min(seconds, connection.keepalive_in())
             if channel.unsent or connection.has_readers():
@@ -341,7 +344,8 @@ class FollowerDriver:
         self._review_s = at_s + _REVIEW_S
         if connection.channel is not None:
             self._connected_s = at_s
-        if connection.is_current():
+        self._is_troubled = not connection.is_current()
+        if not self._is_troubled:
             conditions.end("host", "this node follows a replica again")
         elif connection.channel is not None and connection.is_silent():
             name = connection.attachment.upstream_name or "the replica"

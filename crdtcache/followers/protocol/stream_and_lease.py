@@ -22,6 +22,7 @@ from crdtcache.followers.protocol.messages import Broken, Identity, pack, unpack
 _MOST_KEYS: Final = 2_048  # the most keys in one DROP request
 _DROPS: Final = 256  # this many forgotten keys are reported without waiting for the next keepalive
 _LATE_NS: Final = 5_000 * MS  # a call is dropped this long after its caller's timeout
+_NEWS: Final = (messages.WELCOME, messages.PEERS, messages.HOST, messages.RETIRE, messages.DISMISS)
 
 
 class Attachment:
@@ -38,6 +39,7 @@ class Attachment:
         self.peers: list[Peer] = []
         self.host: dict[str, Any] = {}  # the status of the replica process, from its last HOST notice
         self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # the upstream's records, to be logged here
+        self.has_news = False  # whether a notice about the upstream or the cluster has come; the driver resets it
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
         self.retired: set[int] = set()  # the origins of upstreams that were about to leave
         self.welcomed = self.ready = self.authoritative = self.was_ready = self.retiring = self.dismissed = False
@@ -98,6 +100,11 @@ class Attachment:
     def is_silent(self, reading: Reading) -> bool:
         """Whether the upstream has sent nothing for `silent_ms`."""
         return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * MS
+
+    def is_settled(self) -> bool:
+        """Whether the upstream is ready and stays, and was heard after the last keepalive."""
+        pinged_ns = self._ping_ns - self.follower.tuning.keepalive_ms * MS
+        return self.ready and not self.retiring and self._heard_ns >= pinged_ns
 
     def leave(self) -> None:
         """N8: return the origin with the next frame, if every write is sent by then. Call `lost` after that."""
@@ -205,6 +212,7 @@ class Attachment:
         self._answers, self.was_ready = self._answers or answers, self.was_ready or ready
         for notice in notices:
             self._take(notice, reading)
+            self.has_news = self.has_news or notice[0] in _NEWS
         follower.calls.since_ns = reading.mono_ns if follower.calls.asked else NEVER
         follower.review_mirror()
 
