@@ -27,7 +27,9 @@ from crdtcache.process.wait import now
 
 T = TypeVar("T")
 
-_TAKEOVER_S: Final = 3.0  # by then, another replica has taken over from one that has ended
+# How long a follower without answers counts as reconnecting, and not yet as having a silent upstream. A new replica
+# takes over within this time.
+_TAKEOVER_S: Final = 3.0
 
 
 class FollowerView:
@@ -40,7 +42,7 @@ class FollowerView:
         self.follows_process = False
         self.connection, self.lock, self.clock = connection, connection.lock, connection.clock
         self._run, self._change = run, change
-        self._unsure_s: float | None = None  # since when it has had no current, ready upstream
+        self._unsure_s: float | None = None  # since when this follower has had no ready upstream that answers
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
@@ -123,7 +125,7 @@ class FollowerView:
     # ---- readiness ------------------------------------------------------------------------------------------------
 
     def _is_fresh(self) -> bool:
-        """Whether the upstream has answered since the last keepalive but one."""
+        """Whether the upstream has answered within the last one and a half keepalive intervals."""
         follower = self.connection.follower
         tuning = follower.tuning
         left_ms = follower.lease_ms - self.clock.reading().wall_ms
@@ -136,7 +138,7 @@ class FollowerView:
         return ready
 
     def _unsure_for(self) -> float:
-        """For how many seconds it has not been ready, counted from the first check that noticed it."""
+        """The seconds for which this follower has had no ready upstream, from the first check that noticed it."""
         since_s = self._unsure_s = self._unsure_s or now()  # a local copy, as another thread may reset the field
         return now() - since_s
 
@@ -172,11 +174,11 @@ class FollowerView:
         return Until(is_ready, ends, otherwise)
 
     def can_serve(self) -> bool:
-        """Whether it is ready, or was and still runs."""
+        """Whether this follower is ready, or was ready once and still runs. So losing the upstream fails no probe."""
         return self._is_ready() or (self.was_ready and self.connection.running)
 
     def readiness(self) -> Readiness:
-        """The state of the upstream, as far as it answers."""
+        """How far this follower's lookups can be trusted, by whether its upstream answers and is ready."""
         connection, attachment = self.connection, self.connection.attachment
         if not self._is_ready():
             with self.lock:  # under the lock, because a takeover sets these two at different moments
@@ -306,7 +308,7 @@ class _Asking(Generic[T]):
 
     @property
     def expects_reply(self) -> bool:
-        """Whether the upstream will probably send its result so far, when the time is over."""
+        """Whether to wait briefly past the timeout, at which a responsive upstream sends its partial result."""
         return self._next is None and not self._connection.is_stalled()
 
     def _is_futile(self) -> bool:

@@ -23,14 +23,15 @@ from crdtcache.process.steps import Poll, StepsTo
 from crdtcache.process.wait import now
 from crdtcache.runtime.roles import Roles
 
-_TAGS_S: Final = 10.0  # a write with tags waits as long as a `fetch` does by default
-_QUIET_S: Final = 5.0  # an unanswered call begins a new outage if the previous one was longer ago than this
+_TAGS_S: Final = 10.0  # how long a write with tags waits for a silent replica; the same as the default of `fetch`
+# If no call went unanswered for this long, the next one that does begins a new outage, and so waits its full timeout.
+_QUIET_S: Final = 5.0
 
 
 class Patience(NamedTuple):
-    """How long a lookup waits, in seconds. The whole call takes at most the longer of the first two."""
+    """How long a lookup waits, in seconds. The whole call takes at most the longer of `outage_s` and `value_s`."""
 
-    #: The wait for the end of an outage.
+    #: How long to wait while the node cannot tell whether a key is missing, as when its replica is silent.
     outage_s: float
     #: The wait for an evicted value, while the replica answers.
     value_s: float
@@ -41,7 +42,7 @@ class Patience(NamedTuple):
 
 
 class Lookups:
-    """The steps of the lookups of one node, and the state of its outage."""
+    """Runs the lookups that may wait, such as `fetch`, and tracks for how long the replica has not answered."""
 
     def __init__(self, state: State, loads: Loads, roles: Roles) -> None:
         self._state, self._loads, self._roles = state, loads, roles
@@ -65,7 +66,7 @@ class Lookups:
             self._doubted_s = -inf
             return True
         if not strict and readiness is Readiness.BOOTSTRAPPING and not cluster.can_serve():
-            return True  # the program has chosen not to wait until its node is ready
+            return True  # the program skipped `wait_ready`, so it accepts misses during the first bootstrap
         at_s = now()
         if at_s - self._doubted_s > _QUIET_S:
             self._outage_s = at_s - self._state.remote.silent_s()
@@ -84,7 +85,7 @@ class Lookups:
     def outlast(self, patience: Patience, end_s: float) -> StepsTo[bool]:
         """Wait for the end of an outage, if there is one. Returns False if the time is over first."""
         is_sure = partial(self.is_sure, strict=patience.strict)
-        while not is_sure():  # the replica may answer only for a moment
+        while not is_sure():  # check again after each wait, since the replica may have gone silent again
             if self._gives_up(patience, end_s):
                 return False
             with span("wait_ready", nested=True):
@@ -144,7 +145,8 @@ class Lookups:
         if disk is None or state.disabled or state.interrupts():
             return MISSING
         own = self._loads.forms.as_key(key)
-        if (entry := state.table.entries.get(own)) is None or entry[STATE] != GHOST:  # a plain miss has no span
+        # Only an evicted value can be on the disk. Return early, so that ordinary misses create no tracing span.
+        if (entry := state.table.entries.get(own)) is None or entry[STATE] != GHOST:
             return MISSING
         with span("fetch") as traced:
             value = self._loads.reader.peek(key) if disk.overflow.read_now(own) else MISSING
@@ -177,7 +179,8 @@ class Lookups:
                     yield self._until(lambda: not loads.is_fetching(key, far_s) or gives_up(), end_s - now())
                 yield prefetch
                 was_known = is_known() and not loads.is_fetching(key, far_s)
-                value = loads.mapping.peek(key, MISSING)  # it may also have come by itself a moment ago
+                # Look even if the fetch found nothing, since a write may have brought the value meanwhile.
+                value = loads.mapping.peek(key, MISSING)
                 if traced is not None:
                     traced.set_attribute("crdtcache.found", value is not MISSING)
             if value is not MISSING and (not self.is_behind() or (gives_up() and not patience.strict)):
