@@ -138,12 +138,12 @@ def expired_entry(entry: Entry) -> Entry:
 
 
 def version_of(entry: Entry) -> Version:
-    """The version of `entry`."""
+    """The stamp and origin of `entry`, which identify the write that made it."""
     return Version(entry[STAMP], entry[ORIGIN])
 
 
 def order_of(entry: Entry) -> Order:
-    """The order of `entry` among all entries of its key."""
+    """The sort key that decides between entries of one key: the greatest one wins a merge."""
     return entry[AS_OF], entry[STAMP], entry[ORIGIN]
 
 
@@ -228,7 +228,7 @@ def merge(a: Entry, b: Entry) -> Entry:
 
 
 def _rank(state: int) -> int:
-    """Orders two states of the same version."""
+    """The priority of a state when two copies of one version merge. A tombstone wins, and a ghost loses."""
     return 1 << 32 if state == DEAD else -1 if state == GHOST else state
 
 
@@ -245,7 +245,7 @@ def _ending(entry: Entry) -> tuple[int, int, int, int]:
 
 
 def _content(entry: Entry) -> tuple[int, int]:
-    """Orders two values of the same version and state."""
+    """The tie-breaker between copies with the same version and state, so that all replicas keep the same value."""
     state, value = entry[STATE], entry[VALUE]
     if state in (DEAD, GHOST):
         return value if value.__class__ is tuple else (0, 0) if value is None else value_hash(value)

@@ -29,7 +29,7 @@ from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import close_here, now
 from crdtcache.process.wait import Waiters, await_until
 
-if TYPE_CHECKING:  # these import trio
+if TYPE_CHECKING:  # imported only for annotations, because these modules would load trio
     import trio
 
     from crdtcache.network.client_port import ClientPorts
@@ -74,7 +74,8 @@ class FollowerDriver:
         self._on_end: Callable[[], object] = lambda: None
         self._connection, self._source, self._role, self._waiters = connection, source, role, waiters
         self._control, self._tick = control, tick
-        self._channel: FramedSocket | None = None  # the loop closes it when the connection has let go of it
+        # The socket in use; the loop closes it once `Connection` has detached it.
+        self._channel: FramedSocket | None = None
         self._calls: deque[Callable[[], object]] = deque()
         self._wakeup: tuple[socket.socket, socket.socket] | None = None
         self._started, self._ended = threading.Event(), threading.Event()
@@ -94,7 +95,7 @@ class FollowerDriver:
 
     @property
     def running(self) -> bool:
-        """Whether the loop runs."""
+        """Whether the thread of the connection loop has been started, and has not ended."""
         return self._active
 
     @property
@@ -139,8 +140,8 @@ class FollowerDriver:
         try:
             if self._wakeup is not None:
                 self._wakeup[1].send(b"!")
-        except OSError as error:  # it is full, so the loop wakes anyway; or the loop has ended
-            if error.errno is None:  # a signal handler has raised it
+        except OSError as error:  # the socket is full, so the loop wakes anyway; or the loop has ended
+            if error.errno is None:  # not a socket error: the application's signal handler has raised it
                 raise
 
     # ---- start and end --------------------------------------------------------------------------------------------
@@ -168,7 +169,7 @@ class FollowerDriver:
             self._release()
             raise RuntimeError(str(error)) from error
         try:
-            if self.clients is None:  # otherwise trio closes it, after the ports
+            if self.clients is None:  # with client ports, trio closes the follower, after those ports
                 at_exit(self._at_exit)
             if timeout is not None:
                 self._started.wait(min(timeout, self._source.start_s))
@@ -220,7 +221,7 @@ class FollowerDriver:
         return call and call.result
 
     def stop(self) -> None:
-        """End the loop. The cached entries stay."""
+        """End the connection loop at once. The node keeps its cached entries, and warns of unsent writes."""
         # Under the lock, or the loop could see the flag and detach first, which drops the entries.
         with self._connection.lock if self._active else nullcontext():
             self._stopping = True
@@ -270,7 +271,7 @@ class FollowerDriver:
     def failed(self, error: Exception) -> float:
         """Report a failure of the loop, and end the connection, whose state is unknown.
 
-        Returns the pause in seconds.
+        Returns the seconds for which the loop should pause before it tries again.
         """
         with suppress(Exception):  # there may be no memory left to log it
             self.conditions.note_failure(error)
@@ -339,7 +340,7 @@ class FollowerDriver:
                 close_here(channel.socket)
 
     def _review(self, at_s: float) -> None:
-        """Bring the conditions up to date."""
+        """Update the problems that `status()` reports, such as a missing or silent upstream, or lost writes."""
         connection, conditions, source = self._connection, self.conditions, self._source
         self._review_s = at_s + _REVIEW_S
         if connection.channel is not None:

@@ -41,7 +41,7 @@ _log = logging.getLogger("crdtcache")
 
 
 class Host(Protocol):
-    """The node whose replica is served."""
+    """The callbacks that the server needs from the node whose replica it serves."""
 
     def update_upstream(self) -> None:
         """Called under the lock, often: update `Upstream.ready` and `Upstream.address`."""
@@ -53,14 +53,14 @@ class Host(Protocol):
         """Called under the lock if `Upstream.listening` may have changed."""
 
     def changed(self, wake: Callable[[], None] | None) -> None:
-        """The replica may have something to send. If given, call `wake` once when a member has answered."""
+        """Wake the network after followers have changed the replica. Call `wake`, if given, when a member answers."""
 
 
 class Server:
     """Carries frames to and from `upstream`. `lock` is that of the node. `largest`: the greatest value in bytes."""
 
     def __init__(self, lock: AbstractContextManager[object], clock: TimeSource, host: Host, largest: int) -> None:
-        self.upstream: Upstream  # set before `start`; its `wake` is that of this object
+        self.upstream: Upstream  # the owner sets it before `start`, and gives it this server's `wake`
         self.limit = 4 * largest + 2 * FRAME_BYTES  # the largest frame; a character may take four bytes
         self._lock, self._clock, self._host = lock, clock, host
         self._channels: dict[int, FramedSocket] = {}
@@ -220,7 +220,7 @@ class Server:
         assert self._listener is not None
         try:
             connection, _ = self._listener.accept()
-        except OSError:  # it has gone again, or there are too many open files
+        except OSError:  # the follower has hung up already, or there are too many open files
             time.sleep(_BUSY_S[0])  # avoid a busy loop while the connection is still pending
             return
         if other_user(connection):

@@ -47,7 +47,7 @@ _version, _expiry, _as_of = itemgetter(STAMP, ORIGIN), itemgetter(TOUCH, TOUCHER
 
 
 class Tally(NamedTuple):
-    """All that the value of one counter depends on.
+    """The entries and the clear mark from which the value of one counter is computed.
 
     >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)
     >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(0, 0)).value(now_ms=0)[VALUE]
@@ -57,8 +57,8 @@ class Tally(NamedTuple):
     """
 
     key: Key
-    number: Entry | None  # the entry under the key itself
-    registers: Mapping[Key, Entry]  # by their own keys, dead ones included
+    number: Entry | None  # the entry under the counter's own key, such as a starting number from `set`
+    registers: Mapping[Key, Entry]  # the counter's registers by their internal keys, including dead ones
     mark: tuple[int, int]  # the version of the latest clear that concerns the key
 
     def value(self, now_ms: int) -> Entry | None:

@@ -56,10 +56,11 @@ _ABSENT = dead_entry(0, 0)
 class Applied(NamedTuple):
     """The result of applying a slice."""
 
-    contiguous: bool  # False: there was a gap before it
+    contiguous: bool  # whether the slice began at or below the frontier, so that no write is missing before it
     whole: bool  # every item was applied
     taken: list[Key]  # keys with a new entry
-    gone: list[tuple[Key, int, int]]  # versions to be answered GONE
+    # The offered versions that were already removed here; the sender is told so by GONE.
+    gone: list[tuple[Key, int, int]]
     ended: list[Key]  # keys of entries that were touched elsewhere, and had died here before that was known (D3)
     parked_until_ms: int  # the wall time at which the first parked item falls due; 0: no item was parked
     rejected: int  # the number of rejected items
@@ -73,7 +74,7 @@ class _Stretch:
     clears: list[int]  # the stamps of the clears among the records
     hi: int  # the stamp of the last record
     size: int  # the estimated bytes of the items
-    cut: bool  # the log has further records
+    cut: bool  # whether the size limit ended the stretch before the end of the log
     since: int  # the stamp of the earliest write that a record stands for
 
 
@@ -117,7 +118,7 @@ def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
 
 
 def is_bulky(entry: Entry) -> bool:
-    """Whether `entry` has a value that is worth leaving out."""
+    """Whether the value of `entry` is large enough that sending its version alone saves bandwidth."""
     return entry[STATE] == LIVE and wire_size(entry[VALUE]) > _SMALL
 
 

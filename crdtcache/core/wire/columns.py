@@ -28,7 +28,8 @@ _STAMP = itemgetter(STAMP)
 def encode_slice(part: Slice) -> tuple[object, ...]:
     """The fields of a slice. Flags that are false are left out at the end."""
     items = ItemColumns.of(part.items)
-    # Most items were written once. Then `first`, `latest` and the version have the same stamp, and nothing is sent.
+    # Only unusual items, such as a key that was written several times, need their stamps sent. For all others, the
+    # receiver takes `first` and `latest` from the entry's version.
     odd = [(i, *span) for i, span in items.odd.items()] if items.odd else ()
     flags = part[7 : 9 + part.near] if part.ack else (True,) if part.gateway else ()
     return *part[:6], items.keys, encode_entries(items.entries), odd, *flags
@@ -132,7 +133,7 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
 
 
 def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:
-    """The values, of which those that `packed` marks (True: all) are encoded. It checks before it copies."""
+    """Wrap in `Packed` each value that the column `packed` flags; True flags all. The column is checked first."""
     if packed is None:
         return values
     marks = b"\1" * len(values) if packed is True else packed
@@ -161,7 +162,7 @@ def _short(values: Sequence[Any], longest: int) -> bool:
 
 
 def decode_column(column: object, count: int) -> array[int]:
-    """The inverse of `encode_column`."""
+    """Decode `count` big-endian 64-bit numbers. Raises `FrameError` if `column` has another length or type."""
     if column.__class__ is not bytes or len(column) != 8 * count:
         raise FrameError(f"a column that is not {count} numbers")
     numbers = array("Q", column)
@@ -171,7 +172,7 @@ def decode_column(column: object, count: int) -> array[int]:
 
 
 def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
-    """A slice, from its type and its fields."""
+    """Build a `Slice` from the unpacked fields of its message. Raises `FrameError` if they are inconsistent."""
     _, origin, lo, hi, last, mark, clears, keys, columns, odd, *more = part
     origin, lo, hi = as_origin(origin), as_number(lo), as_number(hi)
     if lo > hi:

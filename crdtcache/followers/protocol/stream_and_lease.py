@@ -43,7 +43,7 @@ class Attachment:
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
         self.retired: set[int] = set()  # the origins of upstreams that were about to leave
         self.welcomed = self.ready = self.authoritative = self.was_ready = self.retiring = self.dismissed = False
-        self._requests: list[Sequence[object]] | None = None  # None: there is no connection
+        self._requests: list[Sequence[object]] | None = None  # the requests for the next frame; None while disconnected
         self._largest = self._number = 0
         self._answers = self._listens = self._leaves = False
         self._ping_ns = self._heard_ns = 0
@@ -98,7 +98,7 @@ class Attachment:
         return self.follower.lease_ms != NEVER
 
     def is_silent(self, reading: Reading) -> bool:
-        """Whether the upstream has sent nothing for `silent_ms`."""
+        """Whether the upstream has sent nothing for `tuning.silent_ms`, and so counts as stalled."""
         return reading.mono_ns - self._heard_ns > self.follower.tuning.silent_ms * MS
 
     def is_settled(self) -> bool:
@@ -107,7 +107,7 @@ class Attachment:
         return self.ready and not self.retiring and self._heard_ns >= pinged_ns
 
     def leave(self) -> None:
-        """N8: return the origin with the next frame, if every write is sent by then. Call `lost` after that."""
+        """N8: give the lent origin back with the next frame, if all writes are sent by then. Then call `lost`."""
         self._leaves = True
 
     def deadline(self) -> int:
@@ -185,7 +185,7 @@ class Attachment:
     # ---- receiving ------------------------------------------------------------------------------------------------
 
     def receive(self, frame: bytes, reading: Reading) -> None:
-        """Process one frame. Raises `Broken`."""
+        """Apply a frame from the upstream to the cache, the queue and the lease. Raises `Broken` if it is malformed."""
         try:
             self._receive(unpack(frame), reading)
         except (ValueError, TypeError, LookupError) as error:
@@ -296,7 +296,7 @@ class Attachment:
         return entry
 
     def _shown(self, key: Key, reported: Entry, reading: Reading) -> Entry:
-        """N1: the entry to show, given the upstream's.
+        """N1: combine the upstream's entry with the cached one and the queued writes, into what lookups should see.
 
         The upstream may have evicted a value, or collected a tombstone, that is still cached here.
         """
@@ -344,7 +344,7 @@ class Attachment:
         for write in writes[len(kept) :]:
             above = write.removed if write.removed <= limit else 0
             stamp = clock.issue(min(stamp_ms(write.stamp) + moved_ms, reading.wall_ms), above)
-            stamp = clock.last = stamp | write.stamp % STEP  # pinned or marked as before
+            stamp = clock.last = stamp | write.stamp % STEP  # keep the offset that marks a pin or tags
             entry = write.moved(follower.origin, stamp, moved_ms)
             if entry is not None and write.code == messages.TOUCH:
                 entry = (*versions.get(entry[:2], entry[:2]), *entry[2:])
