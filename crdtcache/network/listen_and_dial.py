@@ -154,7 +154,7 @@ class Listener:
                 if last:
                     if ours is None:
                         raise
-                    why = f"{taken}. If a crdtcache node has it, that node has another secret= or cluster="
+                    why = f"{taken}. If a crdtcache node has it, it is stalled or has another secret= or cluster="
                     raise PortTaken(why, taken.address) from None
                 ours = await self._is_ours(taken.address)
                 if ours or WORKER:
