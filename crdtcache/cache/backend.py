@@ -8,6 +8,7 @@ may lack keys, so the mapping first fetches those that it needs (`State.decide`)
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -70,6 +71,10 @@ class Backend(Protocol):
     def take_events(self) -> list[Event]: ...
 
 
+class KeyLock(AbstractContextManager[None, None], AbstractAsyncContextManager[None, None], Protocol):
+    """The type of a `crdtcache.Lock` in the layers that cannot import that class."""
+
+
 class NodeMapping(Protocol):
     """The public methods of `Node` that the layers below it call. They are documented there."""
 
@@ -118,6 +123,7 @@ class NodeMapping(Protocol):
     def setdefault(self, key: Any, default: Any, ttl: Any) -> Any: ...
     def incr(self, key: Any, delta: int, ttl: Any) -> int: ...
     def decr(self, key: Any, delta: int, ttl: Any) -> int: ...
+    def lock(self, name: Any, ttl: Any, *, timeout: Any) -> KeyLock: ...
     def touch(self, key: Any, ttl: Any) -> bool: ...
     def expire(self, key: Any, ttl: Any) -> bool: ...
     def pop(self, key: Any, default: Any) -> Any: ...

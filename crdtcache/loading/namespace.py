@@ -32,6 +32,7 @@ from itertools import islice
 from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
 from crdtcache.cache.arguments import several
+from crdtcache.cache.backend import KeyLock
 from crdtcache.cache.counter import Counter
 from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.long_keys import may_be_short
@@ -224,6 +225,12 @@ class Namespace(MutableMapping[K, V]):
         """As `add`, in trio or asyncio."""
         own, ttl = self.key(key), self._ttl_of_add(ttl, confirm, counter=counter)
         return await self._cache.mapping.aadd(own, value, ttl, confirm=confirm, timeout=timeout, counter=counter)
+
+    def lock(self, name: K, ttl: Seconds | None = 60.0, *, timeout: Seconds | None = None) -> KeyLock:
+        """As `Node.lock`. The lock is a key of the namespace, so `clear` frees it. A regional namespace refuses it."""
+        if self._loading.rule.home is not None:
+            raise ConfigError("a regional value cannot be a lock; use the node or an ordinary namespace for lock()")
+        return self._cache.mapping.lock(self.key(name), ttl, timeout=timeout)
 
     def _ttl_of_add(self, ttl: Seconds | Default | None, confirm: object, *, counter: bool) -> Seconds | Default | None:
         """The time to live of an `add`. Raises ValueError for options that a regional value cannot have."""

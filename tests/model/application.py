@@ -157,7 +157,7 @@ class Application:
 
     def try_lock(self, key, of_node=False):
         if of_node and hasattr(crdtcache, "Lock"):  # the machine also runs on release 0.4.0
-            with self.node.lock(f"{self.items.name}:{key}", ttl=min(SPANS), timeout=0):
+            with self.items.lock(str(key), ttl=min(SPANS), timeout=0):  # it calls `Node.lock`
                 return True
         lock = self.django.lock(f"{self.items.name}:{key}", timeout=min(SPANS), blocking=False)
         if is_free := lock.acquire():

@@ -297,6 +297,7 @@ class Namespace(Cache):
     def __init__(self, cache: Cache, name: str, options: Options, loader=None, *, sliding: bool = False) -> None:
         super().__init__(cache._world, cache._caller, cache._region)
         self.name, self._options, self._loader, self._sliding = name, options, loader, sliding
+        self._node = cache
         self._world.has_regional |= options.regional
 
     def _slot(self, key) -> Slot:
@@ -318,6 +319,11 @@ class Namespace(Cache):
     def counter(self):
         """Makes an object whose calls are those of the namespace. It is no call of the machine itself."""
         return partial(Counter, self)
+
+    @property
+    def lock(self):
+        """The machine takes locks through `Application.try_lock`."""
+        return lambda name, ttl, timeout: self._node.lock(full_key(self.name, name), ttl, timeout)
 
     def clear(self, local=False):
         if local:

@@ -7,7 +7,7 @@ import inspect
 
 import pytest
 
-from crdtcache import MISSING, ConfigError, Namespace, Node
+from crdtcache import MISSING, ConfigError, LockError, Namespace, Node
 from crdtcache.loading.namespace import RegionalNamespace, SetOptions
 from tests.node_clock import FakeClock
 
@@ -35,7 +35,7 @@ def test_the_calls_on_keys_are_found():
 
 
 @pytest.mark.parametrize("kind", [Namespace, RegionalNamespace])
-@pytest.mark.parametrize("name", calls_on_keys() + ON_ALL_KEYS)
+@pytest.mark.parametrize("name", [*calls_on_keys(), *ON_ALL_KEYS, "lock"])
 def test_the_signatures_are_equal(kind, name):
     own, nodes = parameters(kind, name), parameters(Node, name)
     if own and own[-1].annotation == "Unpack[SetOptions]":
@@ -106,3 +106,13 @@ def test_options_that_contradict_the_namespace_are_refused(cache):
     with pytest.raises(ConfigError, match="contradicts stale_ttl"):
         cache.namespace("s", ttl=60, sliding=True).get_or_set("a", 1, stale_ttl=5)
     assert len(cache) == 0
+
+
+def test_a_lock_is_the_nodes_lock_of_the_full_key_and_has_its_own_ttl(cache):
+    with cache.namespace("jobs", ttl="1d").lock("report"):
+        assert cache.ttl("jobs:report") == 60
+        with pytest.raises(LockError), cache.lock("jobs:report", timeout=0):
+            pass
+    assert "jobs:report" not in cache
+    with pytest.raises(ConfigError, match="regional value cannot be a lock"):
+        cache.namespace("pages", regional=True).lock("report")
