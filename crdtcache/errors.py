@@ -105,7 +105,7 @@ class ValueTooLarge(CrdtCacheError, ValueError):
     """Raised when a value is larger than the limit that the message names.
 
     The cache is unchanged, so the old value, if any, is still there. Store less under one key, or raise the limit. A
-    node with a lower limit passes the value on and does not keep it.
+    peer with a lower limit than the writer's raises nothing, and does not keep the value.
 
     >>> cache["a"] = "x" * 65_000_000
     Traceback (most recent call last):

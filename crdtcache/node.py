@@ -1,4 +1,4 @@
-"""Node: the cache as its users see it. Signatures, promises and examples; the work is in the folders.
+"""`Node`, the public class. This file has its signatures and documentation, and the subpackages do the work.
 
 The constructor opens nothing and starts nothing. A node that was never started is a cache of this process alone. After
 `start()` it is one replica of many, and local calls still never wait for the network. Only a follower waits, for a key
@@ -114,7 +114,7 @@ D = TypeVar("D")
 
 log = logging.getLogger("crdtcache")
 
-#: The default time that `close` has to hand the entries to a peer. It nearly always takes a few ms.
+#: The default limit on how long `close` waits for a peer to get all entries. It nearly always takes a few ms.
 CLOSE_S = 10.0
 #: Marks a `pop` without a default. MISSING cannot serve for that, because callers may pass it as the default.
 _REQUIRED = object()
@@ -143,8 +143,8 @@ class Node(MutableMapping[K, V]):
     - `path`: a folder in which the node stores its entries, so that they survive a restart. Changes are written twice a
       second, and no call waits for them. Of several processes with the same folder, the first one writes.
     - `durability`: with "safe", each call that changes something returns only when the change is on disk.
-    - `max_disk_bytes`: the disk space for values that are evicted from memory. `fetch`, cached functions and loaders
-      find them there.
+    - `max_disk_bytes`: the limit on the disk space for values that are evicted from memory. `fetch`, cached functions
+      and loaders find them there.
     - `overflow`: the URL of a Valkey or Redis of this region, which then keeps the evicted values in place of the disk.
 
     - `one_copy_per_host`: True lets the processes of this host, such as 48 workers, share one copy. One of them stores
@@ -152,18 +152,18 @@ class Node(MutableMapping[K, V]):
       ends, another process takes over. With "process", the copy is in a process of its own, which all workers follow.
     - `follow`: True to follow the nearest of `peers` instead, for short-lived jobs and functions. Such a node is ready
       at once, and has no port and no disk.
-    - `follower_max_bytes`: the size of a follower's own cache. By default 2 MB if it reads shared memory, else 8 MB, or
-      `max_bytes` with `follow=True`.
+    - `follower_max_bytes`: the limit of a follower's own cache. By default 2 MB if it reads shared memory, else 8 MB,
+      or `max_bytes` with `follow=True`.
 
-    - `maxsize`: the greatest number of values in memory.
-    - `max_bytes`: the greatest size in memory, index included. Sizes are bytes, or text such as "256MB".
+    - `maxsize`: the limit on the number of values in memory.
+    - `max_bytes`: the limit on their memory, index included. Sizes are bytes, or text such as "256MB".
     - `policy`: what is evicted at either limit. "lru" evicts the least recently used values. "sieve" also keeps what is
       used often when many other keys are used once.
-    - `max_value_bytes`: the largest value that this node stores.
+    - `max_value_bytes`: the limit on the size of one value. Writing a larger one raises `ValueTooLarge`.
     - `ttl`: the default time to live, as seconds, "1h30m" or a `timedelta`; None for ever.
     - `ttl_jitter`: the share by which a default or a loaded `ttl` is shortened at random. So entries that were written
       together do not expire together.
-    - `sweep_interval`: how late an expiry event may be.
+    - `sweep_interval`: the longest delay of an "expired" event. Lookups miss an expired entry at once.
 
     - `loader`: a function of a key. `[]` and `get_or_set(key)` call it for a missing key, `await aget_or_set(key)` also
       if it is async. It raises KeyError if there is no value.
@@ -184,7 +184,7 @@ class Node(MutableMapping[K, V]):
     - `resp`: where Redis clients may connect, such as "127.0.0.1:6379".
     - `http`: where web clients may connect, such as "127.0.0.1:2739" (`docs/http.md`).
     - `clock`: an object with a `reading()`, for tests.
-    - `tuning`: the numbers of the protocol.
+    - `tuning`: a `Tuning`, which changes the timeouts and limits of the protocol.
 
     Raises `ConfigError`, which names the wrong argument.
 
@@ -306,13 +306,15 @@ class Node(MutableMapping[K, V]):
     def from_url(cls, url: str, **overrides: Any) -> Self:
         """A node with arguments from a URL. `overrides` replace them. Raises `ConfigError`.
 
-        Parameters after the ? are arguments by name. A URL without a host is logged, because such a node calls no peer.
+        Parameters after the ? are arguments by name. A URL without a host causes a warning unless it has `listen=none`,
+        because such a node calls no peer.
 
         >>> Node.from_url("crdtcache://:secret@10.0.0.1,10.0.0.2:2738/shop?region=eu").cluster
         'shop'
         """
         arguments = {**from_url(url), **overrides}
-        if "peers" not in arguments and arguments.get("listen", "auto") is not None:  # perhaps from an unset variable
+        # The host may be missing because an environment variable was not set.
+        if "peers" not in arguments and arguments.get("listen", "auto") is not None:
             log.warning(
                 "the URL of a node names no host, so it calls no node; for a cache of one process add ?listen=none"
             )
@@ -388,7 +390,7 @@ class Node(MutableMapping[K, V]):
         return default if value is MISSING else value
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
-        """The values of those `keys` that are in memory.
+        """A dict of those `keys` that `get` finds, with their values. Missing keys are left out.
 
         >>> cache["a"] = 1
         >>> cache.get_many(["a", "b"])
@@ -416,7 +418,7 @@ class Node(MutableMapping[K, V]):
 
     @property
     def maxsize(self) -> int | None:
-        """The greatest number of values in this node's memory; None for no bound.
+        """The limit on the number of values in this node's memory; None if there is no limit.
 
         >>> Node(maxsize=500).maxsize
         500
@@ -433,7 +435,7 @@ class Node(MutableMapping[K, V]):
         return KeysView(self)
 
     def values(self) -> ValuesView[V]:
-        """A view of the values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
+        """A view of the values. Iteration skips keys that are removed meanwhile, and does not affect eviction.
 
         >>> cache["a"] = 1
         >>> list(cache.values())
@@ -442,7 +444,7 @@ class Node(MutableMapping[K, V]):
         return Values(self)
 
     def items(self) -> ItemsView[K, V]:
-        """A view of keys and values. Iteration leaves out keys that are removed meanwhile, and does not count as a use.
+        """A view of the items. Iteration skips keys that are removed meanwhile, and does not affect eviction.
 
         >>> cache["a"] = 1
         >>> dict(cache.items())
@@ -450,7 +452,8 @@ class Node(MutableMapping[K, V]):
         """
         return Items(self, self._reader.prefetched)
 
-    # Equal only to itself: nodes are put into sets, and a comparison item by item would not show one moment.
+    # A node is equal only to itself, unlike other mappings. It must be hashable, and its items may change during a
+    # comparison.
     __eq__ = object.__eq__
     __hash__ = object.__hash__
 
@@ -538,8 +541,9 @@ class Node(MutableMapping[K, V]):
     def set_many(
         self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Seconds | Default | None = DEFAULT
     ) -> Version | None:
-        """Store many values. All are checked before the first is written. Returns the last version, None if there are
-        no items.
+        """Store many values. Returns the version of the last write, or None if there are no items.
+
+        If a key or a value is invalid, the call raises and stores none of them.
 
         >>> version = cache.set_many({"a": 1, "b": 2}, ttl=60)
         >>> sorted(cache)
@@ -548,7 +552,7 @@ class Node(MutableMapping[K, V]):
         return self._writer.set_many(items, ttl)
 
     def update(self, items: Any = (), /, **named: V) -> None:
-        """Store many values, given as for `dict.update`. All are checked before the first is written.
+        """Store many values, given as for `dict.update`. If a key or a value is invalid, none is stored.
 
         >>> cache.update({"a": 1}, b=2)
         >>> sorted(cache)
@@ -563,7 +567,8 @@ class Node(MutableMapping[K, V]):
     def delete(self, key: K) -> bool:
         """Delete `key` on every node, also if it is missing here. Returns whether it was visible here.
 
-        It does not wait for an evicted value, so that counts as visible even if one of its tags was invalidated.
+        An evicted value counts as visible even if one of its tags was invalidated, because the call does not fetch the
+        value to check its tags.
 
         >>> cache["a"] = 1
         >>> cache.delete("a"), cache.delete("a")
@@ -578,7 +583,7 @@ class Node(MutableMapping[K, V]):
             raise KeyError(key)
 
     def delete_many(self, keys: Iterable[K]) -> int:
-        """Delete many keys. All are checked first. Returns how many were visible here.
+        """Delete many keys on every node, and return how many were visible here. If one is invalid, none is deleted.
 
         >>> cache.update(a=1, b=2)
         >>> cache.delete_many(["a", "b", "c"])
@@ -587,7 +592,10 @@ class Node(MutableMapping[K, V]):
         return self._writer.delete_many(keys)
 
     def evict(self, key: K) -> bool:
-        """Drop the value from this node's memory only. Returns whether there was one.
+        """Drop the value of `key` from this node's memory only. Returns whether a value was dropped.
+
+        The key is not deleted, so `fetch` can get the value back from the disk or another node. A replica does not drop
+        pinned values and counters.
 
         >>> cache["a"] = 1
         >>> cache.evict("a"), "a" in cache
@@ -596,7 +604,10 @@ class Node(MutableMapping[K, V]):
         return self._writer.evict(key)
 
     def clear(self, *, local: bool = False) -> None:
-        """Remove all entries on every node; with `local=True`, only from this node's memory.
+        """Delete all entries on every node.
+
+        With `local=True`, nothing is deleted. This node only evicts its values, as `evict` does: pinned values and
+        counters stay, and `fetch` can get the others back from the disk or another node.
 
         >>> cache["a"] = 1
         >>> cache.clear()
@@ -634,7 +645,7 @@ class Node(MutableMapping[K, V]):
         unreadable: dict[object, None] = {}
         while oldest := self._writer.oldest(unreadable):
             key = oldest[0]
-            if key not in self:  # other nodes can read it, and may keep it
+            if key not in self:  # unreadable here; it is not deleted, because other nodes may be able to read it
                 unreadable[key] = None
                 self.evict(key)
             elif (value := self.pop(key, MISSING)) is not MISSING:
@@ -674,10 +685,11 @@ class Node(MutableMapping[K, V]):
         """Add `delta` to a counter and return its new value. A missing one begins at 0 and expires after `ttl`.
 
         Increments of all nodes add up, also those that were made at the same time or during a network split. The result
-        has those that have arrived here. Later calls do not change the `ttl`. A number that was set is continued:
-        `cache["hits"] = 5`. `get` shows the sum, and `delete` removes what was counted until then.
+        includes only those that have arrived here. Later calls do not change the `ttl`. After `cache["hits"] = 5`,
+        counting continues from 5. `get` shows the sum, and `delete` removes what was counted until then.
 
-        Counters go last when memory is full. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
+        Counters are not evicted. They are deleted to make room only if they take half of a full memory. Raises
+        `CounterError` if `key` holds no whole number, or if the sum would not fit into 64 bits.
 
         >>> cache.incr("hits", ttl="1m"), cache.incr("hits", 5), cache["hits"]
         (1, 6, 6)
@@ -713,7 +725,9 @@ class Node(MutableMapping[K, V]):
         return self.touch(key, ttl)
 
     def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
-        """Renew the time to live from now on; the node's `ttl=` if left out. Returns whether `key` was visible here.
+        """Let `key` expire `ttl` from now, on every node. Returns whether it was visible here.
+
+        `ttl` is the node's `ttl=` if left out, and None for never. The value stays the same.
 
         >>> cache["session"] = "abc"
         >>> cache.touch("session", "30m") and 1700 < cache.ttl("session") <= 1800
@@ -722,9 +736,11 @@ class Node(MutableMapping[K, V]):
         return self._writer.touch(key, ttl)
 
     def check_expiry(self, key: K | None = None) -> list[K]:
-        """Expire the entries that are due, run the handlers and return the keys. With `key`, return that one only.
+        """Expire all entries whose time has passed, queue their events for the handlers, and return their keys.
 
-        A running node does this by itself every `sweep_interval`.
+        `key` only filters the result, which is then `[key]` or an empty list.
+
+        A running node expires entries by itself, every `sweep_interval`.
 
         >>> version = cache.set("a", 1, ttl=0.001)
         >>> import time; time.sleep(0.01)
@@ -734,10 +750,11 @@ class Node(MutableMapping[K, V]):
         return self._writer.check_expiry(key)
 
     def disabled(self) -> AbstractContextManager[None]:
-        """Find nothing and store nothing while the `with` lasts, in every thread. Entries stay in memory.
+        """Make this node's lookups miss and its changes do nothing during the `with` block, in every thread.
 
-        Cached functions and loaders run at each call. Peers' writes go on arriving. For tests, and to find out whether
-        the cache causes a problem.
+        Deletes and invalidations are ignored too. Cached functions and loaders run at each call. Existing entries stay
+        in memory, and the writes of peers still arrive. Use it in tests, or to find out whether the cache causes a
+        problem.
 
         >>> cache["a"] = 1
         >>> with cache.disabled():
@@ -753,8 +770,8 @@ class Node(MutableMapping[K, V]):
     def start(self, timeout: Seconds = 5.0) -> Self:
         """Start the node in a thread of its own, and return it as soon as it listens. It never waits for a peer.
 
-        May be called inside an event loop, twice, and after `close()`. Raises `ConfigError` if it cannot listen within
-        `timeout`, or if it needs a `secret=`; then nothing was started.
+        It may be called inside an event loop, on a running node, and after `close()`. Raises `ConfigError` if it cannot
+        listen within `timeout`, or if it needs a `secret=`; then nothing was started.
 
         >>> node = Node(listen="127.0.0.1:0").start()
         >>> node.running
@@ -789,11 +806,12 @@ class Node(MutableMapping[K, V]):
         inside = self._lifecycle.inside
         if not inside:
             refuse_loop("close()", "await node.aclose()")
-        if self._state.interrupts():  # the network thread needs the lock that the change holds
+        # Closing now would deadlock: the network thread needs the lock that the interrupted change holds.
+        if self._state.interrupts():
             self._state.postponed.add(partial(self.close, timeout))
             return
         if inside:  # the network thread cannot wait for its own end
-            with suppress(RuntimeError):  # no thread: the node is closed when the process ends
+            with suppress(RuntimeError):  # if no thread can start, the node is closed when the process ends
                 threading.Thread(target=self.close, args=(timeout,), name="crdtcache close", daemon=False).start()
             return
         with self._ending_watches(seconds(timeout)):
@@ -817,12 +835,12 @@ class Node(MutableMapping[K, V]):
     def _ending_watches(self, handlers_s: float = 0.0) -> Iterator[None]:
         """After the block, end the watches and the handlers' thread.
 
-        The wait for that thread ends `handlers_s` seconds after the block began.
+        The wait for that thread ends at the latest `handlers_s` seconds after the block began.
         """
         end = time.monotonic() + handlers_s
         try:
             yield
-        finally:  # a thread that still iterates would keep the process from ending
+        finally:  # a thread that still iterates over a watch would keep the process from ending
             self._state.subscriptions.end()
             self._state.subscriptions.thread.close(max(0.0, end - time.monotonic()))
             self._lifecycle.cancel_first_use()
@@ -883,9 +901,9 @@ class Node(MutableMapping[K, V]):
         - `coverage`: the share of a peer's entries that is enough during the bootstrap, from 0 to 1. The most recently
           used entries come first.
 
-        Raises `JoinRefused` if all `peers=` refuse this node, because of another `cluster=` or `secret=`; at the end of
-        the time one refusal is enough if no ready member is connected. Raises `WouldBlock` inside an event loop: use
-        `await node.aready()` there.
+        Raises `JoinRefused` if all `peers=` refuse this node, because of another `cluster=` or `secret=`. It also does
+        so after `timeout`, if at least one has refused and no ready member is connected. Raises `WouldBlock` inside an
+        event loop: use `await node.aready()` there.
 
         >>> cache.wait_ready(timeout=5)
         True
@@ -927,8 +945,9 @@ class Node(MutableMapping[K, V]):
         True
         """
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
-        conditions |= {"pin": True} if pin else {}  # a subclass may override `set` without it
-        tags = list(tags) if isinstance(tags, Iterator) else tags  # they are read twice
+        # Pass `pin` only if it is set, because a subclass's `set` may lack that parameter.
+        conditions |= {"pin": True} if pin else {}
+        tags = list(tags) if isinstance(tags, Iterator) else tags  # an iterator could not be read twice
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
         reads = [*self._assembly.forms.guards(key, tags), *[key] * (if_absent or if_present or keep_ttl)]
 
@@ -970,7 +989,8 @@ class Node(MutableMapping[K, V]):
         The entry is pinned, as by `set(..., pin=True)`, while pins have room. Raises `WouldBlock` inside an event loop:
         use `await node.aadd(...)` there.
 
-        `counter`: the value is the first increment of a counter (`incr`). If there are several winners, all count.
+        With `counter=True`, `value` is stored as the first increment of a counter (`incr`). If the calls of several
+        nodes succeed, their values add up.
 
         >>> cache.add("lock", "web-1", ttl=30, confirm="region"), cache.add("lock", "web-2", ttl=30, confirm="region")
         (True, False)
@@ -1000,7 +1020,8 @@ class Node(MutableMapping[K, V]):
     def lock(self, name: K, ttl: Seconds | None = 60.0, *, timeout: Seconds | None = None) -> Lock:
         """A lock between the threads, tasks and processes of this region, for `with` and `async with`.
 
-        It is a confirmed `add` of the key `name`. So each side of a split has a holder, as has each region.
+        It is a confirmed `add` of the key `name`. So each region can have a holder at the same time, and so can each
+        side of a network split.
 
         - `ttl`: when the lock ends by itself, in case its holder dies. It must be longer than the work.
         - `timeout`: how long to try before `LockError` is raised; 0 for one attempt, None for ever.
@@ -1133,8 +1154,8 @@ class Node(MutableMapping[K, V]):
         Keys that are not text become tuples: `users[42]` is `cache["user", 42]`. `regional` and `source_lag` are as in
         `cached`. The values of a regional namespace are read and written only through it, and it has no counters.
 
-        With `sliding`, each read through the namespace lets its entry live for at least `ttl` more, and at most a 30th
-        longer. Only one read in that 30th writes.
+        With `sliding`, each read through the namespace keeps its entry for at least another `ttl`. An extension adds a
+        30th of `ttl` as a margin, so further reads within that time cause no write.
 
         >>> users = cache.namespace("user", ttl="1h")
         >>> users["42"] = "Ada"
@@ -1312,8 +1333,9 @@ class Node(MutableMapping[K, V]):
 
         A target is a cached function, a template such as "user:{user_id}", or a function of the same arguments. The
         parameters of a cached function are found by name among those of the decorated one. Raises `ConfigError` if one
-        is missing there. If that one has a default, the results for all its values are deleted. `tags`: templates of
-        tags to invalidate. `keep_stale`: as in `invalidate_tags`. Inside a transaction all is repeated when that ends.
+        is missing there. A missing parameter with a default is allowed, and the results for all its values are then
+        deleted. `tags`: templates of tags to invalidate. `keep_stale`: as in `invalidate_tags`. Inside a transaction
+        the invalidations are made at once, and again when it ends.
 
         >>> cache["user:42"] = "Ada"
         >>> @cache.invalidates("user:{user_id}")
@@ -1362,7 +1384,9 @@ class Node(MutableMapping[K, V]):
         add_tags(self._loads, flattened(tags))
 
     def deferred(self) -> Deferred:
-        """A `with` block around a transaction that crdtcache does not see by itself. It commits unless it raises.
+        """A `with` block to put around a database transaction that crdtcache does not detect by itself.
+
+        The transaction counts as committed if the block ends normally, and as rolled back if it raises.
 
         Invalidations inside it are repeated at its end. Results of `writes` are stored only after a commit, and results
         of loads are not stored. This holds for all nodes of the process. `set` and `delete` act at once, as always.
@@ -1403,7 +1427,7 @@ class Node(MutableMapping[K, V]):
         return self._state.subscriptions.subscribe(kinds, prefix, call, scope)
 
     def wait_handled(self, timeout: Seconds | None = 5.0) -> bool:
-        """Wait until the handlers have run for everything that has changed here until now: for tests, above all.
+        """Wait until the handlers have run for all changes on this node so far. It is mainly for tests.
 
         Returns whether they ended within `timeout`; None waits for ever. Raises `WouldBlock` in a handler, and inside
         an event loop: use `await node.ahandled()` there.
@@ -1415,7 +1439,7 @@ class Node(MutableMapping[K, V]):
         (True, ['a'])
         """
         refuse_loop("wait_handled()", "await node.ahandled()")
-        self._state.rpc("sync")  # the events of a follower come from its upstream
+        self._state.rpc("sync")  # a follower first waits until its upstream has sent the pending events
         thread = self._state.subscriptions.thread
         return wait_until(thread.caught_up(), seconds(timeout), waiters=thread.waiters)
 
@@ -1443,7 +1467,7 @@ class Node(MutableMapping[K, V]):
 
     @property
     def name(self) -> str:
-        """The name of this node, for people.
+        """The name of this node, as logs and `status()` show it.
 
         >>> Node(name="web-1").name
         'web-1'
@@ -1500,7 +1524,9 @@ class Node(MutableMapping[K, V]):
         return regions_of(self._assembly.settings.region, self.peers)
 
     def repair(self, peer: str | None = None, timeout: Seconds = 30.0) -> RepairReport:
-        """Compare with `peer` (a name; None: all that are connected) and exchange the differences.
+        """Compare this node's entries with those of a peer, and exchange the ones that differ.
+
+        `peer` is the name of a connected node, or None for all of them.
 
         Nodes do this by themselves. Call it to be sure, for example after an incident. Returns a report after at most
         `timeout`. Network failures do not raise. Raises ValueError if `peer` is not connected, and `WouldBlock` inside
@@ -1531,8 +1557,8 @@ class Node(MutableMapping[K, V]):
         most `timeout`, with `why` if it is not `ok`. Network failures do not raise. Raises ValueError for another `to`
         and for text that is no version, and `WouldBlock` inside an event loop: use `await node.areplicated()` there.
 
-        `skip_stalled`: for waits in requests. A node that has let such a wait time out is not awaited until it answers
-        again. So a stalled process delays one request, not all.
+        `skip_stalled`: do not wait for a node that has let an earlier such wait time out, until it answers again. So a
+        stalled process delays one request, not all.
 
         >>> cache["a"] = 1
         >>> cache.wait_replicated(to="one", timeout=1).why
@@ -1584,7 +1610,7 @@ class Node(MutableMapping[K, V]):
         return await self._waiting.await_(seen, timeout, "wait_seen")
 
     def digest(self) -> int:
-        """64 bits over all visible entries. Nodes of a cluster with equal digests store equal entries.
+        """A 64-bit hash of all visible entries. Nodes of a cluster with equal digests store equal entries.
 
         >>> before = cache.digest()
         >>> cache["a"] = 1
@@ -1607,8 +1633,7 @@ class Node(MutableMapping[K, V]):
         return Inspector(self._state, self._loads, assembly.settings, lambda: assembly.roles.cluster).inspect(key)
 
     def stats(self) -> dict[str, int]:
-        """Counters since the constructor, and current sizes. Hits of several threads at once may be missing from the
-        count.
+        """Counts since the node was created, and current sizes. Concurrent hits of threads may be undercounted.
 
         >>> cache["a"] = 1
         >>> cache.stats()["writes"], cache.stats()["live"]
@@ -1628,7 +1653,7 @@ class Node(MutableMapping[K, V]):
         return self._reader.hot_keys.top(limit)
 
     def conflicts(self) -> list[Conflict]:
-        """The latest concurrent writes of which one was lost, the latest first: at most 20.
+        """The last 20 or fewer cases in which two nodes wrote a key concurrently and one write lost, newest first.
 
         One of the two nodes that wrote notes a conflict, and `stats()["overwritten"]` counts them. After a split, the
         winning write may replace the other one before that was sent again. Then the conflict is not noted.

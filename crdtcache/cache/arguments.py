@@ -197,5 +197,5 @@ class ArgumentConverter:
         return now_ms + span
 
     def jitter_ms(self, span: int) -> int:
-        """How much earlier than `span` an entry expires. So entries written together do not all expire together."""
+        """The random ms by which a TTL of `span` ms is shortened, so that entries do not all expire together."""
         return int(span * self.ttl_jitter * rng.random()) if self.ttl_jitter else 0

@@ -27,9 +27,10 @@ _IDLE_S = 1.0
 _SLOW_S = 1.0
 #: How long `status()` reports dropped events after the last drop.
 _SHOWN_S = 60.0
-#: How long an exiting process waits for its queued events to be handled.
+#: The longest time that an exiting process waits for its queued events to be handled.
 _LAST_S = 1.0
-#: The longest chain of handlers that each cause an event for the next. It stops endless loops.
+#: The limit on a chain of handlers that each cause an event for the next. Later events are dropped, which stops endless
+#: loops.
 _MOST_ROUNDS = 100
 
 log = logging.getLogger("crdtcache")
@@ -47,7 +48,7 @@ class HandlerThread:
     def reset(self) -> None:
         """Begin without a thread and without events: in a forked child, which has neither of its parent's."""
         self.waiters = Waiters()  # the callers of `caught_up`
-        self.asleep = False  # events wait, and no thread is there for them
+        self.asleep = False  # True if calls are queued and `wake` must still start a thread for them
         #: The queued calls; None asks the thread to end. A `SimpleQueue` is safe to use in a finalizer.
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._starting = threading.RLock()

@@ -19,8 +19,9 @@ CHANGES = ("set", "deleted", "expired", "evicted", "overwritten")
 KINDS = (*CHANGES, "peer_up", "peer_down", "peer_gone", "lost")
 """Every kind that `on` knows, see `Event`."""
 Scope: TypeAlias = Literal["every", "one"]
-_EVENT_BYTES = 300  # without its values
-LOCAL_KINDS = ("evicted", "overwritten", "lost")  # only one node reports these, so there is no choice of a node
+_EVENT_BYTES = 300  # the estimated memory of an event, without its values
+# Only one node sees each of these events, so it handles them even with `scope="one"`.
+LOCAL_KINDS = ("evicted", "overwritten", "lost")
 
 
 class Event:

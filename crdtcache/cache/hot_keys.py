@@ -56,7 +56,7 @@ class HotKeys:
 
     def note(self, key: object, *, hit: bool) -> int:
         """A lookup of `key` is in the sample. Returns the number of lookups until the next one."""
-        self._counts[key] = self._counts.get(key, 0) + self.mean_gap  # two threads may count one sample less
+        self._counts[key] = self._counts.get(key, 0) + self.mean_gap  # a race between threads may lose a sample
         (self._hits if hit else self._misses).pending[key] += self.mean_gap
         self._total += self.mean_gap
         self._samples += 1

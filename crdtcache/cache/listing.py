@@ -24,8 +24,8 @@ T = TypeVar("T")
 _Steps: TypeAlias = Generator[None, None, T]
 
 # The limits of one step, which then takes a few ms.
-_SCANNED: Final = 16_384  # keys
-_OPENED_BYTES: Final = 8_000_000  # of values with tags
+_SCANNED: Final = 16_384  # the most keys that a step scans
+_OPENED_BYTES: Final = 8_000_000  # the most bytes of tagged values that a step opens
 #: The fixed cost of opening a value, expressed as bytes that count towards `_OPENED_BYTES`.
 _OPENING_BYTES: Final = 4_000
 

@@ -59,7 +59,7 @@ class Postponed:
         return bool(self.calls)
 
     def reset(self) -> None:
-        """In a forked child: forget the thread that made the calls. The calls themselves are still to be made."""
+        """In a forked child: forget that a thread of the parent was making the calls. They stay queued."""
         self._catching_up = False
 
     def add(self, call: Callable[[], object]) -> None:

@@ -30,8 +30,8 @@ from crdtcache.core.events import Change
 from crdtcache.core.events import Event as Outcome
 from crdtcache.errors import ArgumentTypeError, ConfigError
 
-_MOST_WAITING = 10_000  # events for each handler
-_MOST_BYTES = 16_000_000  # of values in one buffer
+_MOST_WAITING = 10_000  # the limit on the events that wait for one handler; beyond it, the oldest are dropped
+_MOST_BYTES = 16_000_000  # the limit on the size of the events in one buffer
 
 
 class Buffer:
@@ -111,7 +111,7 @@ class Subscription:
         self.renew()
         self._handlers: tuple[Handler, ...] = ()
         self.once = once
-        self.number = 0  # in the order of the subscriptions
+        self.number = 0  # subscriptions get each event in the order of these numbers
         #: Called with each event, under the lock of the node
         self.receive: Callable[[Event], object] = self._queue
         self.at_end: Callable[[], object] | None = None  # called when the node is closed
@@ -245,7 +245,7 @@ class Subscriptions:
         decode: Callable[[Packed, Key | None], object],
     ) -> None:
         self.thread = HandlerThread()
-        self.failed = 0  # handlers that raised
+        self.failed = 0  # how many calls of handlers have raised an exception
         self._lock = lock
         self._changed = changed
         self._decode = decode

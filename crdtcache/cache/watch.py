@@ -95,7 +95,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         if event is None:
             self._subscription.use()
             self._wakers.append(wake)
-            event = self._buffer.take()  # one that came before `wake` was there
+            event = self._buffer.take()  # check again, because an event may have come before `wake` was registered
             if event is not None:
                 self._forget(wake)
         return event
@@ -127,7 +127,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
                 self._forget(wake)
 
     def _wait(self, came: SimpleQueue[None]) -> None:
-        """Wait for an event or the end. A process that ends waits for its threads, and closes its nodes only then."""
+        """Wait for an event. Close the watch if the main thread has ended, or this thread would block the exit."""
         while threading.main_thread().is_alive():
             with suppress(Empty):
                 came.get(timeout=_POLL_S)

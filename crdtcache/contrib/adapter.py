@@ -29,9 +29,10 @@ __all__ = ["WAIT_S", "Adapter", "Uncacheable", "may_pickle", "pickles_of", "time
 T = TypeVar("T")
 
 WAIT_S: Final = 1.0
-"""The longest wait for the region. As a rule its processes answer within a millisecond."""
+"""The default limit on a wait for the region to confirm a write. Its processes usually answer within a ms."""
 
-_FOR_EVER_S: Final = MAX_MS / 2_000  # a longer timeout might end beyond the last moment that an entry can name
+# Longer timeouts count as never expiring, because their end might exceed `MAX_MS`.
+_FOR_EVER_S: Final = MAX_MS / 2_000
 
 
 class Uncacheable(EncodeError):
@@ -182,7 +183,8 @@ class Adapter:
                     raise
         total = value + delta
         _, tags = assembly_of(node).loads.loaded_with(key)
-        with self._signing():  # the condition keeps an invalidation that has come since `value` was read
+        # `if_present` prevents the write if a tag was invalidated since `value` was read.
+        with self._signing():
             node.set(key, total, ttl, keep_ttl=True, if_present=bool(tags), tags=tags)
         return total
 
@@ -191,7 +193,7 @@ class Adapter:
         return None if self._wait_s is None or leave_to_request(self._first_use.node(), self._wait_s) else self._wait_s
 
     def _wait(self) -> None:
-        """Wait until the processes of the region show all writes of this one."""
+        """Wait until the region has all writes of this process, for at most `_own_wait_s`."""
         if (wait_s := self._own_wait_s()) is not None:
             assembly_of(self._first_use.node()).waiting.wait_region(wait_s)
 
@@ -215,7 +217,10 @@ class Adapter:
 
     @contextmanager
     def _storing(self, key: str) -> Iterator[None]:
-        """A value that cannot be kept ends the `with`. It is counted, and logged once."""
+        """Sign pickles in the block, and suppress the error of a value that is too large or `Uncacheable`.
+
+        Such values are counted, and the first one is logged.
+        """
         try:
             with self._signing():
                 yield
@@ -226,7 +231,8 @@ class Adapter:
 def may_pickle(options: Mapping[str, Any]) -> bool:
     """Whether the options of a backend allow pickles.
 
-    A codec may encrypt, and a pickle would pass it by. So with a codec, pickles are off unless PICKLE is given.
+    A codec may encrypt, and a pickle would bypass it. So with a codec, pickles are off unless PICKLE or `pickle_key` is
+    given.
     """
     allowed = options.get("PICKLE", options.get("codec") is None or options.get("pickle_key") is not None)
     if not isinstance(allowed, bool):

@@ -59,7 +59,7 @@ def use(node: N) -> N:
         except (
             ConfigError,
             JoinRefused,
-        ) as error:  # Celery would log the error, and run tasks with a node that has no peers
+        ) as error:  # stop the worker; Celery would only log the error, and run tasks without peers
             raise SystemExit(f"crdtcache: {error}") from None
 
     def close(**_: object) -> None:

@@ -81,7 +81,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         return self._first_use.lazy()
 
     def validate_key(self, key: str) -> None:
-        """Warn as Django does. Its own check takes a third of the time of a hit."""
+        """Warn of keys that Memcached would refuse. Django's slow check runs only for keys that fail a quick one."""
         if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
             super().validate_key(key)
 
@@ -150,7 +150,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         nx: bool = False,
         xx: bool = False,
     ) -> bool | None:
-        """Store `value` for `timeout` seconds; None means forever, 0 or less not at all.
+        """Store `value` for `timeout` seconds. None means for ever, and 0 or less deletes the key instead.
 
         `nx`, `xx`: as in django-redis, only if the key is missing or exists. Then it returns whether it was stored.
         """

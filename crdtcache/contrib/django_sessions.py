@@ -18,7 +18,7 @@ __all__ = ["SessionStore"]
 
 
 class SessionStore(cache.SessionStore):
-    """A session. When `save` or `delete` returns, the whole region has the change."""
+    """A session. By default, `save` and `delete` wait up to a second until the region has the change."""
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)

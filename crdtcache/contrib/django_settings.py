@@ -93,7 +93,8 @@ def _session_prefixes() -> tuple[str, ...]:
     store = getattr(sys.modules.get(engine), "SessionStore", None)
     own = getattr(store, "cache_key_prefix", None)
     found = (_SESSIONS, own) if own and isinstance(own, str) else (_SESSIONS,)
-    if store is not None or engine.startswith("django."):  # another engine may yet be imported
+    # Keep the result only if it is final. A custom engine that is not imported yet may have its own prefix.
+    if store is not None or engine.startswith("django."):
         _prefixes[engine] = found
     return found
 

@@ -51,7 +51,7 @@ class FirstUse:
         _adapted[id(node)] = node
         assembly_of(node).roles.adapted = True
         self._timeout = timeout
-        self._end: float | None = None  # monotonic s
+        self._end: float | None = None  # the monotonic time at which calls stop waiting for readiness
         self._begun = self._over = False
         self._process = os.getpid()
 

@@ -47,9 +47,9 @@ _VERSION = "_memver"  # ends the key of the version of a memoized function
 
 
 class CrdtCache(Adapter, BaseCache):
-    """The backend. A timeout of 0 means forever, as in Flask-Caching, and one below 0 not at all.
+    """The backend for Flask-Caching. With a timeout of 0 a value never expires, and below 0 it is not stored.
 
-    Values that are too large are logged once.
+    A value that is too large deletes its key instead of raising. The first such case is logged.
     """
 
     _title = "Flask's cache"
@@ -182,7 +182,7 @@ class CrdtCache(Adapter, BaseCache):
         return list(keys)
 
     def clear(self) -> bool:
-        """Remove everything, on every node; with a CACHE_KEY_PREFIX, only what is below it."""
+        """Delete all entries on every node; with a CACHE_KEY_PREFIX, only the keys with that prefix."""
         node = self._first_use.node()
         (node.namespace(self._namespace) if self._namespace else node).clear()
         self._wait()

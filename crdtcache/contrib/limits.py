@@ -100,7 +100,7 @@ class CrdtStorage(storage.Storage, storage.SlidingWindowCounterSupport):
             return False
         if self.incr(current, 2 * expiry, amount) <= room:
             return True
-        self.incr(current, 2 * expiry, -amount)  # another thread was faster
+        self.incr(current, 2 * expiry, -amount)  # concurrent hits have used up the room, so take these back
         return False
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:

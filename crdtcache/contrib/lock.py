@@ -1,6 +1,7 @@
 """A lock on a confirmed `add`, with the interface of redis-py's, for django-redis's `cache.lock` and for dogpile.cache.
 
-It keeps the connected processes of one region apart. Each side of a split has a holder, and so has each region.
+It excludes only the connected processes of one region. Each region can have a holder at the same time, and so can each
+side of a network split.
 """
 
 from __future__ import annotations

@@ -27,7 +27,10 @@ _Send: TypeAlias = Callable[[_Message], Awaitable[None]]
 
 
 class ReadYourWritesASGI:
-    """ASGI middleware. It waits at most `timeout` before the headers are sent, and before the end of a stream."""
+    """ASGI middleware that delays a response until the region has the request's writes.
+
+    It waits before the headers and before the end of a stream, each time for at most `timeout`.
+    """
 
     def __init__(
         self, app: Callable[..., Awaitable[None]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S
@@ -62,7 +65,10 @@ class ReadYourWritesASGI:
 
 
 class ReadYourWritesWSGI:
-    """WSGI middleware. It waits at most `timeout` before the headers are sent, and before the end of a stream."""
+    """WSGI middleware that delays a response until the region has the request's writes.
+
+    It waits before the headers and before the end of a stream, each time for at most `timeout`.
+    """
 
     def __init__(
         self, app: Callable[..., Iterable[bytes]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S

@@ -39,7 +39,7 @@ class Writes:
         _current.set(self._outer)
 
     def take_over(self, node: Node[Any, Any], wait_s: float) -> bool:
-        """Whether the end of the request will wait for `node`. It then allows at least `wait_s`."""
+        """Whether the end of the request will wait for `node`. If so, its timeout is raised to at least `wait_s`."""
         if not (self.takes_waits and any(each is node for each in self._nodes())):
             return False
         self._wait_s = max(self._wait_s, wait_s)

@@ -53,11 +53,15 @@ class Host(Protocol):
         """Called under the lock if `Upstream.listening` may have changed."""
 
     def changed(self, wake: Callable[[], None] | None) -> None:
-        """Wake the network after followers have changed the replica. Call `wake`, if given, when a member answers."""
+        """Send the followers' writes and requests on to the other members.
+
+        `wake` is given while the server waits for a change of the replica, such as a member's answer. It is called
+        once, when the node next wakes its waiting callers.
+        """
 
 
 class Server:
-    """Carries frames to and from `upstream`. `lock` is that of the node. `largest`: the greatest value in bytes."""
+    """Carries frames to and from `upstream`. `lock` is the node's. `largest` limits the bytes of one value."""
 
     def __init__(self, lock: AbstractContextManager[object], clock: TimeSource, host: Host, largest: int) -> None:
         self.upstream: Upstream  # the owner sets it before `start`, and gives it this server's `wake`

@@ -43,7 +43,8 @@ class Saving:
     __slots__ = ("_as_of", "_cache", "key", "marks", "name")
 
     def __init__(self, cache: Loads, name: str, key: Hashable, marks: Marks | None) -> None:
-        # Saves of a regional key in two regions write two entries, so nothing could order them.
+        # A regional key gets no marks, and so is deleted instead of stored. Saves in two regions would write two
+        # separate entries, and nothing could order them.
         self._cache, self.name, self.key, self.marks = cache, name, key, marks if home_of(key) is None else None
         self._as_of = cache.began(key, writes=True)
 

@@ -59,7 +59,7 @@ class Background:
         return all(each.is_lost() for each in self._running.copy())
 
     def close(self, most_s: float) -> Steps:
-        """Start no further renewal, cancel the tasks, and wait `most_s` for the end of all."""
+        """Start no further renewal, cancel the tasks, and wait at most `most_s` until all renewals have ended."""
         with self._lock:
             self.is_open = False
             for renewal in self._running.copy():

@@ -52,11 +52,11 @@ T = TypeVar("T")
 _REMEMBERED: Final = frozenset({str, bytes, int, bool, type(None)})
 #: The longest text argument whose key is memoized, in characters.
 _LONGEST: Final = 200
-_MOST: Final = 1_024  # keys that each function remembers
+_MOST: Final = 1_024  # the limit on the memoized keys of each function
 
 
 class CacheInfo(NamedTuple):
-    """As `functools.lru_cache` reports it. `maxsize` is the node's; a function has no room of its own.
+    """The statistics that `functools.lru_cache` reports. `maxsize` is the node's limit, which all functions share.
 
     >>> cache.cache_info().currsize
     0
@@ -347,7 +347,7 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
                 raise ArgumentTypeError(argument)
         return key_of(args, kwargs)
 
-    # `typed`: 1 and True are two arguments.
+    # With `typed`, the memo keeps separate keys for 1 and True, although they are equal.
     return functools.lru_cache(_MOST, typed=True)(key_for) if key_of.repeats else lambda *a, **kw: key_of(a, kw)
 
 

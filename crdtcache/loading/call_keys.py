@@ -75,7 +75,7 @@ class UsualKey(NamedTuple):
     parameters: bytes
     #: A field must have none of these characters. None if the key is a tuple.
     separators: bytes | None
-    #: The most characters in the items of a tuple.
+    #: The limit on the total characters of the text arguments in a tuple key. Beyond it, Python makes the key.
     room: int = 0
     #: For each field of a template, the attributes that lead from its argument to its value.
     attributes: tuple[tuple[str, ...], ...] = ()
@@ -146,7 +146,7 @@ class KeyOf:
         return name not in self.ignored
 
     def variants(self, call: Call, free: Collection[str]) -> Variants:
-        """The keys of all calls that differ from `call` only in the parameters `free`. Only if `repeats`."""
+        """The keys of all calls that differ from `call` only in the parameters `free`. It needs `repeats`."""
         raise NotImplementedError
 
     def may_make(self, key: object) -> bool:
@@ -487,7 +487,7 @@ def _parameter_of(field: str) -> str:
 class _ByFunction(KeyOf):
     """`key=function`: called like the cached function itself."""
 
-    repeats = False  # it may look at the time, or at the tenant of the request
+    repeats = False  # equal arguments may give different keys, as when it reads the time or the request's tenant
 
     def __init__(
         self,

@@ -176,7 +176,7 @@ def _with_urls(urls: ModuleType, urlconf: object, prefix: str) -> Iterator[None]
 
 
 def _flask_globals() -> dict[str, object]:
-    """The attributes of `g`, without those that have `close`. Each context opens and closes its own."""
+    """The attributes of Flask's `g`, except resources with a `close` method, which each context opens for itself."""
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
         return {}

@@ -27,7 +27,7 @@ from crdtcache.process.wait import now
 
 #: The loads of a function that takes at least this long are announced to other nodes.
 SLOW_S: Final = 0.01
-#: That threshold for a key of which this node has no entry or tombstone.
+#: The higher threshold that replaces `SLOW_S` for a key of which this node has no entry or tombstone.
 _SLOW_FOR_NEW_KEY_S: Final = 0.025
 #: The lifetime of an announcement, and so the longest time that other nodes wait for a load.
 _LONGEST_MS: Final = 10_000
@@ -49,7 +49,10 @@ class SourceStats:
         self.outages = Outages(one_source=one_source)
 
     def note(self, took_s: float) -> None:
-        """Note a run. The time grows slowly: one slow run among quick ones shall not make the next one pause."""
+        """Record the duration of a run.
+
+        The estimate at most doubles, so that one slow run among quick ones does not make the next load wait for acks.
+        """
         self.took_s = min(took_s, 2 * self.took_s)
 
 
@@ -113,7 +116,7 @@ def await_loads(cache: Loads, name: str, loads: list[Load], far_s: float) -> Ste
     taken = [key for key in keys if cache.loads_far(key) and cache.announce(key, _LONGEST_MS)]
     yield from _await_acks(cache, name, taken, min(far_s * _TAKEOVER_SHARE, _PAUSE_S))
     yield until(lambda: not any(cache.loads_elsewhere(key) and not cache.loads_far(key) for key in keys), _LONGEST_S)
-    yield from fetch(cache, name, loads, max(0.0, end_s - now()))  # a large value follows its write
+    yield from fetch(cache, name, loads, max(0.0, end_s - now()))  # a large value arrives later than its write
 
 
 def withdraw(cache: Loads, load: Load) -> None:

@@ -28,7 +28,7 @@ class _Pause(NamedTuple):
         return 0 < self.until_ms - now_ms <= self.length_ms  # a clock that is set back ends it
 
     def longer(self, now_ms: int) -> _Pause:
-        if self.lasts(now_ms):  # the failure of a run that began before this pause
+        if self.lasts(now_ms):  # a run that began before this pause has failed, so restart it without doubling
             return _Pause(now_ms + self.length_ms, self.length_ms)
         length = min(2 * self.length_ms, _LONGEST_MS) or _FIRST_MS
         return _Pause(now_ms + length, length)

@@ -118,7 +118,8 @@ def _add_function(parts: _Parts, function: Any, ignore: Collection[str]) -> None
             return
         function, ignore = function.__wrapped__, {*ignore, *key_of.ignored}
     for number, each in enumerate(parts.functions):
-        if function is each:  # it uses itself, or is used twice
+        # A function that was already visited is recorded only by its number, which ends recursion.
+        if function is each:
             parts.fixed.append(number)
             return
     parts.functions.append(function)
@@ -178,7 +179,7 @@ def _outside(function: Any) -> Iterator[tuple[str, Any]]:
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
             try:
                 yield name, cell.cell_contents
-            except ValueError:  # as in a function that calls itself
+            except ValueError:  # the variable is not assigned yet, such as the name of a recursive function
                 yield name, cell
     elif hasattr(function, "__dict__"):
         yield from function.__dict__.items()
@@ -225,11 +226,11 @@ class Names:
         self._taken: dict[str, tuple[list[CodeType], list[tuple[str, Callable[[], object]]]]] = {}
 
     def add(self, function: Any, ignore: Collection[str], *, needed: bool) -> tuple[str, list[CellType]]:
-        """The name of `function`, and its variables without a value: once one is assigned, it has another name.
+        """Register `function`. Returns its name in keys, and its closure variables that are not assigned yet.
 
-        As long as there are any, the name is empty unless it is `needed` now. Raises `ConfigError`, the caller's fault,
-        if another function has this name. A function that is defined again, by a reloaded module or a notebook cell,
-        takes the place of the first.
+        Assigning one of them changes the name. So while there are any, the returned name is empty unless it is `needed`
+        now. Raises `ConfigError`, the caller's fault, if another function has this name. A function that is defined
+        again, by a reloaded module or a notebook cell, takes the place of the first.
         """
         parts = _parts_of(function, ignore)
         if parts.later and not needed:
@@ -309,7 +310,7 @@ def _holds(outer: Span, inner: Span) -> bool:
 def _functions(source: str) -> dict[tuple[int, str], list[Any]]:
     """The functions in `source`, by first line and name."""
     try:
-        with warnings.catch_warnings(action="ignore"):  # the import of the file has shown them
+        with warnings.catch_warnings(action="ignore"):  # importing the file has already shown its warnings
             tree = ast.parse(source)
     except (SyntaxError, ValueError, RecursionError):  # the file has changed since it was imported
         return {}

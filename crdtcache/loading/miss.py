@@ -74,8 +74,8 @@ class Call(Execution):
                 for load in joined:
                     yield from self._join(load)
                 loads = joined and [load for load in joined if load.value is MISSING]
-        # A cancelled renewal counts as a failure of the source. The cause may be the caller's deadline, and the next
-        # caller would wait just as long.
+        # A cancelled renewal counts as a failure of the source. The source may have been too slow for the caller's
+        # deadline, so the next callers get the stale value without waiting.
         except GeneratorExit:
             self._cache.without_waiting(self._note_cancelled)
             raise
@@ -237,7 +237,8 @@ class Call(Execution):
             announced = [load for load in loads if load.leads and (joins or load.is_stale)]
             pauses = (self._pause_s(loads), self.near_s) if may_wait and is_slow else (0.0, 0.0)
             yield from cluster_single_flight.announce(cache, self._source.rule, announced, *pauses)
-            # In this order: a node stores its result before it withdraws its announcement.
+            # Check the announcements before the values. A node stores its result before it withdraws its announcement,
+            # so this order cannot miss both.
             theirs = {load for load in loads if cluster_single_flight.is_loaded_elsewhere(cache, load)}
             loads = self._still_needed(loads)
         if own := [load for load in loads if load not in theirs]:
@@ -284,7 +285,10 @@ class Call(Execution):
         return load.is_stale and not (self._is_detached or is_needed_now)
 
     def _detach(self, loads: list[Load], most_s: float) -> Steps:
-        """Renew `loads` in the background, and wait `most_s` for that. Those without a value are left to the caller."""
+        """Renew `loads` in the background, and wait at most `most_s` for that.
+
+        The caller must itself run those loads that still have no value afterwards.
+        """
         cache, flights, outages = self._cache, self._source.flights, self._source.pace.outages
         if self._may_wait():
             flights.end_lost()

@@ -54,7 +54,8 @@ from crdtcache.values.subclasses import plain_key
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
-#: The longest name in bytes. A shortened key keeps only this much, and peers refuse to clear a longer name.
+#: The limit on a namespace's name, in bytes. A shortened key keeps only this much, and peers refuse to clear a longer
+#: name.
 _LONGEST = 200
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
 _POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
@@ -242,7 +243,7 @@ class Namespace(MutableMapping[K, V]):
         return self._ttl_of_counter(ttl) if counter else self._lasting(ttl)
 
     def _ttl_of_counter(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
-        """A counter is never loaded again, so it gets no stale time."""
+        """The TTL of a counter: the caller's, or the namespace's without `stale_ttl`, because nothing renews it."""
         return self._ttl if ttl is DEFAULT else ttl
 
     def set_many(
@@ -340,8 +341,8 @@ class Namespace(MutableMapping[K, V]):
     def clear(self, *, local: bool = False) -> None:
         """Remove every key of the namespace that was written until now, on every node.
 
-        That includes keys that are still on their way to this node, and values whose load began before.
-        With `local=True`, the values only leave this node's memory.
+        That includes keys that are still on their way to this node, and values whose load began before. With
+        `local=True`, nothing is deleted, and this node only evicts the values, as `Node.evict` does.
         """
         if local:
             for key in self:
@@ -358,7 +359,7 @@ class Namespace(MutableMapping[K, V]):
             self._cache.mapping.delete_many(keys[start : start + _STEP])
             wake, asleep = sleeper()
             wake()
-            await asleep()  # until the loop has come round once
+            await asleep()  # let the other tasks of the event loop run
         # This also removes the keys that have not reached this node yet.
         self.clear()
 
@@ -502,7 +503,7 @@ class RegionalNamespace(Namespace[K, V]):
     put = set  # noqa: A003 - the method above is meant
 
     def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
-        """As `Namespace.setdefault`. It counts as a load, so it invalidates nothing."""
+        """As `Namespace.setdefault`. Unlike `set`, it does not invalidate the key in other regions."""
         own, defaults = self.key(key), self._defaults
         # An explicit `ttl` gets no stale time added, as in `set`.
         if ttl is not DEFAULT:

@@ -39,7 +39,7 @@ class Rule(NamedTuple):
     name: str
     #: For how long a result is fresh.
     ttl: Ttl
-    #: For how long it is served beyond that.
+    #: How long after its `ttl` a result may still be served, during a renewal or an outage of the source.
     stale_ms: int = 0
     #: The `ttl` of a result that is None, if that shall differ.
     negative_ttl: Seconds | None = None
@@ -51,13 +51,14 @@ class Rule(NamedTuple):
     stale_on: Errors = Exception
     #: The share of `ttl` after which a hit starts a renewal in the background.
     refresh_ahead: float | None = None
-    #: For how long a caller with a stale value waits for a renewal in the background. None: it renews by itself.
+    #: The longest time that a caller with a stale value waits for a renewal in the background. With None, the caller
+    #: runs the renewal itself.
     soft_timeout_s: float | None = None
     #: How long after a change the source may still show the former state.
     lag_ms: int = 0
     #: The region that the results must not leave. None: they are replicated to all.
     home: str | None = None
-    #: Whether it is known that each result is stored, and with `ttl` itself.
+    #: True if every result is stored with the same `ttl`. Only then may the C code store results.
     is_uniform: bool = False
 
     def stored_key(self, key: Hashable) -> Hashable:
@@ -115,7 +116,7 @@ class Load:
     joined_s = 0.0
     #: The key under which the load is announced to other nodes.
     announced: Hashable = None
-    #: The time of the load, for `Loads.put_loaded`.
+    #: The stamp at which the load began. `Loads.put_loaded` lets every later change of the key win over the result.
     as_of = 0
     #: Whether the caller has asked to replace the former value.
     is_refresh = False

@@ -42,8 +42,8 @@ from crdtcache.values.tag_envelope import Marks
 #: After this time, one waiting caller stops waiting and runs the function itself.
 PATIENCE_S = 5.0
 
-# One for the process: circles may run through the functions of several nodes. Held for a few steps only.
-#: It is reentrant, because a fork acquires it once for each node.
+# All nodes of the process share this lock, because a cycle of waits may involve the functions of several nodes. It is
+# held only briefly. It is reentrant, because a fork acquires it once for each node.
 _lock = threading.RLock()
 
 _OWN_BYTES: Final = type("", (Exception,), {}).__basicsize__ - Exception.__basicsize__

@@ -21,7 +21,7 @@ from crdtcache.process.steps import StepsTo
 from crdtcache.process.wait import Waiters, await_until, wait_until
 from crdtcache.values.tag_envelope import Marks
 
-_POLL_S: Final = 0.02  # the longest time between two checks of a wait that nothing wakes
+_POLL_S: Final = 0.02  # a wait checks its condition at least this often, even if nothing wakes it
 
 inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())
 """The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
@@ -62,7 +62,8 @@ class Run:
     #: The `transactions.Failures` of the run, if there is an old value to fall back on. That value is not served if the
     #: run has broken the caller's transaction.
     failures: Any = None
-    #: When the result expires at the latest, because of the parts that it has used. As `Load.until_ms`.
+    #: The latest expiry of the result in Unix ms: the lowest `Load.until_ms` of the cached values that the run has
+    #: used.
     until_ms = inf
     #: Whether it runs in the background.
     is_detached = False

@@ -106,7 +106,7 @@ class Transaction:
             self.wrote = True
 
     def end(self, *, committed: bool) -> None:
-        """Make the changes that have waited. Never raises: the caller would take its commit for failed."""
+        """Make the cache changes that waited for this end. Errors are only logged, or the commit would seem to fail."""
         self.ended, self.was_rolled_back = True, not committed
         changes, self.changes = self.changes, {}
         for invalidate, write in list(changes.values()):
@@ -117,7 +117,7 @@ class Transaction:
 
 
 def _may_write(script: str) -> bool:
-    """Whether a statement with WITH, or one of several, is not known to only read."""
+    """Whether `script`, a WITH statement or several statements, may write. If in doubt, the answer is True."""
     starts = map(_FIRST_WORD.match, _TEXT_OR_COMMENT.sub(" ", script).split(";"))
     words = {start[1].upper() for start in starts if start}
     return _WRITING.search(script) is not None or not words <= {*_READING, "WITH"}

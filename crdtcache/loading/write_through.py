@@ -174,16 +174,19 @@ def _begin_at(
     replaced = _as_replaced(cache, at, key_of)
     found = readers.of(at, key_of, call) or [replaced]
     if replaced.learns_tags:
-        # Remember it, because this save deletes the entry that shows it.
+        # Remember that these readers inherit or add tags, because this save deletes the entry that shows it.
         cache.learning.update(each.rule.name for each in found)
     if cache.is_guard(at) or any(each.rule.home is not None for each in found):
-        marks = None  # a value under the plain key would cross to all regions
+        marks = None  # delete instead of storing: a value under the plain key would reach all regions
     elif any(each.learns_tags or each.rule.name in cache.learning for each in found):
-        marks = None  # even those of the replaced value may be wrong now, as for a user who has changed teams
+        # Delete instead of storing. The tags depend on the data, and those of the replaced value may be wrong now, as
+        # for a user who has changed teams.
+        marks = None
     elif tags_of is not None:
         marks = cache.writer.marks(tags_of(*call))
     elif any(each.tags is None for each in found):
-        marks = None  # without the tags of its reader, the value would outlive their invalidation
+        # Delete instead of storing: without its reader's tags, the value would outlive their invalidation.
+        marks = None
     else:
         marks = cache.writer.marks([tag for each in (*found, replaced) for tag in each.tags or ()])
     rules = [each.rule if ttl is DEFAULT else Rule(key_of.name, ttl, each.rule.stale_ms) for each in found]
@@ -326,7 +329,8 @@ class _Remover(NamedTuple):
 
         def delete() -> None:
             planned = self._delete_named(gone)
-            if cache.follows:  # each waits for the upstream's list of keys
+            # In a follower, each sweep waits for the upstream's list of keys, so it runs later in a thread.
+            if cache.follows:
                 sweeps.extend(planned)
             else:
                 self._sweep(planned)
@@ -388,7 +392,8 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
         async def adeleter(*args: Any, **kwargs: Any) -> Any:
             args, kwargs = with_lists(args, kwargs)
             gone = aim((args, kwargs))
-            with cache.prefetch(remover.reads(gone)) as prefetch:  # now, because a cancelled task cannot await them
+            # Fetch the entries before the function runs, because a cancelled task could not await them afterwards.
+            with cache.prefetch(remover.reads(gone)) as prefetch:
                 await prefetch.await_()
             return await finish(function(*args, **kwargs), gone)
 

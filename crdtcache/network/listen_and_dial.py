@@ -116,7 +116,7 @@ class Listener:
         return await tcp_sockets.call(address, self._admission.dial_s(address), self._limiter)
 
     async def open(self) -> None:
-        """Listen as `listen` says. Raises `ConfigError`, with nothing left open."""
+        """Open the listening sockets, and set the advertised address. Raises `ConfigError`, with nothing left open."""
         former, self._listening = self._listening, None
         self._limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
         self.address = ""
@@ -244,7 +244,7 @@ class Listener:
         return self._listening.listeners if self._listening is not None else ()
 
     def close(self) -> None:
-        """End `stand`. No new link comes in or goes out."""
+        """Stop accepting, dialling and resolving seeds, by cancelling `stand`. Existing links stay open."""
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
 
@@ -269,7 +269,7 @@ class Listener:
         self._admission = self._new_admission()
 
     def call(self, address: str) -> None:
-        """Call `address` once. `on_link` gets the link, or the core the failure."""
+        """Dial `address` once. A new link goes to `on_link`, and a failure is reported to the core."""
         if self._nursery is not None:
             self._nursery.start_soon(self._call, address)
         else:
@@ -329,7 +329,7 @@ class Listener:
                 if error.errno not in FULL:
                     raise
                 self.conditions.begin("full", f"no new link can be accepted: {error.strerror}")
-                await trio.sleep(0.1)  # until another file is closed
+                await trio.sleep(0.1)  # give the process time to free a file descriptor
                 continue
             self.conditions.end("full", "new links are accepted again")
             nursery.start_soon(self._answer, stream, self._admission.strangers.enter(tcp_sockets.remote(stream)))
@@ -372,7 +372,7 @@ class Listener:
         alone_s = trio.current_time() - self._alone_since
         if not self._links and not self.only_itself:
             if why == self._admission.refused.get(address):
-                why = "refused"  # the reason is a condition of its own
+                why = "refused"  # `status()` already shows the reason, as a separate condition
             text = f"no other node can be reached ({address}: {why}); working alone, calling on"
             self.conditions.begin("alone", text, warn=alone_s * 1_000 > self._tuning.silent_ms)
 

@@ -191,7 +191,9 @@ class Lifecycle:
     def at_fork(self) -> None:
         """Called just before the fork, with the locks held."""
         if self.driver is not None and self._roles.replica is not None:
-            self._roles.replica.persistence.shared()  # the child will connect to this process, which has all this data
+            # Both processes will have the current entries, and will connect. So an eviction must keep their versions
+            # from now on: the other process would take a forgotten entry for a deleted one.
+            self._roles.replica.persistence.shared()
 
     def after_fork(self) -> None:
         """In a forked child: release what belongs to the parent, and become another member."""

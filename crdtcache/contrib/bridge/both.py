@@ -28,7 +28,7 @@ from crdtcache.process.wait import wait_until
 Call = Callable[[Any], Any]
 """Calls one method of the backend that it is given."""
 
-_WINNER_S: Final = 0.1  # the loser of an `add` waits so long for the winner's value to reach crdtcache
+_WINNER_S: Final = 0.1  # the longest wait of an `add`'s loser for the winner's value to reach crdtcache
 
 
 def reads_redis(given: object, name: str) -> bool:
@@ -62,7 +62,10 @@ class Both:
         return self.read
 
     def change(self, call: Call, count: int = 1) -> Any:
-        """Delete `count` keys in both caches, or change their expiry. A log-out also holds if Redis raises."""
+        """Make `call`, a delete or a change of expiry, in both caches. It counts as `count` writes.
+
+        crdtcache is changed even if Redis raises, so that a log-out still takes effect there.
+        """
         self.evidence.count("writes", count)
         try:
             result = call(self.old)

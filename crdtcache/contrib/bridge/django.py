@@ -70,7 +70,7 @@ class Bridge(BaseCache):
 
     @property
     def node(self) -> Node[str, Any]:
-        """The node of the crdtcache backend. Its own calls pass Redis by."""
+        """The node of the crdtcache backend. Calls made directly on it do not reach Redis."""
         node: Node[str, Any] = self._both.new.node
         return node
 
@@ -193,7 +193,7 @@ class Bridge(BaseCache):
         return self._both.change(methodcaller("clear"))
 
     def close(self, **options: Any) -> None:
-        """Django calls it after each request."""
+        """Close the Redis backend, as Django asks after each request. The node keeps running."""
         self._both.old.close(**options)
 
     def __getattr__(self, name: str) -> Any:

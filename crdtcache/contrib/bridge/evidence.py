@@ -60,7 +60,7 @@ class Evidence:
         self.count("reads", len(keys))
 
     def count(self, what: str, number: int = 1, *, may_block: bool = True) -> None:
-        """Add to a count. One call in a second sends all counts to Redis."""
+        """Add to a count. At most once a second, a call with `may_block` also sends all counts to Redis."""
         unsent = _unsent[self._cache]
         unsent.counts[what] += number
         if may_block and now() >= unsent.due_s:
@@ -97,7 +97,7 @@ class Evidence:
     def _compare(self, name: str) -> None:
         try:
             verdict = self._verdict(name)
-            if verdict in ("missing", "different"):  # a writer may have been between the two caches
+            if verdict in ("missing", "different"):  # check again: a writer may have changed only Redis so far
                 verdict = self._verdict(name)
         except Exception as error:  # noqa: BLE001 - a sample fails no request
             self.failed(error)

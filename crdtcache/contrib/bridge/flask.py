@@ -54,7 +54,7 @@ class Bridge(BaseCache):
 
     @property
     def node(self) -> Node[str, Any]:
-        """The node of the crdtcache backend. Its own calls pass Redis by."""
+        """The node of the crdtcache backend. Calls made directly on it do not reach Redis."""
         node: Node[str, Any] = self._both.new.node
         return node
 

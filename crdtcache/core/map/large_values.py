@@ -34,7 +34,7 @@ class Early(NamedTuple):
 
 
 class LargeValues:
-    """The large values of one map, and the values that a backlog delays. `largest`: the most bytes that are kept."""
+    """The large values of one map, and the values that a backlog delays. `largest` limits the bytes of one value."""
 
     def __init__(self, table: Table, tuning: Tuning, largest: int) -> None:
         self._table = table
