@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from crdtcache.core.entry import Packed
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.storage.disk_format import encode_accounted, encode_changes
+
+
+class Row(NamedTuple):
+    """A row of the version vector. Releases up to 0.4.0 read its fields by name."""
+
+    origin: int
+    last: int
+    now: int
+
 
 T = 0x0194_1F29_7C00_0000
 A, B = 0xA1A2_A3A4_A5A6_A7A8, 0xB1
@@ -31,7 +42,9 @@ CHANGES = {
     ],
     "writers": [(n, (T, n, T, n, 0, T, 0, 0)) for n in range(1, 257)],
 }
-CONTEXT = Accounted(T + 30, (T - 1, B), T - 2, [(A, T + 9, T + 30), (B, T + 1, T + 2)], [(T + 7, B)], isolated=True)
+CONTEXT = Accounted(
+    T + 30, (T - 1, B), T - 2, [Row(A, T + 9, T + 30), Row(B, T + 1, T + 2)], [(T + 7, B)], isolated=True
+)
 
 if __name__ == "__main__":
     for name, changes in CHANGES.items():
