@@ -396,7 +396,7 @@ class ReadYourWritesMiddleware:
             markcoroutinefunction(self)
 
     def __call__(self, request: Any) -> Any:
-        """Serve one request."""
+        """Get the response, and then wait up to `WAIT_S` until the region has the writes of the request."""
         if self._is_async:
             return self._serve(request)
         with Writes(None, WAIT_S) as writes:

@@ -177,9 +177,10 @@ def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) 
 
 
 def _cutoff_ms(lwwmap: LWWMap, entry: Entry, cutoff: Cutoff) -> int:
-    """F7: in a memory that is nearly full, the register of a counter waits for no absent member.
+    """The time by which `entry` must have expired to become a tombstone now.
 
-    It cannot shrink to a ghost. The ended windows of a rate limiter would push out values, and then be deleted anyway.
+    F7: above seven eighths of `max_bytes`, a counter's register goes even if an absent member may have extended it. It
+    cannot be evicted, so the ended windows of a rate limiter would push out values, and then be deleted anyway.
     """
     budget = lwwmap.table.budget
     if entry[STATE] == COUNT and budget.max_bytes is not None and 8 * budget.bytes > 7 * budget.max_bytes:

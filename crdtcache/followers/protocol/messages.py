@@ -66,7 +66,7 @@ class Broken(Exception):
 
 
 class Identity(NamedTuple):
-    """A follower as it introduces itself. `number` is random, and the same for the life of the process."""
+    """How a follower introduces itself. `number` is drawn when the node begins to follow, and outlasts reconnects."""
 
     number: int
     name: str
