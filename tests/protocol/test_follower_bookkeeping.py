@@ -237,3 +237,26 @@ def test_a_full_queue_gives_up_large_values_first_and_deletes_last(size, price):
     world.calm()
     assert (world.everywhere("token"), world.everywhere("price")) == ([None, None], [price, price])
     assert world["b"].map.context.reach(last.origin) >= last.stamp
+
+
+@pytest.mark.parametrize("writes_later", [False, True])
+@pytest.mark.parametrize("kind", ["set", "deleted", "expired"])
+def test_no_event_of_an_older_change_follows_that_of_its_own_write(world, process, kind, writes_later):
+    process.follower.listening = world["a"].operations.listening = True
+    process.put("k", "first", ttl_ms=20 if kind == "expired" else 0)
+    process.exchange()
+    process.follower.take_events()
+    operations = world["a"].operations
+    if kind == "set":
+        operations.put("k", "older", 0, world.reading("a"))
+    elif kind == "deleted":
+        operations.delete("k", world.reading("a"))
+    world.processes.remove(process)  # so that it reads nothing meanwhile
+    world.run(30)
+    operations.expire_step(world.reading("a"))
+    operations.take_events()
+    if writes_later:
+        process.put("k", "newest")
+    process.exchange()
+    heard = [(event.kind, event.remote) for event in process.follower.events if event.kind != "overwritten"]
+    assert heard == [("set", False) if writes_later else (kind, True)]

@@ -233,7 +233,7 @@ class Attachment:
             case messages.FLUSH:
                 follower.forget(notice[1])
             case messages.CHANGE:
-                follower.events.append(Change(*notice[1:6]))
+                follower.hear(Change(*notice[1:6]))
             case messages.WELCOME:
                 self._welcome(*notice[1:5])
             case messages.PEERS:
