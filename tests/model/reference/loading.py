@@ -125,7 +125,8 @@ class Loader:
         finally:
             world.runs.pop()
         tags, changed = {*self._options.tags, *run.inherited, *run.added}, set(world.changes[began:])
-        is_outdated = run.is_outdated or bool(changed & {*map(Tag, tags)}) or self._distrusts(map(Tag, run.added))
+        is_distrusted = self._distrusts(map(Tag, run.added))
+        is_outdated = run.is_outdated or bool(changed & {*map(Tag, tags)}) or is_distrusted
         if 0 < run.trusted_until < inf:
             tags.add(PROVISIONAL)
         for key, value in results.items():
@@ -135,7 +136,7 @@ class Loader:
             self._pass_on(tags, trusted_until, is_outdated=is_outdated)
             if slot.key in changed or self._is_private(slot, subjects):
                 continue
-            if not (self.accepts(value) and trusted_until):
+            if is_distrusted or not (self.accepts(value) and trusted_until):
                 if replaces and (self._space._present(key) or self._space._lingers(key)):
                     world.remove(slot)
             elif not is_outdated:
