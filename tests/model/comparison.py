@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
+import time
 from collections.abc import Callable, Iterator, MappingView
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -131,6 +132,7 @@ class Comparison:
         renewals = assembly_of(product.node).flights.background
 
         def interfere(other: Call) -> None:
+            time.sleep(0.002)  # two nodes' writes in one millisecond are simultaneous, which the model leaves out
             set_up.turn_to(self.product(other.client).node)
             other.on(self.product(other.client))
             set_up.turn_to(product.node)
