@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from crdtcache import ConfigError, CounterError, EncodeError, Node, ValueTooLarge
 from crdtcache.config.times_and_sizes import MAX_MS, seconds
+from crdtcache.context_variables import assign, restore
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.contrib.request_writes import leave_to_request
@@ -75,11 +76,11 @@ class Adapter:
         return value
 
     def _get(self, key: str, default: Any) -> Any:
-        before = in_use.set(self._pickles)  # a `with` would add a third to the time of a hit
+        before = assign(in_use, self._pickles)  # a `with` would add a third to the time of a hit
         try:
             return self._first_use.fetch(key, default, self._patience)
         finally:
-            in_use.reset(before)
+            restore(in_use, before)
 
     async def _aget(self, key: str, default: Any) -> Any:
         with self._signing():
@@ -121,14 +122,14 @@ class Adapter:
         if _is_over(ttl):
             return node.delete(key) or not if_present
         # This inlines `_storing`, whose `with` would add a third to the time of a write.
-        before = in_use.set(self._pickles)
+        before = assign(in_use, self._pickles)
         try:
             value = self._prepared(key, value)  # a `set` without a condition is many times as fast
             return (node.set(key, value, ttl, if_present=True) if if_present else node.set(key, value, ttl)) is not None
         except (ValueTooLarge, Uncacheable) as error:
             assembly_of(node).loads.not_stored(self._title, key, error)
         finally:
-            in_use.reset(before)
+            restore(in_use, before)
         node.delete(key)
         return False
 
@@ -136,13 +137,13 @@ class Adapter:
         """Store all values, so that they leave in the same frames. False, with none stored, if one cannot be kept."""
         if _is_over(ttl):
             return False
-        before = in_use.set(self._pickles)
+        before = assign(in_use, self._pickles)
         try:
             self._first_use.node().set_many([(key, self._prepared(key, value)) for key, value in items.items()], ttl)
         except (ValueTooLarge, Uncacheable):
             return False
         finally:
-            in_use.reset(before)
+            restore(in_use, before)
         return True
 
     def _add(self, key: str, value: Any, ttl: float | None, *, guards: bool = True) -> bool:
@@ -209,11 +210,11 @@ class Adapter:
 
     @contextmanager
     def _signing(self) -> Iterator[None]:
-        before = in_use.set(self._pickles)
+        before = assign(in_use, self._pickles)
         try:
             yield
         finally:
-            in_use.reset(before)
+            restore(in_use, before)
 
     @contextmanager
     def _storing(self, key: str) -> Iterator[None]:

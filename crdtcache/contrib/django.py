@@ -25,6 +25,8 @@ from functools import cached_property, partial
 from typing import Any
 from weakref import WeakSet
 
+from crdtcache.context_variables import assign, restore
+
 try:
     from asgiref.sync import iscoroutinefunction, markcoroutinefunction
     from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
@@ -104,11 +106,11 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
             except TimeoutError as error:
                 return unknown_session(error)
         # This inlines `_get`, to save a call in each hit.
-        before = in_use.set(self._pickles)
+        before = assign(in_use, self._pickles)
         try:
             return self._first_use.fetch(own, default, self._patience)
         finally:
-            in_use.reset(before)
+            restore(in_use, before)
 
     async def aget(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """As `get`, in an event loop."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Final
 
+from crdtcache.context_variables import assign
 from crdtcache.contrib.django_settings import is_session
 from crdtcache.contrib.request_writes import wait_at_once
 from crdtcache.process.wait import now
@@ -25,12 +26,12 @@ _found: ContextVar[tuple[object, str, float] | None] = ContextVar("found session
 
 def note_lookup(cache: object, key: str, *, found: bool) -> None:
     """Note the result of a lookup of a session, for the caller's thread or task."""
-    _found.set((cache, key, now()) if found else None)
+    assign(_found, (cache, key, now()) if found else None)
 
 
 def forget_lookup() -> None:
     """The caller has removed sessions itself, so its next `set` creates one on purpose."""
-    _found.set(None)
+    assign(_found, None)
 
 
 def is_save(cache: object, key: str) -> bool:

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Self
 
 from crdtcache import Node
+from crdtcache.context_variables import assign
 from crdtcache.contrib.first_use import adapted_nodes
 from crdtcache.node import assembly_of
 
@@ -31,12 +32,12 @@ class Writes:
 
     def __enter__(self) -> Self:
         self._outer = _current.get()
-        _current.set(self)
+        assign(_current, self)
         return self
 
     def __exit__(self, *_: object) -> None:
         self.takes_waits = False
-        _current.set(self._outer)
+        assign(_current, self._outer)
 
     def take_over(self, node: Node[Any, Any], wait_s: float) -> bool:
         """Whether the end of the request will wait for `node`. If so, its timeout is raised to at least `wait_s`."""

@@ -18,6 +18,7 @@ from typing import Any, Final
 from crdtcache import ConfigError
 from crdtcache.cache.loader_api import Loads
 from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.context_variables import assign
 from crdtcache.core.entry import EXPIRES, VALUE
 
 _RECENT_S: Final = 5.0
@@ -41,7 +42,7 @@ def note_read(key: Any, value: object, default: object) -> Any:
         return default
     reads = _reads.get()
     if reads is None or len(reads) >= _MOST_KEYS:
-        _reads.set(reads := dict(sorted((reads or {}).copy().items(), key=itemgetter(1))[-_MOST_KEYS // 4 :]))
+        assign(_reads, reads := dict(sorted((reads or {}).copy().items(), key=itemgetter(1))[-_MOST_KEYS // 4 :]))
     reads[key] = monotonic()
     return value
 

@@ -21,6 +21,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
+from crdtcache.context_variables import assign
 from crdtcache.loading.named_in_code import defined, named_by
 from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import entered
@@ -60,7 +61,7 @@ def variables() -> contextvars.Context:
     context = contextvars.Context()
     for variable, value in contextvars.copy_context().items():
         if variable not in dropped and variable.name not in _OF_THE_REQUEST:
-            context.run(variable.set, value)
+            context.run(assign, variable, value)
     return context
 
 

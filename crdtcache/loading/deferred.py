@@ -19,6 +19,7 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Final, TypeVar, cast
 
+from crdtcache.context_variables import assign, restore
 from crdtcache.errors import ConfigError, StateError
 from crdtcache.loading.transactions import Transaction, current, owner, unseen, worker_of
 
@@ -41,7 +42,7 @@ class _Block(Transaction):
         super().__init__(wrote=True)
         self.owner = owner()
         self.is_findable = worker_of() is not None
-        self.token = _probe.set(None)
+        self.token = assign(_probe, None)
 
     def is_broken(self, error: BaseException) -> bool:
         """Assume a broken transaction if `error` comes from a database driver or a cancellation.
@@ -53,7 +54,7 @@ class _Block(Transaction):
     def has_moved(self) -> bool:
         """Whether the caller has another context than the one that began the block."""
         try:
-            _probe.reset(self.token)
+            restore(_probe, self.token)
         except ValueError:
             return True
         return False

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 
 from crdtcache.cache.loader_api import Loads, Moment
 from crdtcache.cache.tags import VOID
+from crdtcache.context_variables import assign, restore
 from crdtcache.process.log import span
 from crdtcache.process.steps import StepsTo
 from crdtcache.process.wait import Waiters, await_until, wait_until
@@ -84,7 +85,7 @@ class Run:
 
     def block(self) -> None:
         """Run a plain function."""
-        token = inside.set((*running(), self))
+        token = assign(inside, (*running(), self))
         try:
             with span("load", self._name):
                 self.result = self._produce()
@@ -97,7 +98,7 @@ class Run:
     async def await_(self) -> None:
         """Run a coroutine function."""
         self.late_tags = []
-        token = inside.set((*running(), self))
+        token = assign(inside, (*running(), self))
         try:
             with span("load", self._name):
                 self.result = await self._produce()
@@ -139,7 +140,7 @@ class Run:
         # Free the arguments. A task that the function has started may keep this run alive through its context.
         del self._produce
         try:  # noqa: SIM105 - `suppress` takes longer, and each miss comes here
-            inside.reset(token)
+            restore(inside, token)
         except ValueError:  # a coroutine that was dropped ends in another context
             pass
 
@@ -162,7 +163,7 @@ def running() -> tuple[Run, ...]:
     runs = inside.get()
     if runs and any(run.ended for run in runs):
         runs = tuple(run for run in runs if not run.ended)
-        inside.set(runs)
+        assign(inside, runs)
     return runs
 
 
@@ -182,7 +183,7 @@ def inherit(cache: Loads, marks: Marks, until_ms: float) -> None:
 def learning(cache: Loads) -> Iterator[Run]:
     """Collect the tags that the code in the block inherits or adds. An enclosing load inherits them too."""
     run = Run(cache, "", bool, [], cache.moment(), 0.0)
-    token = inside.set((*running(), run))
+    token = assign(inside, (*running(), run))
     try:
         yield run
     finally:

@@ -29,6 +29,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
+from crdtcache.context_variables import assign
 from crdtcache.loading.sync_and_async import Run, running
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
@@ -84,7 +85,7 @@ class Transaction:
     def enter(self) -> None:
         """Note that the caller works in this transaction."""
         if self not in entered.get():
-            entered.set((*still_open(), self))
+            assign(entered, (*still_open(), self))
             if (task := worker_of()) is not None:
                 _of_task[task] = (
                     *(each for each in _of_task.get(task, ()) if each.is_open() and each is not self),
@@ -153,7 +154,7 @@ def still_open() -> tuple[Transaction, ...]:
         return ()
     found = tuple(each for each in known if each.is_open())
     if len(found) < len(known):
-        entered.set(found)
+        assign(entered, found)
     return found
 
 

@@ -22,10 +22,10 @@ from __future__ import annotations
 
 import functools
 import inspect
+import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from contextvars import ContextVar
 from itertools import chain
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -340,15 +340,27 @@ def _plain(obj: object) -> object:
 
 #: The limit of the value that is being packed, and the frozensets sorted so far: by `id`, each with its items.
 _Packing: TypeAlias = tuple[int | None, dict[int, tuple[object, list[Any]]]]
-_packing: Final[ContextVar[_Packing]] = ContextVar("crdtcache_packing")
+
+
+class _Thread(threading.local):
+    """The `_Packing` of each thread.
+
+    It is not a context variable, because finalizers may store values. See `context_variables` for the harm of that.
+    """
+
+    packing: _Packing | None = None
+
+
+_thread: Final = _Thread()
 
 
 def _within(packing: _Packing, function: Callable[..., T], *arguments: object) -> T:
-    outer = _packing.set(packing)
+    outer = _thread.packing
     try:
+        _thread.packing = packing
         return function(*arguments)
     finally:
-        _packing.reset(outer)
+        _thread.packing = outer
 
 
 def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
@@ -359,18 +371,18 @@ def _write_set(items: set[Any] | frozenset[Any]) -> list[Any]:
     """
     if len(items) < 2 or {type(item) for item in items} in ({str}, {int}, {bytes}):
         return sorted(items)
-    _, known = packing = _packing.get((None, {}))
+    _, known = packing = _thread.packing or (None, {})
     if id(items) in known:
         return known[id(items)][1]
-    ordered = _within(packing, _sorted_by_bytes, items)
+    ordered = _within(packing, _sorted_by_bytes, items, packing)
     if type(items) is frozenset:
         known[id(items)] = items, ordered
     return ordered
 
 
-def _sorted_by_bytes(items: set[Any] | frozenset[Any]) -> list[Any]:
+def _sorted_by_bytes(items: set[Any] | frozenset[Any], packing: _Packing) -> list[Any]:
     """Sort `items` by their encoding. A failure is not retried here, because each nested set would repeat that."""
-    limit, known = _packing.get()
+    limit, known = packing
     total = 0
     packer: _Packer | None = None
 

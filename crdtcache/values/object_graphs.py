@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
+from crdtcache.context_variables import assign, restore
 from crdtcache.errors import EncodeError
 
 
@@ -60,11 +61,11 @@ _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", def
 @contextmanager
 def writing(table: Table | None) -> Iterator[None]:
     """Inside the `with`, ORM objects are packed as positions in `table`. With None, each is packed in full."""
-    token = _written.set(table)
+    token = assign(_written, table)
     try:
         yield
     finally:
-        _written.reset(token)
+        restore(_written, token)
 
 
 def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) -> int | None:
@@ -81,11 +82,11 @@ def reading(objects: list[Any]) -> Iterator[None]:
     """Inside the `with`, a stored position decodes to that item of `objects`. Nesting raises `EncodeError`."""
     if _read.get() is not None:
         raise EncodeError("a table of objects inside another one")
-    token = _read.set(objects)
+    token = assign(_read, objects)
     try:
         yield
     finally:
-        _read.reset(token)
+        restore(_read, token)
 
 
 def resolve(position: int) -> object:

@@ -21,6 +21,7 @@ from contextvars import ContextVar
 from functools import cache, lru_cache
 from typing import Final
 
+from crdtcache.context_variables import assign, restore
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.values.class_names import home
@@ -122,11 +123,11 @@ in_use: Final[ContextVar[Pickles | None]] = ContextVar("pickles", default=None)
 @contextmanager
 def sealed() -> Iterator[None]:
     """Load no pickle inside the `with`: lookups find a `Sealed`. For requests from outside the application."""
-    before = in_use.set(_Seal(tuple))
+    before = assign(in_use, _Seal(tuple))
     try:
         yield
     finally:
-        in_use.reset(before)
+        restore(in_use, before)
 
 
 def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Packed:

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
+from crdtcache.context_variables import assign, restore
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import Codec, Layout
@@ -273,11 +274,11 @@ def read_data(read: Callable[[object], object], stored: object) -> object:
 
     Named tuples become tuples, and enum members that are text or numbers become these. Other objects become `object()`.
     """
-    before = _data_only.set(True)
+    before = assign(_data_only, True)
     try:
         return read(stored)
     finally:
-        _data_only.reset(before)
+        restore(_data_only, before)
 
 
 def read_named(items: list[Any]) -> object:
