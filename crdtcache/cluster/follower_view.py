@@ -206,6 +206,10 @@ class FollowerView:
 
     # ---- waits ----------------------------------------------------------------------------------------------------
 
+    def note_lost_write(self) -> None:
+        """Count a dropped write with those that the queue has lost."""
+        self.connection.follower.queue.unreported += 1
+
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
         """Wait for acks of writes. The upstream stores the writes, so it counts as one node.
 

@@ -165,6 +165,11 @@ class ReplicaView:
         """Begin the wait of `Node.repair`."""
         return Repairing(self._replica, self._lock, self._clock, self._driver, peer)
 
+    def note_lost_write(self) -> None:
+        """Count a dropped write. Only a former follower drops one, while it takes over from its replica."""
+        if self.follower_state is not None:
+            self.follower_state.unreported += 1
+
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> AckWait:  # noqa: ARG002
         """Begin the wait of `Node.wait_replicated`."""
         check_reach(to)

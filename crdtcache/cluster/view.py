@@ -94,6 +94,10 @@ class Cluster(Protocol):
         """The conditions that say that this node is cut off, or short of memory."""
         ...
 
+    def note_lost_write(self) -> None:
+        """Let the next `wait_replicated` fail, because a write was dropped. Call this one under the lock."""
+        ...
+
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
         """Begin the wait of `Node.wait_replicated`. `skips` is its `skip_stalled`."""
         ...

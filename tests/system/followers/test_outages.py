@@ -100,6 +100,35 @@ def test_writes_with_tags_wait_for_a_silent_replica(host, monkeypatch):
         assert replica("[*map(cache.get, ['other', 'plain', 'saved', 'awaited'])]") == ["old", "new", "new", "new"]
 
 
+@pytest.mark.parametrize("in_time", [True, False])
+def test_a_plain_set_with_tags_in_an_event_loop_is_not_lost_silently_in_a_takeover(host, in_time):
+    """The worker that takes over waits for the entries of a member, which is paused."""
+    with Worker(host, one_copy_per_host=False) as member, Worker(host, member.address) as replica:
+        assert replica("cache.wait_ready(60) and cache.set('other', 'old', tags=['user']) and True") is True
+        assert replica("cache.wait_replicated(timeout=30).ok") is True
+        with Worker(host, member.address) as worker:
+            assert worker("cache.wait_ready(60) and len(cache.peers)") == 2
+            program = f"""if True:
+                import asyncio, os, signal, threading
+                import crdtcache.cluster.wait_ready, crdtcache.runtime.blocking_calls
+                crdtcache.cluster.wait_ready.BOOTSTRAP_S = 600
+                crdtcache.runtime.blocking_calls.SETTLE_S = {60 if in_time else 0.01}
+
+                async def handler():
+                    if {in_time}:
+                        threading.Timer(0.1, os.kill, [{member.process.pid}, signal.SIGCONT]).start()
+                    return cache.set("key", "new", tags=["user"]) is not None
+            """
+            assert worker(f"exec({program!r}, globals())") is None
+            member.freeze()
+            replica.process.kill()
+            eventually(lambda: worker.role == "full")
+            assert worker("asyncio.run(handler())") is in_time
+            member.process.send_signal(signal.SIGCONT)
+            assert worker("[cache.wait_replicated(timeout=30).ok for _ in range(2)]") == [in_time, True]
+            assert member("[cache.get('other'), cache.get('key')]") == ["old", "new" if in_time else None]
+
+
 def test_the_recipe_for_sessions_raises_if_it_stores_nothing(host, monkeypatch):
     page = (Path(__file__).parents[3] / "docs" / "sessions.md").read_text()
     with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
