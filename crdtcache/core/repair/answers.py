@@ -2,8 +2,9 @@
 
 They are queued as keys. The entries are looked up when the link can take them.
 
-Decision: answers are made late. Their values would take a thousand times the memory of the request, and may change
-until they are sent. The queue is counted: a peer that requests more than it reads loses its link.
+Decision: an answer is built only when it is sent. Queued values would take a thousand times the memory of the request,
+and may change while they wait. The size of the queue is counted: a peer that requests more than it reads loses its
+link.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _HEAD_BYTES = 48  # the memory that a message, or a key in one, takes here besid
 
 
 class Answers:
-    """The answers of one session, in order. `waiting` is about the memory that they take, in bytes."""
+    """The queue of answers that one session has yet to send. `waiting` estimates its memory in bytes."""
 
     __slots__ = ("_queue", "waiting")
 
@@ -38,7 +39,11 @@ class Answers:
     def window(
         self, session: int, gone: list[tuple[Key, int, int]], better: list[Key], window: int, complete: bool
     ) -> None:
-        """Queue the answers to one batch of the peer's offers: GONE, then greater entries, then ANSWERED."""
+        """Queue the answers to the peer's batch of offers with the number `window`.
+
+        GONE names the offered versions that were removed here (`gone`). Our entries that beat the offered ones follow
+        (`better`). Last, ANSWERED confirms the batch, so that the peer may send another.
+        """
         if gone:
             self.send(Gone(gone))
         if better:
@@ -47,9 +52,10 @@ class Answers:
             self.send(Answered(session, window, complete))
 
     def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], lwwmap: LWWMap) -> None:
-        """Answer GONE for the peer's versions of `keys` whose tombstones were collected before they could be offered.
+        """Tell the peer by GONE to drop its versions of those `keys` that are no longer stored here.
 
-        The scenario `collected-amid-a-session` shows this. `known` has the versions that the peer stores.
+        We meant to offer their tombstones, but these were collected during the session. Without GONE, the peer would
+        keep the deleted values (scenario `collected-amid-a-session`). `known` has the versions that the peer stores.
         """
         theirs = {key: known.get(key) for key in keys if key not in lwwmap.table.entries} if known else {}
         gone = [(key, *version) for key, version in theirs.items() if version and lwwmap.context.covers(*version)]
@@ -57,7 +63,11 @@ class Answers:
             self.send(Gone(gone))
 
     def take(self, session: int, lwwmap: LWWMap, budget: int) -> Message:
-        """Take the first answer. There must be one. If it has greater entries, take as many as fit `budget`."""
+        """Remove and return the first answer of the queue, which must not be empty.
+
+        A queued list of keys becomes an offer of their current entries. Keys that do not fit into `budget` bytes stay
+        at the front of the queue.
+        """
         head, size = self._queue.popleft()
         self.waiting -= size
         if not isinstance(head, list):

@@ -4,8 +4,9 @@ A node compares its map with a random member of its region every `compare_ms`, a
 `compare_remote_ms`. It also does so after TOO_OLD, soon after a link came up, and at once after a session that reached
 its limits. `wire.messages` shows the conversation.
 
-Before they compare, both let expired entries die up to the later of their two cutoffs, as far as their own frontiers
-allow (D2). So replicas in which a thousand entries expire per second compare equal.
+Before they compare, each side proposes a cutoff time. Both turn the entries that expired before the later cutoff into
+tombstones, as far as their own frontiers allow (D2). This lets replicas compare equal even if a thousand entries expire
+per second.
 
 Decision: rows are adopted only if a log could not answer a pull. A pull is cheaper, and leaves a log to pass on.
 """
@@ -35,7 +36,11 @@ _MOST_OPENS = 16  # a peer that opens more sessions than this within `busy_ms`, 
 
 
 class Sessions:
-    """The sessions of one replica: at most one per link, one opened here, and one opened by a peer (two by joiners)."""
+    """Runs the anti-entropy sessions of one replica.
+
+    A link has at most one session. The replica opens only one at a time, and serves one that a peer has opened. It
+    serves a second one if that peer is a joiner.
+    """
 
     def __init__(self, state: ReplicaState, outbox: Outbox) -> None:
         self._state = state
@@ -95,9 +100,10 @@ class Sessions:
     # ---- the beginning --------------------------------------------------------------------------------------------
 
     def open(self, link: Link, reading: Reading, *, differs: bool = False, rows: bool = False) -> None:
-        """Ask for a session, unless one is running, a BUSY is being waited out, or entries are missing here.
+        """Ask the peer for a session, if its log could not answer a pull, or if `differs` asks for a comparison.
 
-        `rows`: the peer is to send its rows, even if the maps are equal.
+        Nothing is sent while a session runs on this link or was opened here on another, during the wait after a BUSY,
+        or while entries are being removed here. With `rows`, the peer must send its rows even if the maps are equal.
         """
         if link.session is not None or reading.mono_ns < link.repairs.retry_ns or self._is_removing():
             return
@@ -123,7 +129,10 @@ class Sessions:
         link.send(encode(wire.Open(number, lasts, own.cutoff_ms, own.clear_mark, root, own.size)))
 
     def _drop_refusals(self, link: Link) -> None:
-        """Forget each TOO_OLD of this peer whose writes another peer has delivered."""
+        """Forget the pulls that this peer refused as TOO_OLD for its log, if the writes have since come from others.
+
+        Each recorded refusal would otherwise cause a session, which is no longer needed.
+        """
         reach = self._map.context.reach
         for origin, floor in list(link.too_old.items()):
             if reach(origin) >= floor:
@@ -192,7 +201,8 @@ class Sessions:
         """Whether to answer BUSY: a replica serves one session (two for joiners), and none during its own bootstrap."""
         incoming = sum(o.session is not None and not o.session.opener for o in self._links.values() if o is not link)
         is_small = 4 * len(self._map.table.entries) < message.size
-        # This replica is being filled by pulls, perhaps from its own region (X3).
+        # Whether pulls are still filling this replica, perhaps from its own region. A session with another region would
+        # then send the same entries over a more expensive link (X3).
         pulls = self._gaps and (is_small or self._gaps.fills)
         waits = self._gaps.values_follow or self._outbox.lags(link, reading)
         if self._remote(link) and not link.needs_session and (pulls or waits):
@@ -213,7 +223,10 @@ class Sessions:
                 link.session = None
 
     def yield_to_slices(self) -> None:
-        """End the sessions with other regions that neither side needs: they would repeat a backlog."""
+        """End the sessions with other regions, except where one side lacks writes that no slice can deliver.
+
+        Such a session would send the same entries as the backlog of slices, and compete with it for the link.
+        """
         for link in self._links.values():
             if link.session is not None and self._remote(link) and not link.needs_session:
                 self._state.send(link, wire.Busy(link.session.number, self._map.tuning.busy_ms))
@@ -263,7 +276,8 @@ class Sessions:
             case wire.End():
                 session.their_end = True
                 session.comparison.limited = session.comparison.limited or message.limited
-                # END is answered like a window of offers. `complete` also covers the entries that the peer listed.
+                # Confirm END as if it were an empty batch of offers. The answer tells the peer whether we could apply
+                # all its entries, including those that it only listed during the comparison.
                 session.answers.window(session.number, [], [], message.window, session.complete)
         self.settle(link, reading)
 
@@ -275,7 +289,9 @@ class Sessions:
     def _on_equal(self, link: Link, session: Session, reading: Reading) -> None:
         link.session = None
         link.repairs.compared += 1
-        if not session.comparison.found:  # the peer's prune mark is safe only if no entry came from others meanwhile
+        # Adopt the peer's prune mark only if no third node has sent us entries since our OPEN. EQUAL says nothing about
+        # such entries, and the mark might cover a delete of one of them.
+        if not session.comparison.found:
             origins.adopt(self._map, link.prune_mark, reading)
 
     def _on_window(self, session: Session, offer: wire.Offer, reading: Reading) -> None:
@@ -321,7 +337,11 @@ class Sessions:
             yield from horizon.export(mark, tuning.frame_bytes // 16)
 
     def _on_list(self, session: Session, message: wire.List, reading: Reading) -> None:
-        """Treat listed entries as offers without values. An entry that would be taken is asked for instead."""
+        """Compare the keys and versions that the peer has listed with the entries here.
+
+        The list has no values, so a newer entry that is no tombstone is requested from the peer. All others are applied
+        like offers. Where our entry is newer, its key is noted to be offered to the peer.
+        """
         # Computed before the loop, because it scans all members.
         lwwmap, cutoff_ms = self._map, self._state.cutoff_ms(reading)
         entries = lwwmap.table.entries
@@ -345,10 +365,15 @@ class Sessions:
     def _offers(
         self, session: Session | None, entries: Iterable[tuple[Key, Entry]], reading: Reading, cutoff_ms: int | None
     ) -> tuple[list[tuple[Key, int, int]], list[Key]]:
-        """Apply offers. Returns the versions to answer with GONE, and the keys of entries that have beaten others."""
+        """Merge the peer's entries into the map, and return what the peer must be told.
+
+        The first list has the offered versions that were removed here, for a GONE message. The second has the keys of
+        our entries that supersede offered ones, which are to be sent back.
+        """
         lwwmap = self._map
         gone: list[tuple[Key, int, int]] = []
-        # A dict, because one entry may beat several offers, as a counter's number or a namespace's clear does.
+        # A dict, so that each key is listed once. One entry may beat several offers: the clear of a namespace beats all
+        # keys in it, and a number set under a counter's key beats its registers.
         better: dict[Key, None] = {}
         died: list[tuple[Key, int, int]] = []
         taken, others = take_new(lwwmap, entries, reading)
@@ -374,7 +399,9 @@ class Sessions:
                 self._counts["rejected" if verdict is Verdict.REJECTED else "parked"] += 1
         self._state.compat.notify_gone(died)
         self.brought(taken, session)
-        if taken and not self._state.bootstrapping:  # else the rows of the peer are adopted at the end
+        # Entries from a session are in no log, so partial members must be told that they have missed them. A bootstrap
+        # skips this step, because it accounts for all its entries at the end, by adopting the peer's rows.
+        if taken and not self._state.bootstrapping:
             found, reach = map(lwwmap.table.entries.get, taken), lwwmap.context.reach
             self._state.compat.not_logged([new[:2] for new in found if new and new[STAMP] > reach(new[ORIGIN])])
         return gone, list(better)
@@ -433,7 +460,9 @@ class Sessions:
             origin, last, now = row
             if origin == self._map.origin:
                 continue
-            if not own.apply_row(row, limit):  # writes were missing, so C4 cannot raise this frontier
+            # `apply_row` refuses the row if writes before it were missing here (C4). The session has delivered their
+            # entries, so raise the frontier anyway, and cut our log, which lacks those writes.
+            if not own.apply_row(row, limit):
                 own.advance(origin, min(now, limit))
                 own.note_last(origin, last)
                 self._map.log.cut(origin, own.frontier[origin])
@@ -444,7 +473,9 @@ class Sessions:
         named = {origin: None for origin, _, _ in rows}
         for origin in adopts:
             if origin not in named:
-                link.rows.pop(origin, None)  # the peer has pruned it, and has nothing more to give
+                # The peer has pruned this origin's row. Forget the row that it reported earlier, so that we do not pull
+                # this origin from it again.
+                link.rows.pop(origin, None)
         kept = named | {other.hello.origin: None for other in self._links.values()}
         rowed = [origin for origin in adopts if origin in own.frontier]  # a peer may name an origin without a row here
         gone = [origin for origin in rowed if origin not in kept and own.ends(origin) <= own.prune_mark]
@@ -455,9 +486,10 @@ class Sessions:
 
 
 def _is_news(mine: Entry, listed: Entry, lately: range) -> bool:
-    """Whether the peer that listed this version must be sent a newer expiry, or that the entry is dead.
+    """Whether our entry must be sent to a peer that has listed the same version, because expiry or state differ.
 
-    An entry that has expired `lately` (Unix ms) dies there by itself. One that is dead before its expiry was deleted.
+    Our tombstone is not sent if its expiry is in `lately`, a range of recent Unix ms: the peer will let the entry
+    expire by itself. A tombstone whose expiry is still ahead comes from a delete, so it is sent.
     """
     is_touched = mine[TOUCH:STATE] != listed[TOUCH:STATE]
     return is_touched or (mine[STATE] == DEAD != listed[STATE] and mine[EXPIRES] not in lately)

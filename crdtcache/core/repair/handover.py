@@ -14,9 +14,9 @@ Large values follow their writes. So the replica also waits while others fetch t
 
 If the last link breaks during the handover, the replica waits until that member is back, or is known to have ended.
 
-Beside a much larger member, only that one counts. It may have got writes from a third member that had evicted their
-values. So it is sent the keys of the values here, and fetches those that it lacks. That takes a second, in which the
-index here goes on growing, so it is left out if there is no third member.
+If a member with much more memory is connected, the handover must go to that member. It may have got writes from a third
+member that had evicted their values. So it is sent the keys of the values here, and fetches those that it lacks. This
+step takes a second, in which the index here goes on growing, so it is left out if there is no third member.
 
 Decision: the leaving replica asks for a comparison and sends nothing by itself. The session moves what is missing, and
 equal maps cost one round trip.
@@ -55,12 +55,16 @@ class Handover:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
         # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
-        self._latest: dict[int, Link] = {}  # origin -> the last link on which it was notified, even if that has ended
-        self._equal_ns: dict[int, int] = {}  # link -> when a session after the notice had found both maps equal
+        # For each peer, by origin, the last link on which it was told that we leave. Ended links stay here, so that the
+        # handover can wait for their peers to return.
+        self._latest: dict[int, Link] = {}
+        # For each link, when we first saw that a session during the handover had left both maps equal.
+        self._equal_ns: dict[int, int] = {}
         # Whether the table has entries that the context does not cover; None until it is checked. If so, only a session
         # can prove that a peer has everything.
         self._unaccounted: bool | None = None
-        self._answers = -1  # the last seen count of answered requests for chunks
+        # The number of chunks that had been sent to peers at the last check. While it grows, they still fetch values.
+        self._answers = -1
         self._answered_ns = 0
         self._undelivered = self._delivered_ns = 0  # how many requested values are unconfirmed, and when that changed
         self._named = False  # whether a larger member was sent the keys of the values here
@@ -104,7 +108,11 @@ class Handover:
 
     @recovering
     def step(self, reading: Reading) -> bool:
-        """Whether a connected member has everything, or none is connected. Otherwise ask one of them to compare."""
+        """Advance the handover, and return whether this replica may close now.
+
+        It may close once a connected member has all entries and no peer still fetches values here, or if no member is
+        connected or expected. While no member has all entries, one is asked for a session.
+        """
         return self._others_know(reading) and not (self._links and self._others_fetch(reading))
 
     def _others_fetch(self, reading: Reading) -> bool:
@@ -115,7 +123,8 @@ class Handover:
         waits = reading.mono_ns - self._answered_ns < _PATIENCE_NS
         if waits and (self._named or self._map.large.unshared(self._map.origin)):
             return True
-        # The other members that have a value may be leaving too, as the workers of one pod do.
+        # Wait for every staying peer that fetches a value here, even if other members have that value. Those members
+        # may be leaving too, as the workers of one pod do.
         staying = [link for link in self._links.values() if not link.peer.leaves]
         return self._is_delivering(staying, reading.mono_ns) or any(
             link.values.is_taking(origin, stamp)
@@ -171,7 +180,9 @@ class Handover:
             if link.number not in self._notified:
                 self._notified[link.number] = now_ns, link.repairs.compared
                 self._latest[link.hello.origin] = link
-                self._answers = -1  # the requests for values ended with the former link, and will come again
+                # Restart the wait for requests of values. If this link replaces a lost one, the peer must repeat its
+                # requests.
+                self._answers = -1
                 self._state.send(link, Leaving())
 
     def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
@@ -179,7 +190,8 @@ class Handover:
         since_ns, compared = self._notified[link.number]
         patience_ns = self._state.members.patience_ns(link.hello.origin, last=False)
         if now_ns - since_ns < patience_ns:
-            return False  # it may have begun to leave before it heard that this replica does
+            # The peer may be leaving too, and its notice may still be on its way to us. Do not rely on the peer yet.
+            return False
         equal = link.repairs.compared > compared
         if _has(link, last) and (equal or not self._unaccounted):
             return True

@@ -41,12 +41,18 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire import messages as wire
 from crdtcache.core.wire.messages import List, Message, Nodes, Turn, Want
 
-_SHARE = 4  # if one side stores less than 1/_SHARE of the other's entries, nothing is listed
+# If one side has less than 1/_SHARE of the other's entries in a branch of the digest, both offer the whole branch.
+# Comparing lists of its keys first would save little.
+_SHARE = 4
 _WIDE = 256  # the root of a large map is sent with this many descendants, which covers two levels at once
 
 
 class Comparison:
-    """One side of a digest comparison. It yields the keys to offer (`found`), and whole branches (`streams`)."""
+    """One side of a digest comparison, which finds out what this side must offer to the peer.
+
+    The results are single keys (`found`), and branches of the digest tree whose entries are all offered without further
+    comparison (`streams`).
+    """
 
     def __init__(self, number: int, lwwmap: LWWMap, *, opener: bool) -> None:
         self._number, self._table, self._tuning = number, lwwmap.table, lwwmap.tuning
@@ -59,13 +65,15 @@ class Comparison:
         # The digest nodes whose sums we sent; the peer may answer only these.
         self._sent: dict[int, None] = {ROOT: None} if opener else {}
         self._their_lists = 0  # the number of digest nodes that the peer has listed
-        self._listing = 0  # the number of digest nodes listed or streamed by either side
+        # The number of digest branches whose entries either side lists or offers in full. `session_leaves` limits it.
+        self._listing = 0
         # The estimated number of differing leaves below the nodes of this turn. With `_listing`, it counts against
         # `session_leaves`.
         self._charged = 0
         self._wanted: deque[Key] = deque()
         self.streams: dict[int, None] = {}
-        self._unannounced: list[int] = []  # the streams that are not yet announced to the peer
+        # The branches in `streams` that our next TURN must name, so that the peer offers all its entries there too.
+        self._unannounced: list[int] = []
         self._spoke = False  # whether NODES or LIST was sent in this turn; if not, the comparison ends
         # The keys to offer, each with the version that the peer stores, if that is known.
         self.found: dict[Key, tuple[int, int] | None] = {}
@@ -78,7 +86,11 @@ class Comparison:
             self.compare_node(message.nodes[i // fan] * fan + i % fan, total, count)
 
     def compare_node(self, node: int, total: int, count: int) -> None:
-        """Compare a digest node with the peer's `total` and `count`. If they differ, descend, list or offer it all."""
+        """Compare a node of the digest tree with the peer's sum (`total`) and number of entries (`count`) for it.
+
+        If the sums differ, plan the next step: compare the node's children, list the versions below it if they are few,
+        or offer all entries below it if one side has far fewer.
+        """
         own_total, own_count = self._table.digest.node(node)
         if own_total == total:
             return
@@ -100,7 +112,8 @@ class Comparison:
 
     def _within(self, more: int) -> bool:
         fits = self._listing + self._charged + more <= self._tuning.session_leaves
-        self.limited = self.limited or not fits  # the branches that did fit are followed to their leaves all the same
+        # A branch beyond the limit is left to a later session. The branches accepted before it are still compared.
+        self.limited = self.limited or not fits
         return fits
 
     def _answering(self, nodes: tuple[int, ...]) -> None:
@@ -142,7 +155,10 @@ class Comparison:
             self.found.update((key, version) for key in keys)
 
     def _notes(self) -> bool:
-        """Whether more keys can be noted. The limit is what both sides may list, whatever the peer sends."""
+        """Whether there is room to note more keys to offer or to request. If not, mark the session as `limited`.
+
+        The limit is the most keys that two correct sides can list, so that a faulty peer cannot fill our memory.
+        """
         most = 2 * self._tuning.session_leaves * 16 * self._tuning.list_entries
         full = len(self.found) + len(self._wanted) >= most
         self.limited = self.limited or full
@@ -206,11 +222,16 @@ EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
 _MOST_IN_DICT = 80_000
 _FIRST = 64  # 1/_FIRST of a map is sent to a joiner first: the entries that were used last
 _FILLING = 4  # a bootstrap keeps this many times more offers in flight, though they may delay new writes
-_SCANNED = 4_096  # after scanning this many entries, send a window even if it is empty, to release the lock
+# After scanning this many entries, send a batch of offers even if it is empty. That ends the call, so a long scan does
+# not hold the node's lock.
+_SCANNED = 4_096
 
 
 def needs_order(budget: Budget, their_max_bytes: int) -> bool:
-    """V3: whether a joiner with this limit, 0 if it reports none, may soon evict some of the values here."""
+    """V3: whether a joiner may soon have to evict values, and therefore must get them all in their order of use.
+
+    `their_max_bytes` is the joiner's memory limit, or 0 if it reports none.
+    """
     return budget.is_filled(4) or 0 < their_max_bytes <= 2 * budget.bytes
 
 
@@ -220,7 +241,8 @@ class Windows:
     def __init__(self) -> None:
         self.source: Iterator[list[Key]] | None = None
         self.rest: list[Key] = []  # keys that did not fit into the last window
-        self.used = False  # whether the values now being offered are in use here (V3)
+        # Whether this process has read or written the values now being offered. A joiner evicts such values last (V3).
+        self.used = False
         self.last = 0  # the number of the last window
         # The numbers of unanswered windows; a count would fail if an answer came twice.
         self.unanswered: dict[int, None] = {}
@@ -265,7 +287,10 @@ class Session:
         self.phase = Phase.COMPARING
 
     def begin(self, ready: wire.Ready) -> None:
-        """Note the peer's first message: all that follows it is at least as new as its rows."""
+        """Store the rows and the prune mark of the peer's READY, which may be adopted when the session ends.
+
+        Everything that the peer sends afterwards is at least as new as these rows.
+        """
         self.rows, self._theirs, self.size = ready.rows, ready.adopts, max(self.size, ready.size)
         self.prune_mark = ready.prune_mark
         self._known = {origin: now for origin, _, now in ready.rows}
@@ -273,7 +298,7 @@ class Session:
         self.brought(early)
 
     def brought(self, keys: Iterable[Key]) -> None:
-        """Another peer has sent new entries of these keys since the own first message (C3).
+        """Note that a third node has sent us new entries of these keys since this session began (C3).
 
         This session's peer may know that such a value was deleted, and the rows to be adopted may cover that delete. So
         the value is offered to the peer. After the offers have begun it is too late: the session is repeated.
@@ -318,7 +343,10 @@ class Session:
         return self.windows.ended and self.their_end and not self.windows.unanswered and not self.answers
 
     def cost_a_scan(self, message: wire.Message) -> bool:
-        """Whether `message` is an empty window of a large map: it is short, but a whole scan has gone into it."""
+        """Whether `message` is an empty offer that took a long scan of a large map to produce.
+
+        The caller then stops filling the frame, because several scans in one call would hold the lock for too long.
+        """
         return isinstance(message, wire.Offer) and not message.entries and len(self._map.table.entries) > _SCANNED
 
     def next_message(self, budget: int) -> wire.Message | None:
@@ -358,7 +386,7 @@ class Session:
         """The keys to offer, in batches.
 
         First come those found to differ, up to the session's limit. Tombstones follow if the peer adopts our rows, and
-        then all keys below the streamed nodes.
+        then all keys of the digest branches that are exchanged in full.
         """
         found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._map.tuning.window_entries
         while batch := list(islice(found, most)):
@@ -377,19 +405,26 @@ class Session:
                 for sent in first:
                     unsent = filterfalse(sent.__contains__, unsent)
                 batch += unsent
-                scanned += len(keys) * len(first)  # each key is looked up in each dict
+                # Count the lookups, which are the real cost of the scan: each key is checked against each dict of sent
+                # keys.
+                scanned += len(keys) * len(first)
                 # Yield even an empty batch after a long scan. In a full cache, `_by_use` has already sent most keys.
                 if (batch and len(batch) >= most // 2) or scanned >= _SCANNED:
                     yield batch
                     batch, scanned = [], 0
         if batch:
             yield batch
-        while len(first) > 1:  # to free them all at once would be a long critical section
+        # Free the dicts of sent keys one per call. Freeing them all at once would hold the node's lock for too long.
+        while len(first) > 1:
             first.pop().clear()
             yield []
 
     def _may_be_collected(self, key: Key) -> bool:
-        """Whether `key` has a tombstone here and nothing at the peer. It changes no digest there, so it goes last."""
+        """Whether `key` has a tombstone here, and the peer has listed no version of it.
+
+        The peer may have collected that tombstone already. Sending it does not bring the digests closer, so such keys
+        are offered last, in case the session reaches its limit.
+        """
         entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
 
@@ -413,7 +448,11 @@ class Session:
                 yield unused
 
     def _dead(self) -> Iterator[list[Key]]:
-        """The dead entries that the peer has not accounted for, of all origins, if it will adopt rows."""
+        """Yield, in batches, the keys of the tombstones that the peer has not accounted for.
+
+        They are needed only if the peer will adopt our rows, which would cover these deletes. The comparison does not
+        find them, because the digest omits tombstones.
+        """
         if not self._theirs or ROOT in self.comparison.streams:
             return
         dead = iter(list(self._map.tombstones))

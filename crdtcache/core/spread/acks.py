@@ -30,7 +30,10 @@ class Owed(NamedTuple):
 
 
 class _Deferred(NamedTuple):
-    """A request that has come before its writes. It is answered again, and passed on, when they are here."""
+    """A request for an ack that has arrived before the writes that it is about.
+
+    When those writes are here, this replica sends another ack, and forwards the request to further members.
+    """
 
     last: int  # the stamp of the last write that must arrive first
     asker: int  # the link on which the request came
@@ -46,7 +49,8 @@ class AckBook:
         # The received acks, by writer and then by member: the stamp up to which that member shows the writes. A writer
         # is this replica or one of its followers.
         self._acks: dict[int, dict[int, int]] = {}
-        # Origin -> the last slice that requested rows and was forwarded: its end, and the link on which it came.
+        # For each origin, the last request for acks that was forwarded: the end stamp of its slice, and the link on
+        # which it came. The stamp identifies repeated requests, and the link is the way back for the acks.
         self._asked: dict[int, tuple[int, int]] = {}
         self._deferred: dict[int, _Deferred] = {}  # by origin, the requests for acks that arrived before their writes
         # For each (member, origin), the stamp of the last ack that was relayed. No ack is relayed twice.
@@ -86,7 +90,8 @@ class AckBook:
     def stamp_request(self, origin: int, reading: Reading) -> None:
         """Raise the frontier of `origin` a little, so that members can tell this request for acks from the last one.
 
-        A follower's next stamp is a multiple of `STEP`, so its frontier may rise to just below that.
+        The frontier must not cover a future write. A follower stamps its writes itself, with multiples of `STEP`, so
+        its frontier is never raised to the next such multiple.
         """
         context = self._map.context
         if origin == self._map.origin:
@@ -97,9 +102,11 @@ class AckBook:
     def acknowledged(self, version: tuple[int, int], *, shown: bool = False, asked: bool = False) -> list[int]:
         """The members that are known to have accounted for this version, and for all earlier ones of its origin.
 
-        A peer that is still fetching one of their values here is not among them: its readers see the value before.
-        `shown`: their followers must show it, too (N7). `asked`: the caller requests acks. Then a row does not count
-        for a large value, which the peer may be fetching from another member.
+        A peer that still fetches the value of such a write from us is left out, because its readers see the former
+        value. With `shown`, a member counts only once its followers show the write too (N7).
+
+        `asked` says that the caller has requested acks. A large value then needs an explicit ack. The peer's row is not
+        enough, because the peer may still be fetching the value from another member.
         """
         stamp, origin = version
         acked, large = self._acks.get(origin, {}), min(stamp, self._map.large.last_sent) if asked else 0
@@ -121,9 +128,10 @@ class AckBook:
     # ---- the other members ----------------------------------------------------------------------------------------
 
     def take_request(self, part: Slice, link: Link, reading: Reading) -> Scope:
-        """After a slice was applied: answer its request, or one that has waited for its writes.
+        """Send the acks that are due now that the slice `part` was applied.
 
-        Returns the members to which a request is to be passed on.
+        The slice may request an ack itself, or bring the writes for which an earlier request has waited. Returns to
+        which members the caller must forward the request: none, those of this region, or all.
         """
         origin, frontier, onward = part.origin, self._map.context.reach(part.origin), Scope.NONE
         deferred = self._deferred.get(origin)
@@ -143,7 +151,11 @@ class AckBook:
         return max(scope, onward)
 
     def _defer(self, origin: int, request: _Deferred, reading: Reading) -> None:
-        """W7: pull the missing writes at once from an asker in this region. It has them, and it is not stalled."""
+        """W7: keep a request for an ack until the writes that it is about have arrived.
+
+        If the peer that asked is in this region, pull the writes from it at once. Its request shows that it has them
+        and is not stalled.
+        """
         state, link, earlier = self._state, self._links[request.asker], self._deferred.get(origin)
         self._remember(self._deferred, origin, request)
         is_repeated = earlier is not None and earlier.asker == link.number
@@ -159,9 +171,10 @@ class AckBook:
             del notes[next(iter(notes))]
 
     def answer(self, origin: int, asker: Link) -> None:
-        """A caller at `origin` waits. Send it an ack and this member's row, or without a link an ack through `asker`.
+        """Send an ack and our row to the writer `origin`, which waits for its writes to replicate.
 
-        N7: with followers, the ack goes only when they show the writes (`confirm`).
+        Without a link to the writer, only the ack is sent, through the peer on `asker`. N7: if this replica has
+        followers, the ack is held back until they show the writes, and `confirm` sends it.
         """
         link = self._state.link_to(origin)
         if link is not None:
@@ -183,19 +196,30 @@ class AckBook:
             self._state.send(link, self._ack(owed.origin, owed.upto))
 
     def set_followed(self, *, followed: bool) -> None:
-        """Announce to the peers whether there are followers here. The message reaches each one before any later row."""
+        """Tell all peers whether this replica has followers, if that has changed.
+
+        A waiting writer takes our row as an ack only if we have none. The message is therefore queued ahead of any
+        later row.
+        """
         if followed != self.followed:
             self.followed = followed
             for link in self._links.values():
                 self._state.send(link, HasFollowers(followed))
 
     def met(self, link: Link) -> None:
-        """Tell a newly linked peer if there are followers here. Call it before any row, which could pass for an ack."""
+        """Tell a newly linked peer that this replica has followers, if it has any.
+
+        Call this before a row is sent. The peer would otherwise take the row as an ack, although the followers may not
+        show the writes yet.
+        """
         if self.followed:
             link.send(encode(HasFollowers(any=True)))
 
     def parted(self, member: Member) -> None:
-        """The link to `member` is lost. It may wait for this replica's row, so another member gets an ack for it."""
+        """Send an ack to `member` through another peer, because the direct link is lost.
+
+        The member may be waiting to learn that we have its writes, and our rows no longer reach it.
+        """
         origin, links = member.row.origin, self._links.values()
         if links and origin in self._map.context.last and not member.claim.gone:
             # The peer that has most of the member's writes is the likeliest to still have a link to it.
@@ -203,7 +227,7 @@ class AckBook:
             self._send_or_owe(origin, link)
 
     def fetched(self) -> None:
-        """A chunk of a large value has come. Complete the acks that have waited for that value."""
+        """After a chunk has arrived, send new acks where the last one had to stop before a missing large value."""
         for origin, (upto, number) in list(self._short.items()):
             link = self._state.link_to(origin) or self._links.get(number)
             if link is None:
@@ -230,7 +254,8 @@ class AckBook:
     def take(self, ack: Ack) -> None:
         """Record an ack for this replica or its followers. Forward any other ack toward the writer that waits for it.
 
-        It is forwarded once. Otherwise members that take each other for the asker would send it round for ever.
+        Each ack is forwarded only once. Two members may each take the other for the way back to the writer, and would
+        otherwise pass the ack back and forth for ever.
         """
         member, origin, upto, last = ack
         if origin == self._map.origin or origin in self._acks:

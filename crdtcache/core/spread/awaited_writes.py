@@ -25,7 +25,11 @@ class AwaitedWrites:
         )
 
     def has_all(self, reading: Reading, late: bool) -> bool:
-        """Whether all writes that the peers have named are here. Unless `late`, also their large values."""
+        """Whether all writes that the peers have reported are here, so that this replica may become ready.
+
+        Large values from before this process started, and the writes of pruned origins, must have arrived too. `late`
+        waives these two conditions, for a replica that has already waited long.
+        """
         context, full = self._map.context, compat.full_links(self._links.values())
         if not self.caught_up():
             return False
@@ -45,7 +49,9 @@ class AwaitedWrites:
         """A function that says whether the writes that are missing now have come, with their large values."""
         named = self._state.gaps.targets()
         unnamed: Iterable[int] = list(named)
-        for link in self._links.values():  # usually the first link has the rows of all, and the others cost nothing
+        # Find the origins for which no connected peer has a row. Nobody can send their writes, so they are not awaited.
+        # Usually the first link has all rows, and the later filters get no input.
+        for link in self._links.values():
             unnamed = filterfalse(link.rows.__contains__, unnamed)
         for origin in unnamed:
             del named[origin]

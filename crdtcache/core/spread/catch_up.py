@@ -1,9 +1,9 @@
 """Chooses the peer from which missing writes are pulled, one origin at a time. A bootstrap begins here, too.
 
-A gap is a target: a stamp of an origin that a row or a slice named, and that the own frontier has not reached. It first
-waits `graft_delay`, because the writes may be on their way. Then the replica pulls the slice after its frontier. It
-asks a member of its region if one has more, and prefers the origin itself. It does not pull while the frontier moves.
-Before it asks another region, it gives the members of its own their turns (X3).
+A gap is stored as its target: a stamp of an origin that a row or a slice has named, and that our frontier has not
+reached. The replica first waits `graft_delay`, because the writes may be on their way. Then it pulls the slice after
+its frontier. It asks a member of its region if one has more, and prefers the origin itself. It does not pull while the
+frontier moves. The members of a region take turns to ask another region, so that the writes cross only once (X3).
 
 Decision: a gap is one number, not a list of missing writes. Only a node that has the log can list them.
 """
@@ -39,17 +39,24 @@ class _Gap:
     asked_ns: int = 0
     source: int = 0  # the link of the last pull
     quiet_ns: int = 0  # since when no missing write has arrived; 0 until the gap is first checked
-    fed: bool = False  # a slice without a gap before it has arrived since the last pull, even if only a duplicate
+    # Whether a slice that joins up with our frontier has arrived since the last pull, even a duplicate. If so, a peer
+    # is sending the missing writes, and another pull can wait.
+    fed: bool = False
     ahead: int = 0  # versions up to this stamp have overtaken their slices (X4)
     feeder: int = 0  # the link that delivered the versions up to `ahead`, and should deliver their slices
     lo: int | None = None  # the frontier at the last check; None: no further slices are expected
     is_fill: bool = False  # no write of the origin was accounted for when the gap opened
-    is_gateway: bool = False  # slices beyond the gap have come to this replica as the gateway
+    # Whether later slices of the origin were sent to this replica as its region's gateway. It cannot forward them until
+    # the gap is closed, so the whole region waits.
+    is_gateway: bool = False
     whole: bool = False  # the pull asked for all writes of the origin
 
 
 class Gaps:
-    """The gaps of one replica, by origin. `unfilled` is called with the target of each gap that no peer can fill."""
+    """Tracks the missing writes of one replica by origin, and decides when and from whom to pull them.
+
+    If no peer can fill a gap, `unfilled` is called with the version of the last missing write.
+    """
 
     def __init__(
         self, tuning: Tuning, rng: random.Random, unfilled: Callable[[list[tuple[int, int]]], None], region: str = ""
@@ -88,9 +95,10 @@ class Gaps:
         ]
 
     def overtaken(self, origin: int, upto: int, link: Link, now_ns: int) -> None:
-        """Versions up to `upto` have come on `link`. Their slices are on their way.
+        """Note that versions of `origin` up to `upto` have come on `link` ahead of their slices, which are awaited.
 
-        Only versions from this region count as progress. Slices from another region may follow a gap that needs a pull.
+        Versions from a peer of this region postpone the next pull. Those from another region do not: earlier writes may
+        be missing before their slices, and only a pull would bring these.
         """
         self.want(origin, upto, now_ns + self._tuning.context_ms * MS)
         gap = self._wanted[origin]
@@ -137,7 +145,11 @@ class Gaps:
         return {origin: gap.target for origin, gap in self._wanted.items()}
 
     def origins(self, reach: Callable[[int], int], now_ns: int) -> list[int]:
-        """The origins with writes that are known to be missing, also if their holder has gone for up to `gc_hold`."""
+        """The origins of which writes are known to be missing.
+
+        A gap that no connected peer can fill still counts for `gc_hold`, because the member with those writes may
+        return.
+        """
         if self._open:
             since = now_ns - self._tuning.gc_hold_ms * MS
             self._open = {o: gap for o, gap in self._open.items() if reach(o) < gap[0] and gap[1] > since}
@@ -169,7 +181,7 @@ class Gaps:
         return True
 
     def parked(self, origin: int, due_ns: int) -> None:
-        """The next missing write is parked. Do not pull `origin` before it falls due."""
+        """Postpone the pull of `origin` until `due_ns`: its next write is stamped too far ahead to apply yet."""
         gap = self._wanted.get(origin)
         if gap is not None:
             gap.due_ns, gap.lo, gap.source, gap.fed = due_ns, None, 0, False
@@ -223,7 +235,9 @@ class Gaps:
             if moved or not gap.quiet_ns:
                 gap.lo, gap.quiet_ns = lo, now
             if moved and gap.fed and any(link.number == gap.source and _has(link, origin, lo) for link in links):
-                continue  # the gap is being filled: one pull is answered by all slices up to the head
+                # The last pull is still being answered. The peer sends slices up to the end of its log without another
+                # pull.
+                continue
             if moved:
                 compat.reopen(links, origin)
             link = self._who_has(origin, lo, links)
@@ -269,19 +283,26 @@ class Gaps:
         patience_ms: Callable[[int], int],
         reading: Reading,
     ) -> int:
-        """X3: for how long nothing must have come before `far` is asked, or before the gap is given up."""
+        """X3: how long a gap must be without progress before its writes are pulled from another region.
+
+        `far` is the link on which they would be pulled. If it is None, no peer has them, and the result is the wait
+        before the gap is given up.
+        """
         gap = self._wanted[origin]
         others = [link for link in links if link is not far]
         if gap.ahead and any(link.number == gap.feeder for link in others):
             return self._tuning.silent_ms
-        # No peer has the writes. Keep the gap for a while if versions came ahead. Otherwise their values would be
-        # fetched singly, and cross again when a row reopens the gap.
+        # No peer has reported the writes. If their versions have overtaken them, keep the gap open for a while. Giving
+        # it up would fetch the values one by one, and they would cross between the regions a second time when a peer's
+        # row reopens the gap.
         if far is None:
             return self._tuning.silent_ms if gap.ahead else 0
         if not _has_logged(far, origin, gap.lo or 0) and any(
             link.hello.region == far.hello.region and _has_logged(link, origin, gap.lo or 0) for link in others
         ):
-            return self._tuning.silent_ms  # wait for the row of another member there, which has the log
+            # The log of `far` probably lacks the writes, but an older member of its region should have them. Wait until
+            # that member reports its row, so that it can be asked instead.
+            return self._tuning.silent_ms
         if gap.is_gateway and reading.wall_ms - stamp_ms(gap.lo or 0) < 2 * self.turn_ms:
             # A change of gateways has left a short gap. Pull soon, because the whole region waits for this gateway.
             return self._tuning.graft_delay_ms
@@ -316,7 +337,9 @@ class Gaps:
 def _has(link: Link, origin: int, beyond: int) -> bool:
     """Whether the peer can send the writes of `origin` after `beyond`, as far as it has reported."""
     if origin in link.too_old and compat.closes_gaps(link, origin):
-        return False  # a session with the peer, or its new origin, closes the gap
+        # The peer has answered that its log no longer has these writes, so another pull is useless. A session with the
+        # peer will deliver them, or, if it is a partial member, its change to a new origin.
+        return False
     return link.rows.get(origin, 0) > max(beyond, compat.offered(link, origin))
 
 

@@ -23,7 +23,11 @@ _NOISE_MS = 20  # a round trip is reported again only if it changes by a quarter
 
 
 class Detours:
-    """The detours that one replica uses, and those that it serves. `via`: a region -> the one that forwards to it."""
+    """Routes writes through a third region (a detour) while the direct links to a region do not work.
+
+    `via` maps each unreachable region to the region that forwards our writes to it. This class also records the detours
+    that peers have asked this replica to serve.
+    """
 
     def __init__(self, state: ReplicaState) -> None:
         self.via: dict[str, str] = {}
@@ -41,12 +45,17 @@ class Detours:
 
     def requested(self, link: Link, origin: int) -> tuple[str, ...]:
         """The regions to which a gateway forwards the writes of `origin` that have come on `link`."""
-        writer = self._state.members.known.get(origin)  # the origin of a follower is no member
+        # None if the writer is a follower. Its region is unknown, so it is taken to be in the sender's region.
+        writer = self._state.members.known.get(origin)
         is_first_hop = writer is None or writer.row.region == link.hello.region
         return self._received.get(link.number, _NONE).forward if is_first_hop else ()
 
     def review(self, now_ns: int) -> int:
-        """Select the detours, and report what has changed. Returns when a silent link calls for the next review."""
+        """Choose the regions through which to reach unreachable ones, and send ROUTES to peers where it has changed.
+
+        Returns the time of the next review: the earliest at which a working link would count as broken if it stayed
+        silent.
+        """
         state = self._state
         far = [link for link in state.links.values() if link.hello.region != state.region and not link.hello.partial]
         working = [link for link in far if now_ns - link.heard_ns < self._doubt_ns]
@@ -67,7 +76,10 @@ class Detours:
         return min((link.heard_ns + self._doubt_ns for link in working), default=NEVER)
 
     def _select(self, working: list[Link], reached: dict[str, int]) -> dict[str, str]:
-        """The shortest detour to each region that is not `reached`. One in use stays unless another is much shorter."""
+        """Map each region that we do not reach directly to the third region with the shortest route to it.
+
+        A route that is in use is kept unless another is a quarter shorter, so that the choice does not flap.
+        """
         best: dict[str, tuple[int, str]] = {}
         for link in working:
             routes, via = self._received.get(link.number, _NONE), link.hello.region

@@ -20,10 +20,14 @@ __all__ = ["Window"]
 _QUEUE_MS = 250  # the queueing delay that the window allows on top of the round trip
 _RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the longest queueing delay on the way back that the window grows to cover
 _JITTER_MS = 25  # round trips that differ by less have taken the same route
-_STEPS = 16  # the number of marks that are sent within one window of the initial size
+# A MARK is a message that the peer returns to confirm the bytes before it. This many are sent within one window of the
+# initial size.
+_STEPS = 16
 _LEAST_STEPS = 4
 _GROWTH = 4  # the window is at most this many times the bytes that were in flight
-_MOST_MARKS = 4_096  # the most unreturned marks that are tracked; an older one yields only its round trip
+# The most MARK messages that are tracked until the peer returns them. For an older one, the delivery rate is estimated
+# from its round trip alone.
+_MOST_MARKS = 4_096
 _EPOCH_MS = 10_000  # how long a measurement of the route stays valid
 
 
@@ -34,17 +38,23 @@ class Window:
         self.size = first
         self._first, self._step = first, first // _STEPS
         self._sent = self._marked = self._arrived = 0
-        self._arrived_ns = 0  # when the last mark returned, or when nothing was in flight
-        # The unreturned marks, each as the values of `_sent` and `_arrived_ns` when it was sent.
+        # When the peer last confirmed bytes by returning a MARK, or when sending began with no MARK outstanding.
+        self._arrived_ns = 0
+        # The MARK messages that the peer has yet to return, each as the values of `_sent` and `_arrived_ns` when it was
+        # sent. They give the time that its bytes took to arrive.
         self._marks: deque[tuple[int, int]] = deque(maxlen=_MOST_MARKS)
         self._least_ms = 0  # the shortest round trip, which is taken as that of the route without queues
         self._is_queued = False  # whether the last mark was delayed by a queue
-        # The largest window sizes that marks have justified, in the previous period and in this one.
+        # Each returned MARK gives an estimate of the window that the link can carry. These are the largest estimates of
+        # the previous period and of this one. A delayed MARK does not shrink the window below them.
         self._fits = [0, 0]
         self._period_ns = 0  # when the current period of `_fits` began
-        self._used_ns = 0  # when the window was last well used; a window that stays idle shrinks
+        # When the bytes in flight last reached 1/_GROWTH of the window. A window that stays idle shrinks.
+        self._used_ns = 0
         self._excess = 0  # the bytes that were sent since the window became full
-        self._epoch = 0  # the epoch (see `_measure`) in which the last mark returned
+        # The number of the wall-clock interval of `_EPOCH_MS` in which the last MARK returned. The route is measured
+        # again in each new interval.
+        self._epoch = 0
         # Until this time only a third of the window is used, so that queues drain and the route can be measured. It is
         # 0 otherwise.
         self._drain_ns = 0
@@ -57,16 +67,26 @@ class Window:
 
     @property
     def closed(self) -> bool:
-        """Whether slices must wait, too. A few pass a full window, so that they do not wait for chunks to arrive."""
+        """Whether the window is so far exceeded that even slices must wait.
+
+        Slices may exceed a full window a little. Otherwise chunks of large values could fill it and delay small writes.
+        """
         return self.full and self._excess >= self._step
 
     def frame_bytes(self) -> int:
-        """The most bytes for the next frame. Behind a queue frames are short, because marks return between them."""
+        """The most bytes for the next frame.
+
+        Frames are kept short while the link is congested. A MARK can only travel with a frame, so long frames would
+        delay the confirmations that free the window.
+        """
         free = self.size - (self._sent - self._arrived)
         return max(2 * self._step, min(free, self.size // 4) if self._is_queued else free)
 
     def sent(self, size: int, now_ns: int) -> Mark | None:
-        """Count a frame. Returns the mark that it is to carry, if any."""
+        """Count a frame of `size` bytes as in flight, and return a MARK to put into it if one is due.
+
+        The peer sends the MARK back, which confirms that all bytes up to this frame have arrived.
+        """
         if self._marked == self._arrived:
             self._arrived_ns = now_ns
             if now_ns - self._used_ns > _EPOCH_MS * MS:
@@ -101,16 +121,20 @@ class Window:
         least = _LEAST_STEPS * self._step
         if took_ms <= allowed_ms:
             self.size = max(self.size, fits)
-        elif mark.flying >= least and not self._drain_ns:  # with less in flight, this link did not cause the delay
+        elif mark.flying >= least and not self._drain_ns:
+            # The round trip was too long, so shrink the window. A link that had less than `least` bytes in flight
+            # cannot have caused the delay, and keeps its window.
             self.size = min(self.size, max(least, *self._fits))
         if _GROWTH * mark.flying >= self.size:
             self._used_ns = now_ns
 
     def _measure(self, took_ms: int, reading: Reading) -> None:
-        """Keep the least round trip. A longer route looks like a queue, so each epoch begins by draining the queue.
+        """Update `_least_ms`, the round trip of the route without queues, from the sample `took_ms`.
 
-        Epochs follow the wall clock. So all links of a bottleneck drain it at once, and see the bare route. The
-        link is not in full use meanwhile, so the first round trip that confirms the former route ends that.
+        A slow sample may mean a queue or a longer route. To tell them apart, a delayed link sends less for a moment
+        once in each `_EPOCH_MS`, so that the queue drains. These intervals follow the wall clock, so all links through
+        one bottleneck drain it together. Draining wastes bandwidth, so it stops as soon as a sample confirms the former
+        round trip.
         """
         self._least_ms = min(self._least_ms or took_ms, took_ms)
         epoch, self._epoch = self._epoch, reading.wall_ms // _EPOCH_MS

@@ -4,10 +4,10 @@ own write        sent on the links of all targets, from a cursor that began when
 slice received   the part that moved the frontier is sent on to the targets of this member
 pulled           the same. This member stands in for the one that should have sent the writes.
 
-Decision: a forwarded origin has a cursor on a link only while some of its writes are to be sent. The next slice sets it
-again, to the old frontier. The child is at the same stamp if it has received everything before. If not, it sees a gap
-and pulls. So there is no state about children to maintain. If a gateway changes, only the view changes, and nothing
-is handed over.
+Decision: a link has a cursor (a position in the log) for a forwarded origin only while some of its writes are to be
+sent. The next slice sets the cursor again, to the frontier before that slice. The receiver is at the same stamp if it
+has received everything before. If not, it sees a gap and pulls. So there is no state about receivers to maintain. If a
+gateway changes, the routes are recomputed, and nothing is handed over.
 """
 
 from __future__ import annotations
@@ -26,11 +26,17 @@ from crdtcache.core.wire.messages import Ahead
 
 _AT_ONCE = 32  # up to this many members, routes are recomputed at each change; with more, after a delay
 _MOST_WAITING = 1_048_576  # a link with this many bytes of unsent control messages gets no more AHEAD messages
-_QUICK = 64  # the delay grows by one `graft_delay` per this many members, whose routes take about 10 ms
+# The delay before routes are recomputed grows by one `graft_delay` per this many members. Computing the routes of so
+# many takes about 10 ms.
+_QUICK = 64
 
 
 class Forwarding:
-    """Sets the cursors of one replica's `links`, and puts links with something to send into `ready`."""
+    """Decides which links send the writes of which origin.
+
+    It gives each such link a cursor, the stamp after which the origin's log is still to be sent. It also adds the link
+    to `state.ready`, so that a frame is made for it.
+    """
 
     def __init__(self, state: ReplicaState) -> None:
         self._map = state.map
@@ -62,8 +68,8 @@ class Forwarding:
             self._compute_view(reading.mono_ns)
         elif self.due_ns == NEVER:
             # The delay grows with the cost of the computation, so a peer cannot keep this node busy by inventing
-            # members or regions.
-            # The number of links that the routes need; at most 75 with few regions.
+            # members or regions. The cost depends on the number of members, and on the number of links that the routes
+            # need (`useful`), which is at most 75 with few regions.
             useful = len(self._members.mesh or ())
             slow = max(1, known // _QUICK) * min(16, 1 + useful // self._tuning.full_mesh // 2)
             self.due_ns = reading.mono_ns + self._wait_ns * slow
@@ -78,8 +84,8 @@ class Forwarding:
         self.link_of = {link.hello.origin: link for link in self._links.values()}
         alive = self._members.alive(now_ns)
         self._directory.linked_anew(self._mesh(alive, now_ns), now_ns)
-        # A member that should have a link but has none can receive nothing. Members without a useful link get writes
-        # from others.
+        # Leave out of the routes each member that should be linked to us but is not, because we cannot send it
+        # anything. Members that need no link to us stay in the routes, since others forward the writes to them.
         self._spread.see(_receivers(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
         self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
         self._deliveries.clear()
@@ -98,7 +104,9 @@ class Forwarding:
                 continue
             link.feed.carries = delivery
             link.feed.gateway[own] = delivery is Delivery.GATEWAY
-            if delivery is not None and link.start_ns < now_ns:  # a new link begins with all rows anyway
+            # Send our row, so that the peer notices writes that it missed while the routes changed. A link that has
+            # just come up sends all rows anyway.
+            if delivery is not None and link.start_ns < now_ns:
                 link.feed.due_rows[own] = None
                 self._ready[link.number] = None
             if delivery in (Delivery.COPY, Delivery.GATEWAY):
@@ -108,7 +116,9 @@ class Forwarding:
                 link.feed.cursors.pop(own, None)
                 link.feed.asks.pop(own, None)
             elif own in link.feed.cursors:
-                self._ready[link.number] = None  # the last writes are still to be sent, and `wrote` now skips this link
+                # This peer no longer gets our new writes, but earlier ones are still unsent. Schedule a frame for them
+                # now, because later writes may not wake this link.
+                self._ready[link.number] = None
 
     def _mesh(self, alive: list[Member], now_ns: int) -> dict[int, None] | None:
         """The members with which a link is useful, if there are too many for links with all.
@@ -150,7 +160,10 @@ class Forwarding:
                     link.feed.due_rows[self._map.origin] = None
 
     def _is_row_due(self, link: Link, last: int) -> bool:
-        """Rows to another region are at least `graft_delay` apart. One for each write could fill a thin link."""
+        """Whether to announce the own write with the stamp `last` to this peer by a row. If so, note it as announced.
+
+        Rows to another region are at least `graft_delay` apart, because one for each write could fill a slow link.
+        """
         if link.is_paced and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
         link.feed.last_announced = last
@@ -161,7 +174,10 @@ class Forwarding:
         return self._spread.gateways(self._spread.region, group_of(origin)).index(self._map.origin)
 
     def _keep_gateways(self, origin: int, targets: dict[int, Delivery]) -> dict[int, Delivery]:
-        """X3: a gateway stays one until its backlog ends. A second feed would take half of the bottleneck."""
+        """X3: return `targets`, changed so that a former gateway keeps its role until we have sent it its backlog.
+
+        Sending to the new gateway as well would split the slow link between two streams of writes.
+        """
         for member, link in self.link_of.items():
             feed = link.feed
             if feed.behind_ns and feed.gateway.get(origin) and targets.get(member) is not Delivery.GATEWAY:
@@ -171,11 +187,11 @@ class Forwarding:
         return targets
 
     def _backlog(self) -> Iterator[tuple[int, int]]:
-        """X2: the origins and stamps after which other regions lack writes.
+        """X2: yield pairs (origin, stamp) after which the log must keep its records, because peers still lack them.
 
-        The log keeps these records. Peers' rows count as well as cursors, because a region pulls from this replica if
-        the writer crashes. Members of this region count while a backlog arrives, because its records are old enough to
-        be trimmed before they are forwarded.
+        For another region, both the writes that we have yet to send and those beyond its reported rows are kept, since
+        it pulls from this replica if the writer crashes. For members of this region, writes are kept while a backlog
+        arrives here: they are so old that the log would otherwise drop them before they are forwarded.
         """
         reached: dict[tuple[str, int], int] = {}
         for link in self._links.values():
@@ -193,7 +209,7 @@ class Forwarding:
             self.changed(reading)
 
     def pass_ahead(self, ahead: Ahead, role: Role, *, news: bool) -> None:
-        """X4: forward versions within the region, along the path of their slices."""
+        """X4: forward versions that have overtaken their values to the members of this region that get our slices."""
         for member, delivery in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
             link = self.link_of[member]
             if (
@@ -205,7 +221,10 @@ class Forwarding:
                 self._ready[link.number] = None
 
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
-        """X4, W6: forward versions to the regions for which the peer of `source` has asked. Their slices follow."""
+        """X4, W6: forward versions that have overtaken their values to the regions that their sender cannot reach.
+
+        The sender, the peer on `source`, has asked this replica to relay its writes there. The slices follow later.
+        """
         regions = self.detours.requested(source, ahead.origin)
         for member, delivery in self._spread.onward(ahead.origin, regions, self.link_of).items():
             link = self.link_of[member]
@@ -216,8 +235,9 @@ class Forwarding:
     def took(self, origin: int, since: int, role: Role, *, ask: Scope = Scope.NONE, source: Link | None = None) -> None:
         """Forward the writes of `origin` between `since` and its frontier.
 
-        `ask`: a caller at `origin` waits for the acks of these members, even of those that have received everything.
-        `source`: the link on which they came. Its peer may have asked for a detour.
+        `ask` says whose acks the writer waits for. Those members are sent a request even if they have all the writes.
+        `source` is the link on which the writes came. Its peer may have asked us to relay them to regions that it
+        cannot reach.
         """
         targets = self._targets(origin, role)
         if role is Role.WRITER:  # these are the writes of a follower of this replica

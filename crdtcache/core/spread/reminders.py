@@ -29,7 +29,10 @@ _MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,0
 
 
 class Reminders:
-    """Sends the reminders of one replica, and passes on those of others. `gossip` sends the rows on a link."""
+    """Repeats a writer's request for acks to the members that have not answered, and relays those of other writers.
+
+    `gossip` is the function that sends this replica's rows on a link.
+    """
 
     def __init__(
         self, state: ReplicaState, forwarding: Forwarding, acks: AckBook, gossip: Callable[[Link, Reading], None]
@@ -37,7 +40,10 @@ class Reminders:
         self._state, self._forwarding, self._acks, self._gossip = state, forwarding, acks, gossip
 
     def remind(self, origin: int, missing: Sequence[MemberRow], reading: Reading) -> None:
-        """After `AckBook.ask`: ask those `missing` members again whose request went through another member."""
+        """Ask the `missing` members again for the ack that `AckBook.ask` has requested.
+
+        Only members that get the writes through another member are asked, because that one may be stalled.
+        """
         by_region: dict[str, list[int]] = {}
         for member in missing:
             if not (member.partial or self._forwarding.sends_to(origin, member.origin)):
@@ -48,7 +54,10 @@ class Reminders:
                 self.take(Remind(origin, tuple(members), tuple(member.origin for member in missing)))
 
     def take(self, remind: Remind) -> None:
-        """Remind the named members that have a link here, and leave the others to the next helper."""
+        """Request an ack from each member that `remind` names and that is linked to this replica.
+
+        The remaining names are sent on in a REMIND to a random peer that has answered, which does the same.
+        """
         state, origin = self._state, remind.origin
         if origin not in state.map.context.frontier or max(len(remind.members), len(remind.avoid)) > _MOST_NAMED:
             return

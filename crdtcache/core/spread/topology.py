@@ -51,9 +51,15 @@ class Role(IntEnum):
     MEMBER = 0  # from the member above it in the region's forwarding tree
     GATEWAY = 1  # as the gateway, which must forward them within its region
     WRITER = 2  # it wrote them itself
-    PULLED = 3  # by a pull: the member that should have sent them may have reached no others either
-    JOINED = 4  # by a pull for all writes of the origin: others get a row, and pull if they lack them too
-    RELAYED = 5  # as the gateway, from a replica of this region that has them from a follower
+    # It has pulled them. It forwards them like a gateway, because the member that failed to send them here may have
+    # reached no others either.
+    PULLED = 3
+    # It has pulled the origin's whole log, as a joiner does. Other members probably have those writes, so they are sent
+    # only a row, and pull what they lack.
+    JOINED = 4
+    # It is the gateway, and got them from a replica of its own region whose follower wrote them. It must also send them
+    # to the other regions.
+    RELAYED = 5
 
 
 class Delivery(IntEnum):
@@ -61,7 +67,8 @@ class Delivery(IntEnum):
 
     ROW = 0  # only the origin's row, from which the member sees that it can pull new writes
     COPY = 1
-    GATEWAY = 2  # a copy that makes the receiver the gateway
+    # The writes themselves, with a flag that tells the receiver to forward them as its region's gateway.
+    GATEWAY = 2
 
 
 def group_of(origin: int) -> int:
@@ -92,11 +99,14 @@ class Topology:
         self._region_of = {each.origin: each.region for each in receivers}
 
     def order(self, region: str, group: int) -> tuple[int, ...]:
-        """The members of `region` in the order of `group`. The first is its gateway."""
+        """The members of `region`, ranked for the origins of routing group `group`. The first is their gateway."""
         return _orders(self._regions[region], GROUPS)[group]
 
     def gateways(self, region: str, group: int) -> list[int]:
-        """The `order` in which other regions try the members. Joiners come last: a bootstrap delays forwarding."""
+        """The members of `region` in the order in which other regions try them as the gateway for `group`.
+
+        Joiners come last, because their bootstrap would delay the forwarding.
+        """
         return sorted(self.order(region, group), key=self.joiners.__contains__)
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
@@ -120,7 +130,10 @@ class Topology:
         return {member: delivery for member, delivery in deliveries.items() if member in linked}
 
     def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Delivery]:
-        """W6: the members of `linked` through which writes of `origin` enter those of `regions` that are known."""
+        """W6: the gateway and its backup in each of `regions`, for relaying the writes of `origin` to them.
+
+        Only members in `linked` are chosen. Unknown regions and our own are skipped.
+        """
         entries: dict[int, Delivery] = {}
         for region in regions:
             if region in self._regions and region != self.region:
@@ -136,12 +149,19 @@ class Topology:
         return role is not Role.MEMBER and at_home
 
     def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
-        """Add a copy for the first linked member of `order` (the gateway), and a row for the second (its backup)."""
+        """Choose the members through which writes enter a region, and add them to `deliveries`.
+
+        The first linked member of `order` is the gateway, and gets the writes. The second gets only a row, so that it
+        can pull the writes if the gateway fails.
+        """
         reached = [origin for origin in order if origin in linked and origin != self.origin]
         deliveries |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
 
     def neighbours(self) -> dict[int, None]:
-        """All members that exchange writes of any origin with this replica: links to them are useful. Symmetric."""
+        """The members to which this replica needs a link, because one of the two may send writes to the other.
+
+        The relation is symmetric, so both ends agree on whether to keep a link.
+        """
         found: dict[int, None] = {}
         for group in range(GROUPS):
             order, below = self._tree(group)
@@ -184,9 +204,10 @@ def nearest(origins: Sequence[int], origin: int) -> int:
 
 @lru_cache(maxsize=64)
 def _orders(origins: tuple[int, ...], groups: int) -> tuple[tuple[int, ...], ...]:
-    """The members of a region in the order of each group.
+    """Rank the members of a region once for each routing group of origins, each time by a different hash.
 
-    In a large region, a member takes one of the first two places in at most one group.
+    The first two of a ranking are the gateway and its backup. In a large region, no member has either role in more than
+    one group, which spreads the load.
     """
     orders: list[tuple[int, ...]] = []
     leads: dict[int, None] = {}
@@ -203,7 +224,11 @@ def _orders(origins: tuple[int, ...], groups: int) -> tuple[tuple[int, ...], ...
 
 @lru_cache(maxsize=128)
 def _below(order: tuple[int, ...], fan_out: int) -> dict[int, tuple[int, ...]]:
-    """The children of each member. Each level is assigned to the one above, by the highest hash, within a limit."""
+    """Build a region's forwarding tree, and return the children to which each member forwards writes.
+
+    `order` is cut into levels, each `fan_out` times as wide as the one above. A member's parent is chosen from the
+    level above by rendezvous hashing, among those that do not have too many children yet.
+    """
     below: dict[int, list[int]] = {origin: [] for origin in order}
     most = fan_out + fan_out // 4
     above, start, width = order[:1], 1, fan_out

@@ -31,7 +31,10 @@ def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
 
 
 def earn(link: Link, size: int) -> None:
-    """Credit `size` bytes of sent slices: a sixteenth to overtaking versions, and a half to overtaking deletes."""
+    """Raise the link's byte budgets for overtaking, after `size` bytes of slices were sent.
+
+    Versions get a sixteenth of `size`, and deletes a half. The budgets keep them from starving the backlog.
+    """
     feed = link.feed
     feed.credit = min(_MOST_CREDIT, feed.credit + size // 16)
     feed.delete_credit = min(_MOST_DELETE_CREDIT, feed.delete_credit + size // 2)
@@ -70,7 +73,10 @@ def _age_ms(lwwmap: LWWMap, origin: int, lo: int, wall_ms: int) -> int:
 
 
 def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int, int]:
-    """The entries of the log after `lo` without their values; the last stamp; the bytes that were left out."""
+    """Collect the entries that `origin` wrote after stamp `lo`, without bulky values, up to about `budget` bytes.
+
+    Returns the entries, the stamp of the last log record that was read, and the bytes of the omitted values.
+    """
     found: dict[Key, Entry] = {}
     spared = 0
     for stamp, key, _, _ in lwwmap.log.after(origin, lo):

@@ -4,8 +4,8 @@ A link carries frames in order. If many chunks wait somewhere in the network, ea
 between a request and its chunk is compared with the least such time. If it is longer by more than `_DELAY_NS`, chunks
 wait, and fewer bytes are requested. A slow link also has smaller chunks, because a write waits for at least one.
 
-The network and busy hosts delay single chunks for other reasons. Chunks that wait behind others delay all. So the
-quickest chunk of each round counts.
+The network and busy hosts delay single chunks at random, whereas a queue delays all of them. So chunks are timed in
+rounds of at least one window, and only the quickest chunk of each round counts.
 
 Between regions the sender has a window (X1), which does this job. Then the requests only have to keep it full.
 
@@ -20,7 +20,8 @@ _DELAY_NS = MS // 2  # the queueing delay that is tolerated, or a quarter of the
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
 _LEAST_PART = 4_096  # the smallest chunk in bytes; smaller ones cost more time than they save
 _FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # the bounds of the window, in bytes
-_MOST_OWED = 512  # requests without an answer; a peer that has 1,024 closes the link
+# The most unanswered requests on one link. It stays well below 1,024, at which the peer would close the link.
+_MOST_OWED = 512
 _ROUND = 8  # the least number of chunks between two adjustments of the window
 _SPELL_NS = 30_000 * MS  # the quickest round trip is measured again after this long, as the route may change
 
@@ -38,12 +39,16 @@ class FetchPace:
         self._least_ns = 0
         self._measured_ns = 0  # when `_least_ns`, the quickest round trip, was measured
         self._since_ns = 0  # when the window was last adjusted; chunks requested earlier are not timed
-        self._answers = self._came = 0  # chunks that were requested and came in this round, and their bytes
+        # The number and the bytes of the chunks that were requested and received since the window was last adjusted.
+        self._answers = self._came = 0
         self._quickest_ns = 0
         self._follows = False  # whether the sender limits the bytes in flight, so that `follow` sets the window
 
     def follow(self, window: int) -> None:
-        """The sender keeps at most `window` bytes in flight. Request twice as many, and measure nothing."""
+        """Take our window from the sender, which itself limits its bytes in flight to `window`.
+
+        Requesting twice as many bytes keeps the sender busy. Delays are no longer measured here.
+        """
         self.window, self._follows = min(_MOST, max(_FEWEST, 2 * window)), True
 
     def may_ask(self, round_trip_ms: int) -> bool:
@@ -54,7 +59,10 @@ class FetchPace:
 
     @property
     def owes_many(self) -> bool:
-        """Whether the peer has too many requests to answer. It may be stalled while others are asked instead."""
+        """Whether the peer has so many unanswered requests that it must not be sent more.
+
+        Requests pile up at a stalled peer, because those that we repeat elsewhere no longer count against the window.
+        """
         return self.owed >= _MOST_OWED
 
     def part_bytes(self, most: int) -> int:
@@ -84,7 +92,7 @@ class FetchPace:
             self._since_ns = now_ns
 
     def _judge(self, now_ns: int) -> None:
-        """At the end of a round, shrink the window if even the quickest chunk was delayed, and otherwise grow it."""
+        """Shrink the window if even the quickest chunk since the last adjustment was delayed. Otherwise grow it."""
         if self.window <= _FEWEST or not self._least_ns:
             # With so small a window, chunks hardly queue. So this round has measured the bare round trip.
             self._least_ns, self._measured_ns = self._quickest_ns, now_ns

@@ -9,8 +9,9 @@ the value of a ghost that was evicted (`fetch_value`). Then several members are 
 the three likeliest ones, the rest of the own region, the other regions. A caller that can load the value asks only
 those three. If no other member has the value, the slow ones are asked again, with more patience.
 
-A gateway defers a request for a value that has not begun to arrive: it answers with a promise, and withdraws that at
-the first chunk. An open request would fill the receiver's window, and block the values that the gateway does have.
+A gateway defers a request for a value that has not begun to arrive. It answers with a promise, which stops the
+receiver's requests. When the first chunk arrives, it withdraws the promise, so that the receiver asks again. A request
+left open would fill the receiver's window, and block the values that the gateway does have.
 
 Decision: the receiver decides which chunks it needs, and from which member. A source keeps no state but the requests
 that it has not answered. So a transfer goes on with another source after a link is lost.
@@ -33,7 +34,10 @@ from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 PROMISED = 254
-"""The kind of PUSH that promises a value. The receiver does not request it, unless an `ABSENT` PUSH withdraws that."""
+"""The kind of PUSH by which a peer promises a value, so that the receiver does not request it.
+
+A PUSH of kind `ABSENT` withdraws the promise, and the receiver then requests the value.
+"""
 
 _UNREAD = Reading(0, 0)  # a placeholder for the time, for changes of the map that do not use it
 _MOST_REQUESTS = 1_024  # a peer with more unanswered requests than this loses its link
@@ -42,7 +46,8 @@ _MOST_ABSENT = 16_384
 # How long to remember that no member had a value. It is limited, because a busy disk may have denied one that it has.
 _ABSENT_NS = 60_000 * MS
 _LIKELIEST = 3  # how many members are asked first for an evicted value, its writer among them
-_LEAST_POLL = 256  # bytes that a member is asked for when many are asked at once
+# The least size in bytes of the first chunk, when it is requested from many members at once.
+_LEAST_POLL = 256
 _ROUNDS = 3  # rounds of asking all members, after which an awaited value counts as lost
 _MOST_ROUNDS = 8
 _SLOWEST = 3  # the pause between two rounds is doubled at most this many times
@@ -103,10 +108,11 @@ class Fetches:
     def fetch_value(self, key: Key, now_ns: int, announcer: int = 0, within_ms: int | None = None) -> bool:
         """Begin to fetch the value of a ghost from other members. Returns whether a member is being asked.
 
-        A value that is nearer than any member, such as one on disk, is to be looked up before this call.
-        `announcer`: the link to a member that is known to have it. `within_ms`: a caller waits, and can load the value
-        in so long a time. Then few members are asked, and none of another region with a longer round trip. With
-        `NEVER`, the caller has no other source, and all members are asked.
+        Look on the local disk before calling this. `announcer` is the link to a member that is known to have the value.
+
+        `within_ms` is given if a caller waits, and is the time in which it could load the value itself. Only a few
+        members are then asked, and none of another region with a longer round trip. With `NEVER`, the caller has no
+        other source, and all members are asked.
         """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STATE] != GHOST or not self._links or is_foreign(key, self.region):
@@ -127,7 +133,10 @@ class Fetches:
         return self.asks(key, now_ns, NEVER if within_ms is None else within_ms)
 
     def asks(self, key: Key, now_ns: int, within_ms: int = NEVER) -> bool:
-        """Whether a member is still being asked for the value of `key`; in another region, for under `within_ms`."""
+        """Whether a member is still being asked for the value of `key`, so that waiting for it makes sense.
+
+        Returns False once the value has been awaited from another region for `within_ms`.
+        """
         self.advance(now_ns)
         transfer = self._transfers.get(key)
         if transfer is None or transfer.source is None:
@@ -148,7 +157,8 @@ class Fetches:
 
     def _choose(self, key: Key, transfer: Transfer, now_ns: int) -> None:
         """Select the next source: the member that announced the write, else the nearest."""
-        # Avoid a deadlock: the next source may be waiting for a member that waits for our promise.
+        # Release the peers that we have told to wait until this value reaches us. Our next source may itself be waiting
+        # for one of them, which would be a deadlock.
         self._withdraw_promises(key, transfer)
         for number in [each for each in transfer.polled if each in transfer.refused or each not in self._links]:
             del transfer.polled[number]
@@ -198,7 +208,11 @@ class Fetches:
         return sorted(links, key=lambda link: self._step_of(link, transfer))
 
     def _step_of(self, link: Link, transfer: Transfer) -> int:
-        """L7: when the peer is asked for a value: 0 with the likeliest, 1 with this region, 2 with other regions."""
+        """L7: the stage of the search for a value in which this peer is asked.
+
+        Stage 0 has the members of this region that most likely have the value, 1 the rest of this region, and 2 the
+        other regions.
+        """
         return 2 if link.hello.region != self.region else int(link.number not in transfer.likeliest)
 
     def _is_in_reach(self, key: Key, transfer: Transfer, link: Link) -> bool:
@@ -210,7 +224,10 @@ class Fetches:
         return self._members.round_trip_ms(link.hello.origin) < transfer.within_ms
 
     def _poll(self, key: Key, transfer: Transfer, links: list[Link]) -> None:
-        """Request the first chunk on all `links`. It is short enough that all answers take about two usual chunks."""
+        """Request the first chunk on all `links` at once, to find a peer that has the value.
+
+        Every peer may answer, so the chunk is shortened until all answers together take about two usual chunks.
+        """
         inline = self._map.tuning.inline_bytes
         length = min(inline, max(_LEAST_POLL, 2 * inline // len(links)))
         for link in self._links.values():
@@ -224,10 +241,10 @@ class Fetches:
             self._ready[link.number] = None
 
     def _note_absent(self, key: Key, transfer: Transfer, now_ns: int) -> None:
-        """Remember that the members in reach have denied the value.
+        """Remember that the members that were asked lack this value, so that the next lookups do not ask again.
 
-        Unless these are all members, its writer included, one of them may soon get it from another. Then the denial is
-        only good for the rest of a batch.
+        If some member or the writer could not be asked, the others may soon get the value from it. The record then
+        lasts only a moment, long enough for the rest of a batch of lookups.
         """
         if transfer.slow or transfer.announcer:
             return
@@ -246,7 +263,8 @@ class Fetches:
         if transfer.source is None:
             return transfer.due_ns
         link = self._links[transfer.source]
-        # Without a caller, a request may wait behind others for as long as a slow link delivers them.
+        # A background fetch may be queued behind others on a slow link. So its source is given up only when no chunk of
+        # any value has come on that link for a long time.
         if transfer.announcer or (transfer.within_ms is None and link.hello.region != self.region):
             pace = link.values.pace
             return pace.heard_ns + self._map.tuning.session_idle_ms * MS if pace.owed else NEVER
@@ -260,7 +278,8 @@ class Fetches:
         transfer.refused.clear()
         transfer.due_ns = now_ns + (self._map.tuning.busy_ms << min(transfer.rounds, _SLOWEST)) * MS
         transfer.rounds += 1
-        # If the transfer has reserved memory, run `advance` at once, so that others can take it.
+        # If this paused transfer has reserved memory, run `advance` at once, so that waiting transfers can take that
+        # memory.
         self.due_ns = min(self.due_ns, now_ns if key in self._begun else transfer.due_ns)
         self._serve_waiters(key, transfer, ends=True)
         if not transfer.got:
@@ -330,9 +349,10 @@ class Fetches:
         return entry is not None and entry[:2] == version and entry[STATE] == GHOST
 
     def _has_room(self, new: Transfer) -> bool:
-        """Whether a transfer may begin. All that have begun together are at most as large as the largest value.
+        """Whether there is memory for the transfer `new`. Transfers without a source are reset to make room.
 
-        So a member that announces values and never sends them takes no more memory than one value does.
+        All running transfers together may reserve only the size of the largest allowed value. So a member that
+        announces values and never sends them takes no more memory than one value does.
         """
         needs = new.size or 0
         free = self._map.large.largest - sum([each.size or 0 for each in self._begun.values()])
@@ -368,7 +388,9 @@ class Fetches:
             del transfer.asked[part.offset]
             transfer.missing.append((part.offset, asked[0]))
             link.values.pace.waiting -= asked[0]
-            if not transfer.asked:  # free its memory: the peer may need another value from us before it sends this one
+            # The peer has put off all our requests for this value. Release the transfer's reserved memory for other
+            # transfers: the peer may need another value from us before it can send this one.
+            if not transfer.asked:
                 self._restart(key, transfer)
             self._ask_all(now_ns)
             return
@@ -472,8 +494,9 @@ class Fetches:
             transfer is None
             or transfer.version != fetch[1:3]
             or transfer.part(fetch.offset, 1)
-            # A request may wait here only if we already have a chunk, or fetch from the announcer. That rules out a
-            # cycle of members that wait for each other.
+            # We are fetching this value ourselves. Hold the peer's request only if we already have a chunk, or fetch
+            # from the member that sent us the write. Otherwise answer now, so that members cannot wait for each other
+            # in a cycle.
             or transfer.source in (None, link.number)
             or not (transfer.got or (transfer.source == transfer.announcer and self._map.large.is_awaited(fetch.key)))
         ):
@@ -494,7 +517,7 @@ class Fetches:
         self._ready[link.number] = None
 
     def _withdraw_promises(self, key: Key, transfer: Transfer) -> None:
-        """Let the peers whose requests were deferred ask again."""
+        """Tell the peers that we had told to wait for this value that they must request it again."""
         while transfer.deferred:
             if (link := self._links.get(transfer.deferred.popitem()[0])) is not None:
                 link.send(encode(Push(key, *transfer.version, 0, 0, ABSENT, b"")))

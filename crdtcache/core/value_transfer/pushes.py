@@ -30,7 +30,7 @@ _MOST_PROMISED = 512  # the most values that are promised on one link; the peer 
 
 
 class Pushes:
-    """Both ends of the pushes of one replica. Their state is in `Link.values`."""
+    """Sends large values to peers without a request, and receives such values. The state is in `Link.values`."""
 
     def __init__(self, state: ReplicaState) -> None:
         self._state, self._map, self._fetches = state, state.map, state.fetches
@@ -38,7 +38,11 @@ class Pushes:
     # ---- the sender -----------------------------------------------------------------------------------------------
 
     def promise(self, link: Link, announced: Iterable[tuple[Key, tuple[int, int]]]) -> list[bytes]:
-        """Queue the values that a slice announces. Returns the messages that go before that slice."""
+        """Queue for sending the large values of which a slice carries only the size and hash.
+
+        Returns messages that promise these values. They must go before the slice, so that the peer does not request the
+        values when it sees their entries.
+        """
         values, promises = link.values, []
         for key, version in announced:
             entry = self._map.table.entries[key]
@@ -71,10 +75,11 @@ class Pushes:
         return Push(out.key, *out.version, offset, len(out.content), out.kind, out.content[offset : out.offset])
 
     def on_fetch(self, link: Link, fetch: Fetch) -> None:
-        """A peer needs no more of a push, or requests a value. Call this before the request is noted.
+        """Adjust the pushes to a peer after its FETCH. Call this before `note_request` records the FETCH.
 
-        If a member of this region abandons one version to request the next, it is pushed the replaced value that is
-        shown here. It always requests the latest version, which for a hot key this gateway may never have.
+        A FETCH of length 0 cancels the push of that version. If a member of this region abandons one version to request
+        the next, we push it the former value that is shown here. The member always requests the latest version, which
+        this gateway may never have of an often rewritten key, so it would otherwise get no value at all.
         """
         values, key, version = link.values, fetch.key, fetch[1:3]
         if not fetch.length:

@@ -59,10 +59,13 @@ class Refetch:
         self._unread.pop(key, None)
 
     def advance(self, now_ns: int, target: Callable[[int], int]) -> None:
-        """Ask for the next batch if the last one has come, or has had its time. Another region has as long as it needs.
+        """Request the next batch of missing values, once the last batch has arrived or timed out.
 
-        `target`: the stamp up to which slices of an origin are expected. A bootstrap during a backlog delivers the
-        ghosts of overtaken values (X4). Fetching these would make them cross twice.
+        A batch does not time out while one of its values is being fetched from another region.
+
+        `target(origin)` is the stamp up to which slices of that origin are still expected. Values in those slices are
+        not fetched, or they would cross between the regions twice. A joiner has ghosts of such values if it was
+        bootstrapped during a backlog (X4).
         """
         lacking, table = self._map.journal.lacking, self._map.table
         missed = [key for key in self._asked if self._is_evicted(key)]
@@ -96,10 +99,10 @@ class Refetch:
 
 
 class DiskReads:
-    """The requests of one replica that wait for its disk.
+    """Holds the peers' requests for evicted values while this replica's disk reads them.
 
-    `ask(key, wanted)` begins to read a value; it is None without a disk. `wanted`: this replica wants the value itself.
-    If the disk does not have it, the members are asked.
+    `ask(key, wanted)` starts such a read, and is None without a disk. `wanted` is true if this replica needs the value
+    itself. In that case the members are asked if the disk lacks the value.
     """
 
     def __init__(self, lwwmap: LWWMap, links: dict[int, Link], fetches: Fetches) -> None:

@@ -29,8 +29,11 @@ class Transfer:
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
         self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
-        self.patient = False  # the last peers are being asked, or the slow ones again, with more time
-        self.rounds = 0  # how often all members have refused, since one was connected
+        # Whether this is the last attempt, which gets a longer timeout: all remaining peers are being asked, or those
+        # that timed out are asked again.
+        self.patient = False
+        # How often all members were asked in vain. The count starts again when a new member connects.
+        self.rounds = 0
         self.due_ns = 0  # when to ask all members again, after none had the value
         self.upto = 0  # all chunks before this offset were requested once
         self.missing: list[tuple[int, int]] = []  # (offset, length) of chunks to be requested again
@@ -86,7 +89,8 @@ class Transfer:
             return self.missing.pop()
         offset = self.upto
         if offset and (self.size is None or offset >= self.size):
-            return None  # without an announcement, the first chunk gives the size
+            # Either all chunks were requested, or the value's size is unknown until the first chunk arrives.
+            return None
         self.upto += length
         return offset, length
 
