@@ -36,7 +36,11 @@ from crdtcache.errors import NotSaved
 
 
 class Bid(NamedTuple):
-    """One node's write in a confirmed `add`, made at `wall_ms`. `counted`: its increment, if it begins a counter."""
+    """The write with which one node tries to win a confirmed `add`, made at the time `wall_ms`.
+
+    If the `add` begins a counter, `counted` is the first increment. `in_register` says that this number was written
+    into the node's register, and not as a plain value.
+    """
 
     key: Key
     version: Version
@@ -46,7 +50,10 @@ class Bid(NamedTuple):
 
 
 def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, pin: bool) -> Bid | None:
-    """Write `value` unless `key` is visible; with a `pin`, if there is room for one. Call it under the lock."""
+    """Write `value` unless `key` is present, and return that write or None. Call it under the node's lock.
+
+    With `pin`, the value is protected from eviction if the memory has room for another pin.
+    """
     if presence.present(backend, key, reading) is not None:
         return None
     long_ago = reading._replace(wall_ms=reading.wall_ms - backend.tuning.load_ms())
@@ -58,7 +65,10 @@ def bid_value(backend: Backend, key: Key, value: Value, expires_at: int, reading
 def add_here(
     backend: Backend, key: Key, value: Value, expires_at: int, reading: Reading, *, counter: bool, pin: bool
 ) -> bool:
-    """An `add` without an election. `counter`: the value is a first increment. Call it under the lock."""
+    """Write `key` if it is absent on this node, without waiting for other nodes. Returns whether it was written.
+
+    With `counter`, the value is the first increment of a counter. Call it under the node's lock.
+    """
     if not counter or value.__class__ is not int:
         return bid_value(backend, key, value, expires_at, reading, pin=pin) is not None
     if presence.present(backend, key, reading) is not None:
@@ -90,7 +100,8 @@ def bid_count(
 def expire_version(backend: Backend, key: Key, version: Version, reading: Reading) -> bool:
     """Let the entry of `key` expire now if it has this version. Returns whether it had. Call it under the lock.
 
-    A delete would also remove the write of a rival that is still on its way, and who may have won.
+    This undoes the write of an `add`. A delete would also remove another node's concurrent `add` of the key, which may
+    still be on its way here and may have won.
     """
     entry = backend.entry(key, reading)
     return entry is not None and entry[:2] == version and backend.touch(key, reading.wall_ms, reading)
@@ -121,7 +132,8 @@ class Election:
         acks: Callable[[], AckWait],
         change: Callable[[Callable[[Reading], bool], bool], bool],
     ) -> None:
-        #: The call by which a follower reverts the bid if its caller gets no reply.
+        #: The name and arguments of the call that undoes this `add`. It is made if a follower has asked for the `add`,
+        #: and the follower's caller gave up before the reply arrived.
         self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (bid.key, *bid.version))
         if bid.counted or bid.in_register:
             self.undo = ("retract", (bid.key, *bid.version, bid.counted, bid.in_register))
@@ -133,7 +145,11 @@ class Election:
         self._won: bool | None = None
 
     def step(self) -> bool:
-        """Whether the wait is over: the winner is known, and a loser's undoing of its increment is acknowledged."""
+        """Check the acks, and return whether the wait is over.
+
+        The winner is known once the region's acks and its concurrent writes are here. A node that has lost the `add` of
+        a counter subtracts its increment again, and also waits for the acks of that subtraction.
+        """
         if self._won is not None:
             return self._acks.step()
         if not (self._acks.step() and self._acks.has_their_writes()):
@@ -144,7 +160,7 @@ class Election:
         return self._acks.step()
 
     def result(self) -> bool:
-        """Whether this candidate has won among the members that have answered."""
+        """Whether this node's `add` has won against those of the members that have answered."""
         self._acks.result()
         if self._won is not None:
             return self._won

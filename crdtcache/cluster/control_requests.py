@@ -159,7 +159,8 @@ def _value_of(event: Any) -> object:
     try:
         with sealed():
             return _shown(event.value) if event.kind == "set" and event.value is not MISSING else None
-    except CrdtCacheError as error:  # its class is not registered here
+    except CrdtCacheError as error:
+        # The value cannot be decoded, as when its class is not registered in this process. Show the error in its place.
         return f"({error})"
 
 

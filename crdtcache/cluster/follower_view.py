@@ -33,7 +33,11 @@ _TAKEOVER_S: Final = 3.0
 
 
 class FollowerView:
-    """A follower's view. If this process becomes a replica, `successor` is set, and open waits continue there."""
+    """Answers a follower's questions about the cluster by asking its upstream.
+
+    If this process becomes a replica, `successor` is set to the new replica's view, and unfinished waits continue
+    there.
+    """
 
     def __init__(self, connection: Connection, run: Run, change: Changer) -> None:
         self.successor: Cluster | None = None
@@ -45,7 +49,7 @@ class FollowerView:
         self._unsure_s: float | None = None  # since when this follower has had no ready upstream that answers
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
-        """The upstream, its peers, and the other followers of its host. Only the upstream is linked."""
+        """The upstream, its peers, and the other followers of its host. This node connects only to the upstream."""
         attachment = self.connection.attachment
         reply = self.connection.rpc("peers") if fresh and attachment.welcomed else None
         peers = [*map(peer_of, reply)] if reply else attachment.peers
@@ -55,10 +59,11 @@ class FollowerView:
         return [peer._replace(connected=False, lag_ms=None) for peer in others]
 
     def handler_candidates(self) -> list[int]:
-        """The origins among which one runs a `scope="one"` handler, or none if this follower never does.
+        """The origins of the nodes from which one is chosen to run an event handler with `scope="one"`.
 
-        A follower leaves that to the replicas, unless it has no upstream, or is the worker that runs handlers on behalf
-        of its host's replica process (the deputy).
+        The list is usually empty, because a follower leaves such handlers to the replicas. A follower runs them only if
+        it has no upstream, or if it is the deputy: the worker that runs handlers on behalf of its host's replica
+        process.
         """
         attachment = self.connection.attachment
         if attachment.host.get("deputy"):
@@ -80,7 +85,7 @@ class FollowerView:
         return self._cached_keys("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
-        """Those of `keys` that begin with one of `prefixes`."""
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
         reply = self.connection.rpc("keys_in", *prefixes)
         return self._cached_keys(prefixes) if reply is None else list(reply)
 
@@ -90,9 +95,9 @@ class FollowerView:
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-        """One step of a scan at the upstream.
+        """Ask the upstream for about `count` keys that begin with `prefix`, and for the cursor of the next call.
 
-        All replicas use the same cursors, so it survives a change of upstream.
+        All replicas use the same cursors, so a scan can continue after a change of upstream.
         """
         reply = self.connection.rpc("scan", cursor, count, prefix)
         return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
@@ -143,7 +148,7 @@ class FollowerView:
         return now() - since_s
 
     def note_frames(self) -> None:
-        """Note that frames have arrived. If it is ready again, reset the time since it lost its upstream."""
+        """Stop timing the outage of the upstream if this follower is ready again. Called whenever frames arrive."""
         if self._unsure_s is not None:
             self._is_ready()
 
@@ -174,14 +179,19 @@ class FollowerView:
         return Until(is_ready, ends, otherwise)
 
     def can_serve(self) -> bool:
-        """Whether this follower is ready, or was ready once and still runs. So losing the upstream fails no probe."""
+        """Whether this follower is ready, or was ready once and still runs.
+
+        Readiness probes use this answer, so a follower does not fail them just because it has lost its upstream.
+        """
         return self._is_ready() or (self.was_ready and self.connection.running)
 
     def readiness(self) -> Readiness:
         """How far this follower's lookups can be trusted, by whether its upstream answers and is ready."""
         connection, attachment = self.connection, self.connection.attachment
         if not self._is_ready():
-            with self.lock:  # under the lock, because a takeover sets these two at different moments
+            # A follower that becomes a replica first clears `running` and later sets `successor`. Read both under the
+            # lock, or the node could seem to be closed in between.
+            with self.lock:
                 successor, running = self.successor, connection.running
             if successor is not None:
                 return successor.readiness()
@@ -198,7 +208,10 @@ class FollowerView:
         return Readiness.ALONE if attachment.authoritative else Readiness.BOOTSTRAPPING
 
     def knows(self, key: Key) -> bool:
-        """Whether the entry of `key`, or the fact that it has none, is cached. A closed node has no other entries."""
+        """Whether this follower has cached the entry of `key`, or the fact that the key has none.
+
+        It is also true if there is no upstream to ask, because the node is closed or has become a replica.
+        """
         with self.lock:
             if self.successor is not None:
                 return True
@@ -211,9 +224,10 @@ class FollowerView:
         self.connection.follower.queue.unreported += 1
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: bool) -> Wait[Replicated]:
-        """Wait for acks of writes. The upstream stores the writes, so it counts as one node.
+        """Begin the wait of `Node.wait_replicated`, in which the upstream collects the acks for this follower.
 
-        The replica process of this host does not: it is lost together with its workers.
+        The upstream stores the writes, so it counts as one of the nodes that `to` demands. The replica process of this
+        host is not counted, because a failure of the host would end it together with its workers.
         """
         check_reach(to)
         began, follower = now(), self.connection.follower
@@ -240,7 +254,11 @@ class FollowerView:
         return _Asking(self, "replicated", arguments, seconds, result, again, skips=skips)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
-        """Wait until the upstream has seen `version`. Changes of cached keys arrive before its reply."""
+        """Begin a wait until the upstream has seen `version`.
+
+        The upstream sends the changes of cached keys before its reply, so this follower's lookups then see the write
+        too.
+        """
         logged = self.connection.follower.logged
         if version.origin == logged.origin and version.stamp <= logged.stamp:
             return Done(True)
@@ -260,7 +278,7 @@ class FollowerView:
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
-        """Run a confirmed add with the upstream as the candidate. Without its reply, the add loses."""
+        """Ask the upstream to run a confirmed `add` for this follower. If no reply comes, the result is False."""
         follower = self.connection.follower
 
         def result(reply: Any, sent: bool) -> bool:
@@ -278,11 +296,12 @@ class FollowerView:
 
 
 class _Asking(Generic[T]):
-    """A wait that runs on the upstream.
+    """A wait that a follower asks its upstream to carry out, by the remote call `name`.
 
-    `result` gets the reply or None, and whether the call was sent. `again` begins the same wait on the successor. With
-    `skips`, the wait ends at once while the upstream is stalled. `once` marks a call with side effects. It is reverted
-    if its reply is too late (`Calls.end`).
+    `result` computes the outcome from the reply (or None) and from whether the call was sent. If this process becomes a
+    replica meanwhile, `again` begins the same wait on that replica. With `skips`, the wait ends at once while the
+    upstream is stalled. `once` marks a call with side effects, which is reverted if its reply is too late
+    (`Calls.end`).
     """
 
     def __init__(
@@ -320,7 +339,9 @@ class _Asking(Generic[T]):
 
     def step(self) -> bool:
         self._connection.exchange()
-        with self._cluster.lock:  # a takeover ends the call and sets the successor in one critical section
+        # A follower that becomes a replica ends its open calls and sets `successor` under this lock. Read both under
+        # the lock too, so that such a call is repeated on the new replica and does not count as failed.
+        with self._cluster.lock:
             successor, call = self._cluster.successor, self._call
             ended = call.done or self._is_futile()
         if self._next is None and successor is not None and call.result is None and not call.error:

@@ -84,7 +84,7 @@ def sentence(
 
 
 def _writer(origin: int, own: int, peers: list[Peer]) -> str:
-    """The name of the node that writes as `origin`. Of a follower, other nodes know only the replica."""
+    """Describe the node that writes as `origin`. A follower whose name is unknown here is described by its upstream."""
     known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
     if origin in known:
         return known[origin]
@@ -95,7 +95,7 @@ def _writer(origin: int, own: int, peers: list[Peer]) -> str:
 
 
 def _cut_off(own: str, peers: list[Peer]) -> str:
-    """Words for the other regions in which all peers are down; "" if there is none."""
+    """A phrase that names the other regions in which all peers are down; "" if there is no such region."""
     names = unreachable_regions(own, peers)
     return f"no node in {' or '.join(names)} can be reached" if names else ""
 
@@ -103,7 +103,10 @@ def _cut_off(own: str, peers: list[Peer]) -> str:
 def _without_result(
     entry: Entry | None, refused: tuple[int, str] | None, now_ms: int, written: Callable[[tuple[int, int]], str]
 ) -> str:
-    """Why the result of a function is missing; "" if none was expected. The arguments are those of `sentence`."""
+    """The end of the sentence for a key whose value is still being computed or was not stored; "" for other keys.
+
+    `written` formats the time and the writer of a version. The other arguments are those of `sentence`.
+    """
     if entry is not None and entry[STATE] not in (DEAD, LOADING):
         return ""
     if refused is not None and (entry is None or stamp_ms(entry[STAMP]) <= refused[0] + _DELETED_SOON_MS):

@@ -24,7 +24,11 @@ class Inspector:
         self._settings, self._cluster = settings, cluster
 
     def inspect(self, key: Any) -> str:
-        """Why `key` is here or missing. For a missing key, it also explains Django's key of that name."""
+        """Explain why `key` is here or missing.
+
+        Django stores "price" under a key such as ":1:price". If `key` is missing and such a key is known, that key is
+        explained too, because the user may have meant it.
+        """
         own = self._explain(key)
         if not isinstance(key, str) or self._reader.visible(key) is not None:
             return own
@@ -34,7 +38,8 @@ class Inspector:
             if is_djangos(stored, key):
                 return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
         usual = self._loads.forms.as_key(DJANGO_DEFAULT + key)
-        # Django's key is not visible, but a tombstone or ghost remains.
+        # The key with Django's prefix has no value here either. If it has left a tombstone or a ghost, tell the user
+        # what became of its value.
         if self._cluster().trace(usual).entry is not None:
             return f"{own}; Django's cache had it under another key: {self._explain(usual)}"
         return own

@@ -20,10 +20,10 @@ from crdtcache.process.wait import Wakeable, now
 
 
 class RepairReport(NamedTuple):
-    """The result of `Node.repair`. `ok`: whether at least one peer was compared with, and all that were asked.
+    """The result of `Node.repair`. `ok` means that there was a peer to compare with, and all comparisons finished.
 
-    `peers` is their number. `received` and `sent` count the entries exchanged meanwhile, ordinary writes included.
-    `elapsed` is in seconds.
+    `peers` is the number of finished comparisons. `received` and `sent` count the entries exchanged meanwhile, ordinary
+    writes included. `elapsed` is in seconds.
 
     >>> cache.repair()
     RepairReport(ok=False, peers=0, received=0, sent=0, elapsed=...)
@@ -37,7 +37,7 @@ class RepairReport(NamedTuple):
 
 
 class Repairing:
-    """One repair: call `step` until it returns True, then `result`."""
+    """Runs a session with each peer in turn, for `Node.repair`. Call `step` until it returns True, then `result`."""
 
     def __init__(
         self,
@@ -64,16 +64,19 @@ class Repairing:
         self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no sessions
 
     def step(self) -> bool:
-        """Go on with the next peer. Returns whether all have been compared with."""
+        """Begin or check the session with the peer whose turn it is. Returns whether no peer is left."""
         if not self._to_come:
             return True
         with self._lock:
             first = self._to_come[0]
             found = self._replica.report.session_with(first)
-            if found is None:  # its link is gone
+            # The link to this peer was lost, so the comparison with it counts as failed.
+            if found is None:
                 self._failed += 1
                 self._next()
-            elif not found[0]:  # no session runs on this link; one that the peer has opened must end first
+            elif not found[0]:
+                # No session is running on the link, so the requested one is over or a new one can be requested. A
+                # running session must end first, even if the peer has opened it.
                 _, link, compared = found
                 if self._asked is not None and self._asked[0] == link and self._asked[1] < compared:
                     self._done += 1

@@ -27,9 +27,9 @@ _MOST_NAMED: Final = 3
 
 
 def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
-    """A condition for each way in which `replica` is cut off. The caller holds the lock.
+    """The conditions that say that `replica` cannot reach other hosts, a region or a seed. The caller holds the lock.
 
-    A replica without any link has none: the driver reports that, with the error of its last dial.
+    The list is empty for a replica without any link. The driver reports that case, with the error of its last dial.
     """
     peers = replica.report.peers(now_ns)
     if not any(peer.connected for peer in peers):
@@ -69,12 +69,18 @@ def unreachable_regions(own: str, peers: list[Peer]) -> list[str]:
 
 
 def _is_heard(peer: Peer) -> bool:
-    """Whether this replica or another member hears it. In a large cluster, most members have no link to each other."""
+    """Whether `peer` is connected to this replica, or is at least not known to be down or to have left.
+
+    A missing link alone proves nothing, because most members of a large cluster have no link to each other.
+    """
     return peer.connected or peer.standing in ("alive", "suspect")
 
 
 def _fails(contact: Contact, since_ns: int) -> bool:
-    """Whether `contact` is a seed that has been unreachable since `since_ns`. A seed that refuses is reported apart."""
+    """Whether `contact` is a seed that has been unreachable since `since_ns`.
+
+    A seed that answers but refuses this node does not count, because another condition reports it.
+    """
     failing = contact.failures > 0 and contact.first_failure_ns < min(since_ns, contact.tried_ns)
     return failing and contact.seed and not contact.refusing
 
@@ -128,6 +134,9 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
 
 
 def _is_squeezed(budget: Budget) -> bool:
-    """Whether the memory is full, and keys of evicted values take over two thirds. Key GC aims to leave them half."""
+    """Whether the memory is full, and the keys of evicted values take more than two thirds of `max_bytes`.
+
+    That leaves unusually little room for values, since key GC aims to keep such keys within half of the limit.
+    """
     most = budget.max_bytes or 0
     return not budget.has_room(0) and 3 * budget.sizes[GHOST] > 2 * most

@@ -39,9 +39,10 @@ class Changer(Protocol):
 class ReplicaView:
     """Answers a node's questions about the cluster from its own replica, and begins its waits for peers.
 
-    `follower_state` is this process's state as a follower, before it took over.
+    If this process was a follower before it became the replica, `follower_state` records the writes that it made then,
+    so that `wait_replicated` covers them too.
 
-    `commit`: `Saver.commit`, if the replica has a disk.
+    `commit` is `Saver.commit` if the replica has a disk. With it, a wait can last until the writes are on that disk.
     """
 
     def __init__(
@@ -57,7 +58,8 @@ class ReplicaView:
         self._commit = commit
         self.follower_state: FollowerState | None = None
         self.tracker = readiness
-        #: Whether the replica is a process of its own. A worker then waits as a replica inside that worker would.
+        #: Whether this is a replica process. A wait for acks treats such a process and the calling worker as one node,
+        #: so that the result is the same as if the replica ran inside that worker.
         self.is_process = False
         self.can_serve, self.readiness = readiness.can_serve, readiness.state
         self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
@@ -101,7 +103,7 @@ class ReplicaView:
         return Listing(self._replica.operations, self._clock.reading(), wanted, known=known)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
-        """Those of `keys` that begin with one of `prefixes`."""
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
         with self._lock:
             return self._listing(keys_in(self._replica, prefixes)).result()
 
@@ -117,7 +119,10 @@ class ReplicaView:
             return cursor, self._listing(keys).result()
 
     def trace(self, key: Key) -> Trace:
-        """What `inspect` needs to explain `key`. A follower that wrote the key is added to the peers, to be named."""
+        """Collect what `inspect` needs to explain `key`.
+
+        If a follower of this replica wrote the key, it is added to the peers, so that `inspect` can show its name.
+        """
         replica = self._replica
         with self._lock:
             entry, mark, seen = replica.report.trace(key)
@@ -233,7 +238,7 @@ class ReplicaView:
         counter: bool,
         pin: bool = True,
     ) -> Wait[bool]:
-        """Begin the election of `Node.add` with `confirm="region"`."""
+        """Begin a confirmed `add`: write the key, and wait to learn whether this write is the region's one winner."""
         return self._elect(None, self._change, key, value, expires_at, counter, pin)
 
     def _elect(
@@ -246,7 +251,8 @@ class ReplicaView:
         counter: bool,
         pin: bool,
     ) -> Wait[bool]:
-        # Lose while this replica may lack entries, since another node may hold the lock without its knowledge.
+        # The `add` fails while this replica may lack entries, as during a bootstrap. The key may be a lock that another
+        # node holds, and whose entry has not arrived here yet.
         if not self.readiness().is_authoritative:
             return Done(False)
         replica = self._replica
@@ -268,7 +274,7 @@ class ReplicaView:
     # ---- the calls of followers, under the lock ---------------------------------------------------------------------
 
     def services(self) -> dict[str, Service]:
-        """The calls that followers may make, by the names that `FollowerView` and the mapping use."""
+        """The remote calls that this replica answers for its followers, by the name that a follower sends."""
         replica = self._replica
         return {
             "sync": lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing),
@@ -357,8 +363,8 @@ class ReplicaView:
     ) -> Wait[object]:
         """Run a confirmed `add` for a follower.
 
-        `counter=None` means a value without a pin. That is no separate argument, because an upstream of release 0.3.0
-        would refuse one.
+        `counter` is True for the first increment of a counter, False for a pinned value, and None for a value without a
+        pin. The pin has no argument of its own, because an upstream of release 0.3.0 would refuse an extra argument.
         """
         check_numbers(expires_at, bits=54)
         if counter and value.__class__ is not int:
@@ -385,7 +391,7 @@ class _Swept:
         self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
 
     def step(self) -> bool:
-        """Expire some entries. Returns whether the list can be made."""
+        """Remove a batch of expired entries. Returns whether none are left and the reply can be computed."""
         _, more = self._replica.operations.expire_step(self._clock.reading())
         self._replica.operations.take_events()
         return not more and self._is_ready()

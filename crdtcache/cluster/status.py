@@ -88,7 +88,7 @@ def lag_conditions(peers: list[Peer]) -> list[Condition]:
 
 
 def is_reached(peer: Peer) -> bool:
-    """Whether the writes of this peer come here and those of this node go there, perhaps through a replica."""
+    """Whether this node and `peer` get each other's writes, either directly or through a replica between them."""
     return peer.connected or (peer.indirect and peer.standing == "alive")
 
 
@@ -103,7 +103,7 @@ def regions_of(own: str, peers: list[Peer]) -> dict[str, Region]:
 
 
 def summary(name: str, cluster: str, region: str, state: str, peers: list[Peer], keys: int) -> str:
-    """`<Node web-1 shop/eu running 6 peers 48201 keys lag 2 ms>`."""
+    """The one-line description of a node, such as `<Node web-1 shop/eu running 6 peers 48201 keys lag 2 ms>`."""
     up = sum(peer.connected for peer in peers)
     lag = _worst(peers)
     counts = f"{up} {'peer' if up == 1 else 'peers'} {keys} {'key' if keys == 1 else 'keys'}"

@@ -14,11 +14,14 @@ from crdtcache.process.conditions import Condition
 
 
 class Readiness(Enum):
-    """How far a caller may rely on the lookups of a node, in either role.
+    """How far a caller may rely on the lookups of a replica or a follower. Each state has three flags.
 
-    `is_behind`: an entry that is found may be stale, so `fetch` waits before its lookup.
+    `is_behind`: an entry that is found may be outdated, so `fetch` waits before its lookup.
+
     `is_settled`: a key that is not found counts as missing. Otherwise `fetch` waits, and ports answer LOADING.
-    `is_authoritative`: a lock or a session may rely on the result. Time without an answer never makes it so.
+
+    `is_authoritative`: a lock or a user's session may rely on the result. A follower whose upstream is silent never
+    gets this flag, however long it has waited.
     """
 
     READY = "it has the entries of the cluster", False, True, True
@@ -55,7 +58,10 @@ class Cluster(Protocol):
         ...
 
     def handler_candidates(self) -> list[int]:
-        """The origins among which one runs a `scope="one"` handler, this node's first. Empty if it is no candidate."""
+        """The origins of the nodes from which one is chosen to run an event handler with `scope="one"`.
+
+        This node's origin comes first. The list is empty if this node leaves such handlers to others.
+        """
         ...
 
     def digest(self) -> int:
@@ -63,7 +69,11 @@ class Cluster(Protocol):
         ...
 
     def count(self) -> int:
-        """The number of values in a replica's memory. This and the next four may be called under the lock, too."""
+        """The number of values in a replica's memory.
+
+        Unlike the other methods, `count`, `keys`, `keys_in`, `known_keys` and `scan` may be called under the node's
+        lock.
+        """
         ...
 
     def keys(self) -> list[Key]:
@@ -71,7 +81,7 @@ class Cluster(Protocol):
         ...
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
-        """Those of `keys` that begin with one of `prefixes`."""
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
         ...
 
     def known_keys(self) -> list[Key] | None:
@@ -113,7 +123,7 @@ class Cluster(Protocol):
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
-        """Begin the election of `Node.add` with `confirm="region"`."""
+        """Begin a confirmed `add`: write the key, and wait to learn whether this write is the region's one winner."""
         ...
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:

@@ -38,21 +38,24 @@ class ReplicaReadiness:
         *,
         has_seeds: bool,
     ) -> None:
-        #: Set while the replica serves followers. Those of its host count as connected peers.
+        #: The object that serves this replica's followers, or None while it serves none. The followers on this host
+        #: count towards the `min_peers` of `wait_ready`.
         self.upstream: Upstream | None = None
         #: Tells whether the former replica still holds the disk folder. A node without a port or peers can get the
         #: entries only from there.
         self.awaits_folder: Callable[[], bool] = lambda: False
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
-        self._crashed: str | None = None  # from `take_over` until `restart`: the name of a killed upstream, or ""
+        # While a follower of a ready upstream turns into a replica (from `take_over` until `restart`), this is the name
+        # of that upstream if it crashed, and "" if it did not. At all other times it is None.
+        self._crashed: str | None = None
         self._takes_over = self._was_ready = self._begun = False
         self._clock, self._started = clock, time.monotonic()
-        # When a check last found no pause. It is wall time, because the monotonic clock stops while the machine is
-        # suspended.
+        # When `_is_paused` last found that the process was not behind after a pause. It is wall time, because the
+        # monotonic clock stops while the machine is suspended.
         self._current_s = 0.0
 
     def restart(self) -> None:
-        """Forget that the node was ready: it starts again."""
+        """Mark the node as not ready and begin to join the cluster. Called before each new driver of the replica."""
         self._was_ready, self._started = False, time.monotonic()
         with self._lock:
             if self._crashed is not None:
@@ -98,15 +101,17 @@ class ReplicaReadiness:
             enough = joined or min_peers == 0 or (coverage < 1.0 and replica.joining.has_source())
             siblings = self.upstream.siblings() if self.upstream is not None else ()
             enough, connected = enough and not behind, len(up) + len(siblings)
-            # A backlog may last for minutes, and a node that was ready stays so meanwhile.
+            # On a slow link, writes may be queued for minutes. A node that was ready before stays ready although it
+            # lacks those writes.
             lags = self._was_ready and min_peers is None and replica.report.has_backlog(self._clock.reading().mono_ns)
             has_entries = not up or lags or (whole and replica.report.caught_up(coverage))
             return enough and connected >= (min_peers or 0) and has_entries
 
     def can_serve(self) -> bool:
-        """Whether lookups find what the peers store. Once the node was ready, this is so as long as it runs.
+        """Whether lookups find what the peers store. Once the node has been ready, this stays true as long as it runs.
 
-        Under steady writes some are always in flight, so `is_ready` changes many times a second.
+        `is_ready` would not suit a readiness probe. Under steady traffic some writes are always in flight, so its
+        answer changes many times a second.
         """
         driver = self._run.driver
         return (self._was_ready and driver is not None and driver.running) or self.is_ready()

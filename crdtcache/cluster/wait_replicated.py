@@ -81,16 +81,16 @@ class AckWait:
     """One wait for acks: call `step` until it returns True or the time is over, then `result`.
 
     `versions` returns the last awaited write of each origin, or None while they are not known. `asks_for` means that
-    these are writes of this replica or of its followers, so the members can be asked for acks. `stalled` is shared by
-    the waits that skip stalled nodes. A skipped node is awaited again once its ack has arrived. The lost writes
-    of `writer` are reported.
+    these are writes of this replica or of its followers, so the members can be asked for acks. `stalled` lists the
+    nodes that have let an earlier wait time out, which are not awaited until their overdue ack has arrived. If writes
+    of the follower `writer` were dropped, the wait fails and says so.
 
-    "region" and "all" promise that readers see the writes. So they also wait for followers: for those of `barriers`
-    except the `caller`, and, through the members' acks, for the members' followers. All other waits count only nodes
-    that store the writes.
+    `to="region"` and `to="all"` promise that readers see the writes, so they also wait until no follower can serve an
+    old value. `barriers` tracks that for this replica's followers, except for the `caller` that asked for the wait. A
+    member's ack covers that member's followers. All other waits count only nodes that store the writes.
 
-    `commit` is `Saver.commit`. A follower takes over from the disk if its upstream crashes, and would show the old
-    value again. So if no other replica has the writes, those two waits last until the disk has them.
+    `commit` is `Saver.commit`. If this replica crashes, a follower replaces it and reads its disk, which may still have
+    the old value. So if no other replica has the writes, "region" and "all" wait until the disk has them.
     """
 
     def __init__(
@@ -155,7 +155,7 @@ class AckWait:
     def _remind(self, versions: list[Version]) -> None:
         """Ask late members again for their acks.
 
-        Other regions are slower, so they are spared for the first `_ASK_S`.
+        Acks from other regions take longer, so members there get no reminder in the first `_ASK_S` seconds.
         """
         late = [peer for peer in self._awaited() if peer.region == self._replica.profile.region or self._asks > 1]
         for version in versions if self._asks_for else ():
@@ -174,10 +174,11 @@ class AckWait:
             driver.flush()
 
     def has_their_writes(self) -> bool:
-        """After the last `step`: whether the writes that the members had made before their acks are here.
+        """Whether the writes that the region's members made before their acks have arrived. Call it after `step`.
 
-        An ack overtakes them if they fill more than a frame, or travel through other members. One of those may be
-        stalled, so writes that are late are looked for at the members that have answered.
+        A confirmed `add` needs those writes to see whether another node has added the same key. An ack can arrive
+        before them if they fill more than a frame, or travel through other members. Since such a member may be stalled,
+        this replica looks for late writes at the members that have answered.
         """
         with self._lock:
             report = self._replica.report
@@ -201,7 +202,8 @@ class AckWait:
             if not ok and self._stalled is not None and self._asks and self._versions is not None:
                 for node in (*(peer.origin for peer in self._awaited()), *(each.number for each in self._lagging)):
                     self._stalled.setdefault(node, self._versions)
-                # Remind them once more. Later waits skip them until they answer, and may end before sending a reminder.
+                # Ask the stalled members for their acks once more. Later waits skip these members until an ack arrives,
+                # and may end too soon to ask for it.
                 self._remind(self._versions)
             acked, missing = [peer.name for peer in self._acked], [peer.name for peer in self._missing]
             missing += [follower.name for follower in self._lagging]
@@ -232,7 +234,7 @@ class AckWait:
             self._saved = self._committed()
 
     def _is_futile(self) -> bool:
-        """Whether no answer that is needed can be expected: this node does not run, or those nodes are stalled."""
+        """Whether waiting longer is useless, because this node does not run or all awaited nodes are stalled."""
         if self._driver() is None:
             return True
         stalled = self._stalled

@@ -26,7 +26,8 @@ from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.network.control_socket import Control
 from crdtcache.network.run_phase import Run
 
-if TYPE_CHECKING:  # these import trio
+# These modules import trio, which a follower may never need, so they are not loaded with this module.
+if TYPE_CHECKING:
     from crdtcache.network.admission import Admitted
     from crdtcache.network.client_port import ClientPorts
     from crdtcache.network.driver import Driver
@@ -34,13 +35,14 @@ if TYPE_CHECKING:  # these import trio
 
 
 class Components(NamedTuple):
-    """The components that both roles share. None of them starts or stops anything."""
+    """The parts of a node that stay when it changes between replica and follower. None starts or stops anything."""
 
     state: State
     run: Run
     #: The node's periodic housekeeping. The driver of either role calls it often.
     tick: Callable[[], None]
-    #: Makes the control socket for this origin, unless it is switched off.
+    #: Makes the local socket through which the `crdtcache` command reaches the node with the given origin. Returns None
+    #: if that socket is switched off.
     control: Callable[[int], Control | None]
     #: Makes the ports of `resp=` and `http=`.
     clients: Callable[[], ClientPorts]
@@ -167,6 +169,7 @@ def follower_driver(
         source = ProcessSource(connection, host_lock, settings, sys.modules["crdtcache"].__version__)
     else:
         source = HostSource(connection, host_lock)
-    # The socket is named by the follower's number, by which its replica and the other workers know it.
+    # Name the control socket after the follower's random id, because its replica and the other workers know the
+    # follower by that id.
     control = components.control(connection.attachment.identity.number)
     return FollowerDriver(connection, source, role, components.state.waiters, control, components.tick)

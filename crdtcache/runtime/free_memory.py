@@ -28,7 +28,9 @@ from crdtcache.process.platforms import now
 
 _LEAST_BYTES: Final = 4_000_000  # `malloc_trim` is not called for less unused memory than this
 _SHARE: Final = 16  # trim once unused memory has grown by a sixteenth of the table's peak size
-_WATCH_S: Final = 0.25  # how long the thread watches after a tick; a busy driver ticks again before that
+# For how long the trimming thread keeps measuring the process after `tick` has asked for it. On a busy node the next
+# `tick` comes sooner, so the thread keeps running.
+_WATCH_S: Final = 0.25
 _PAUSE_S: Final = 0.01  # the pause between two measurements of the process's size
 
 
@@ -39,7 +41,9 @@ class MemoryReturn:
         self._table, self._journal = replica.table, replica.report.journal
         self._bytes, self._changes = 0, self._journal.replaced  # the table's size and change count at the last tick
         self._most_bytes = 0  # the table's greatest size so far
-        self._turnover = 0  # an estimate of the bytes that were stored or removed since the last watch began
+        # An estimate of the bytes that were replaced or removed since `tick` last started or prolonged the trimming
+        # thread.
+        self._turnover = 0
         #: The baseline for trims: the least memory that the process has used outside the table since the last trim.
         #: Growth above it is taken for freed pages that glibc still holds.
         self._least_surplus = _private_bytes() - self._table.budget.bytes
@@ -56,7 +60,8 @@ class MemoryReturn:
             return
         self._turnover, self._until_s = 0, now() + _WATCH_S
         if self._thread is None or not self._thread.is_alive():
-            # The thread must not keep the table alive: a replica that runs out of memory drops it, and follows another.
+            # The thread gets only a weak reference. A replica that runs out of memory becomes a follower, and the
+            # thread must not keep its discarded table in memory.
             watch = partial(MemoryReturn._watch, weakref.proxy(self))
             self._thread = threading.Thread(target=watch, name="crdtcache memory", daemon=True)
             with suppress(RuntimeError):  # the system refuses a thread; a later tick tries again
@@ -66,7 +71,8 @@ class MemoryReturn:
         return max(_LEAST_BYTES, self._most_bytes // _SHARE)
 
     def _watch(self) -> None:
-        with suppress(ReferenceError):  # the replica is gone
+        # `self` is a weak proxy. It raises ReferenceError once the replica has been discarded, which ends this thread.
+        with suppress(ReferenceError):
             while True:
                 shared_memory.shrink(self._table)
                 surplus = _private_bytes() - self._table.budget.bytes

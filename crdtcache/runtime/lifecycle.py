@@ -52,7 +52,8 @@ from crdtcache.process.wait import StartOnUse, await_until, wait_until
 from crdtcache.runtime.backends import credentials_of
 from crdtcache.runtime.roles import Roles
 
-if TYPE_CHECKING:  # these import trio
+# These imports load trio, which a follower may never need, so they do not run with this module.
+if TYPE_CHECKING:
     import trio
 
     from crdtcache.network.driver import Driver
@@ -60,7 +61,9 @@ if TYPE_CHECKING:  # these import trio
     from crdtcache.storage.change_log_thread import Saver
 
 
-_RESUME_S: Final = 1.0  # the longest wait of the first call in a forked child for its port; it usually takes a few ms
+# In a forked child, the first use of the cache restarts the node, and waits at most this long for its port to open.
+# That usually takes a few ms.
+_RESUME_S: Final = 1.0
 _STEP_S: Final = 0.005  # how often a closing replica checks whether its followers have a new upstream
 _FIRST_PAUSE_S = 0.05  # the pause before a restart after a first failure; each further one doubles it
 _LONGEST_PAUSE_S: Final = 30.0
@@ -75,7 +78,7 @@ class Lifecycle:
     def __init__(self, roles: Roles, state: State, run: Run, flights: Flights) -> None:
         #: Whether the node ever ran.
         self.began = False
-        #: Why the node could not go on after a fork.
+        #: The error message if the node could not be restarted in a forked child, else "". `status()` shows it.
         self.refusal = ""
         self._roles, self._state, self._run, self._flights = roles, state, run, flights
         self._driver: Driver | FollowerDriver  # the most recent driver
@@ -85,7 +88,8 @@ class Lifecycle:
         self._in_thread = False  # the driver runs in a thread of its own
         self._loop: TrioLoop | None = None  # None for a follower that needs no trio
         self._failed_s, self._pause_s = -inf, 0.0  # the last failure in monotonic seconds, and the pause after it
-        self._again_s = 0.0  # no thread could be started: when to try again
+        # If the system has refused to start the driver's thread, this is the monotonic time of the next attempt.
+        self._again_s = 0.0
         self._nursery_context: AbstractAsyncContextManager[None] | None = None
         self._nursery_task: object = None  # the trio task whose `async with` runs the driver
         self._entering_or_leaving = False  # true while an `async with` starts or stops the node; other tasks wait
@@ -103,7 +107,7 @@ class Lifecycle:
 
     @property
     def disk(self) -> Saver | None:
-        """The file in which the replica keeps its entries."""
+        """The object that saves the replica's entries to its disk; None if this node has no disk."""
         return self._roles.disk
 
     @property
@@ -132,7 +136,10 @@ class Lifecycle:
         return in_loop or (isinstance(driver, FollowerDriver) and driver.inside)
 
     def is_blocked_by_caller(self) -> bool:
-        """Whether the driver cannot run while the calling thread sleeps. A follower's always has a thread."""
+        """Whether the calling thread is the one that runs the driver, so that a blocking wait would stop the network.
+
+        A follower's driver always has its own thread, so a caller in the application's trio loop never blocks it.
+        """
         in_its_loop = self.mode == "trio" and self._roles.replica is not None and event_loop() == "trio"
         return in_its_loop or self.inside
 
@@ -162,7 +169,10 @@ class Lifecycle:
         self._run.phase, self.began, self.refusal = Phase.STARTING, True, ""
 
     def _forget(self) -> None:
-        """Clean up at the end of a run. It waits for the disk."""
+        """Release the host lock and the disk, and drop the driver, after a stop or a failed start.
+
+        It blocks until the disk is closed.
+        """
         try:
             self._roles.release()
         finally:  # reset the state even if a signal handler raises during the wait for the disk
@@ -177,8 +187,8 @@ class Lifecycle:
     def before_fork(self) -> list[Any]:
         """Returns the locks of this node. While they are held, none of its data is half changed."""
         roles = self._roles
-        # Preload what the workers will need, except under gevent. There `subprocess` also runs this hook, and importing
-        # trio starts a subprocess.
+        # Import the network code and make the certificates before the fork, so that the workers inherit them. Skip this
+        # under gevent: there `subprocess` also runs this hook, and importing trio starts a subprocess.
         if roles.sharing != "process" and not is_green() and (roles.settings.secret or roles.may_follow):
             import crdtcache.network.driver  # once here, instead of in each worker
             import crdtcache.runtime.trio_loop  # noqa: F401
@@ -189,7 +199,7 @@ class Lifecycle:
         return [self._state.lock, Flights.fork_lock, *roles.locks]
 
     def at_fork(self) -> None:
-        """Called just before the fork, with the locks held."""
+        """Tell a running replica that a child will share its entries. Called just before the fork, under the locks."""
         if self.driver is not None and self._roles.replica is not None:
             # Both processes will have the current entries, and will connect. So an eviction must keep their versions
             # from now on: the other process would take a forgotten entry for a deleted one.
@@ -206,8 +216,8 @@ class Lifecycle:
         self._nursery_context = self._nursery_task = self._loop = self._run.driver = None
         self._run.phase = Phase.CLOSED if self.began else Phase.NEW
         self._entering_or_leaving = self._in_thread = False
-        # Open `with` blocks belong to the parent. The child's own last block then closes the node, and hands over its
-        # writes.
+        # Forget the `with` blocks that the parent had open. Otherwise the end of the child's own last block would not
+        # close the node and hand over its writes.
         self._blocks.clear()
         if driver is not None:
             driver.abandon()
@@ -215,7 +225,8 @@ class Lifecycle:
         self._flights.reset()
         state.postponed.reset()
         state.subscriptions.reset()
-        unused = isinstance(state.driver, StartOnUse)  # this process was itself forked, and not used yet
+        # The parent was still waiting for its first use to start the node, so this child must wait for its own.
+        unused = isinstance(state.driver, StartOnUse)
         state.attach(None)
         if ran or unused:
             self._run.phase = Phase.FORKED if self._later is None else self._run.phase
@@ -223,14 +234,17 @@ class Lifecycle:
 
     def _resume(self) -> None:
         try:
-            self.start(None)  # a failure to listen is retried and not raised, since the parent could listen
+            # Without a timeout, a failure to open the port is retried in the background and not raised. The same
+            # settings worked in the parent, so the failure is likely to pass.
+            self.start(None)
             wait_until(self._has_tried, _RESUME_S)
         except ConfigError as error:
             self._run.phase, self.refusal = Phase.CLOSED, f"after a fork this node stays on its own: {error}"
             _log.warning("%s", self.refusal)
 
     def _has_tried(self) -> bool:
-        if isinstance(self._state.driver, StartOnUse):  # the system refused a new thread
+        # The system refused the driver's thread, so there is no start to wait for.
+        if isinstance(self._state.driver, StartOnUse):
             return True
         driver = self._driver
         return driver.has_started if isinstance(driver, FollowerDriver) and self._loop is None else self.running
@@ -282,7 +296,8 @@ class Lifecycle:
                 self._loop = loop = TrioLoop()
                 loop.start_thread(partial(self._main, loop), f"crdtcache {self._roles.settings.name}", timeout)
         except (RuntimeError, MemoryError) as error:
-            # The system refused a new thread, so no task can retry. The next write or miss does.
+            # The system refused a new thread, so nothing runs in the background that could try again. Let a later write
+            # or miss of the application retry the start.
             self._run.phase, self._loop = Phase.RESTARTING, None
             self._again_s = time.monotonic() + self._failed(error)
             self._state.attach(StartOnUse(self._start_again))
@@ -358,17 +373,19 @@ class Lifecycle:
                 trio.from_thread.run(self.aclose, timeout, trio_token=token)
 
     def begin_block(self) -> None:
-        """Register a `with` block.
+        """Record that a `with node:` block is open.
 
-        Call it before the start, so that a block that ends meanwhile leaves the node open.
+        Call it before starting the node. Otherwise another block that ends in between would count as the last one, and
+        close the node.
         """
         self._blocks.append(_trio_task())
 
     def end_block(self) -> bool:
-        """A `with` ends. Returns whether the node is to be closed: only the last block that is open closes it.
+        """Record the end of a `with node:` block. Returns whether it was the last open one, which closes the node.
 
-        So a function with `with cache:` does not close the node of a service that has entered it. A nursery ends with
-        the last block of its own task, whatever other tasks do. Never waits, because it is called in event loops.
+        A function that uses `with cache:` thus does not close the node of a service that is inside its own block. As an
+        exception, a node that runs in a trio nursery closes with the last block of the task that owns the nursery. This
+        method never waits, because it is called in event loops.
         """
         task = _trio_task()
         with contextlib.suppress(ValueError):
@@ -377,10 +394,13 @@ class Lifecycle:
 
     @contextlib.contextmanager
     def last_end(self) -> Iterator[bool]:
-        """Guard the closing of the node, and yield whether to close it. A block that begins meanwhile restarts it."""
+        """Yield whether the node is still to be closed after its last `with` block, and keep starts out meanwhile.
+
+        A block that begins while the caller closes the node waits for the lock, and then starts the node again.
+        """
         with self._start_close_lock:
-            # If an `async with` is already closing the node, leave it to that. Waiting for it with this lock held could
-            # deadlock trio.
+            # If an `async with` is already closing the node, tell the caller not to close it too. Waiting for that
+            # close with this lock held could deadlock trio.
             ending = self._entering_or_leaving and self._nursery_task is not None
             yield self.driver is None or not (self._blocks or ending)
 
@@ -428,7 +448,9 @@ class Lifecycle:
             except BaseException as error:
                 if isinstance(error, BaseExceptionGroup) and error.subgroup(trio.Cancelled):
                     raise
-                failure = error  # it is raised outside the nursery, which would wrap it in a group
+                # Raise the error only after the nursery has ended, because the nursery would wrap it in an exception
+                # group.
+                failure = error
                 await loop.stop()
         if failure is not None:
             raise failure
@@ -449,7 +471,10 @@ class Lifecycle:
         trace: TracebackType | None,
         close: Callable[[], object],
     ) -> bool | None:
-        """End the `async with`: its nursery, and then the node by `close`. An exception of its body is not wrapped."""
+        """End an `async with node`: stop the driver's nursery if there is one, and then call `close` in a thread.
+
+        An exception from the body of the block propagates as it is, without an exception group around it.
+        """
         block, self._nursery_context = self._nursery_context, None
         if block is None:
             if not self._entering_or_leaving:  # otherwise the task whose `async with` runs the node is closing it
@@ -511,7 +536,8 @@ class Lifecycle:
                     self._set_phase(loop, Phase.RESTARTING)
                     found = group.exceptions if isinstance(group, BaseExceptionGroup) else ()
                     error = found[0] if len(found) == 1 and isinstance(found[0], Exception) else group
-                    if next(leaves(error), None) is None:  # it was cancelled
+                    # The exception holds only cancellations. They are no failure, so pass them on and do not restart.
+                    if next(leaves(error), None) is None:
                         raise
                     if isinstance(error, ConfigError) and not loop.started.is_set():
                         raise error from None
@@ -519,7 +545,9 @@ class Lifecycle:
                     report_start()
                     loop.wakeup = trio.Event()
                     with trio.move_on_after(0 if loop.is_stopping else pause_s):
-                        await loop.wakeup.wait()  # raises here if the caller was cancelled as well
+                        # Pause before the restart. If the surrounding task was cancelled while the driver failed, this
+                        # raises `Cancelled`, and no restart follows.
+                        await loop.wakeup.wait()
                     if loop.is_stopping:
                         break
         self._set_phase(loop, Phase.CLOSED)
@@ -571,7 +599,7 @@ class Lifecycle:
         await driver.stop(max(0.0, end - trio.current_time()))
 
     def _review_role(self) -> None:
-        """Wake the supervisor if this replica is to become a follower. A replica's driver calls this often."""
+        """Make `_run_role` end the driver if this replica is to become a follower. The driver calls this often."""
         loop = self._loop
         if loop is not None and self._run.phase is Phase.RUNNING and not loop.is_stopping and self._roles.review():
             loop.wakeup.set()

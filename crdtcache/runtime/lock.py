@@ -33,14 +33,20 @@ _PATIENCE: Final = Patience(20.0, 20.0, strict=True)
 
 
 class LockEntry:
-    """The entry of one lock. `wait_s`: the longest wait for the region; None to decide on this node alone."""
+    """Acquires and releases a lock, which is a cache entry under `key` whose value is the holder's token.
+
+    `wait_s` is the longest wait for the acks of the region. With None, this node decides alone who holds the lock.
+    """
 
     def __init__(self, loads: Loads, waiting: BlockingCalls, key: Any, wait_s: float | None) -> None:
         self.key = key
         self._loads, self._waiting, self._wait_s = loads, waiting, wait_s
 
     def acquire(self, token: object, ttl: Seconds | None, pause_s: float, longest_s: float) -> StepsTo[bool]:
-        """Try to store `token` for up to `longest_s`. A cancelled attempt takes its write back, as each `add` does."""
+        """Try to take the lock by adding `token` under its key, every `pause_s` for up to `longest_s` seconds.
+
+        Returns whether the lock was taken. A cancelled attempt undoes its write, as each `add` does.
+        """
         end_s = now() + longest_s
         while True:
             yield (attempt := _Attempt(self._waiting, self.key, token, ttl, self._wait_s))

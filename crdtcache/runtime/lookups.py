@@ -37,7 +37,8 @@ class Patience(NamedTuple):
     value_s: float
     #: The wait for a value from another region. With 0, only the own region is asked.
     far_s: float = inf
-    #: Whether a wrong miss would do harm. The lookup then also waits for the first bootstrap, and raises `NoAnswer`.
+    #: Whether it would do harm to report an existing key as missing. If so, the lookup also waits for the node's first
+    #: bootstrap, and raises `NoAnswer` when its time is over.
     strict: bool = False
 
 
@@ -47,7 +48,9 @@ class Lookups:
     def __init__(self, state: State, loads: Loads, roles: Roles) -> None:
         self._state, self._loads, self._roles = state, loads, roles
         self._until = partial(Poll, state.waiters)
-        self._outage_s = self._doubted_s = -inf  # when calls first and last found no authoritative replica
+        # An outage is a time in which this node cannot tell whether a key is missing. These are the start of the
+        # current outage, and the last time at which a call noticed it.
+        self._outage_s = self._doubted_s = -inf
 
     def is_behind(self) -> bool:
         """Whether local entries may be stale."""
@@ -59,7 +62,10 @@ class Lookups:
         return not (self.is_behind() or (state.remote.exists and must_ask(state, self._loads.forms.as_key(key))))
 
     def is_sure(self, *, strict: bool) -> bool:
-        """Whether a lookup now distinguishes a missing key from an unknown one. If not, an outage begins or goes on."""
+        """Whether a miss now means that the key does not exist, and not just that this node has yet to hear of it.
+
+        If not, the time is recorded, so that later calls know how long this outage has lasted.
+        """
         cluster = self._roles.cluster
         readiness = cluster.readiness()
         if readiness.is_authoritative:
@@ -83,7 +89,7 @@ class Lookups:
         return now() >= end_s or (is_over and (patience.strict or self._roles.cluster.readiness().is_settled))
 
     def outlast(self, patience: Patience, end_s: float) -> StepsTo[bool]:
-        """Wait for the end of an outage, if there is one. Returns False if the time is over first."""
+        """Wait until this node can tell whether a key is missing (`is_sure`). Returns False if the time runs out."""
         is_sure = partial(self.is_sure, strict=patience.strict)
         while not is_sure():  # check again after each wait, since the replica may have gone silent again
             if self._gives_up(patience, end_s):
@@ -110,7 +116,7 @@ class Lookups:
         _unanswered(patience, None)
 
     def reach_tags(self, keys: Collection[Any]) -> StepsTo[None]:
-        """As `reach`, before a write with tags. It does not wait if the entries of `keys` are known here."""
+        """Before a write with tags, wait until the replica answers for `keys`, unless their entries are known here."""
         state = self._state
         state.use()
         if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._loads.forms.as_key, keys))):

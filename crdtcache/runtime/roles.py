@@ -65,9 +65,10 @@ _log = logging.getLogger("crdtcache")
 
 
 class Roles:
-    """Owns the backend of a node.
+    """Owns the backend of a node, and replaces it when the node changes between replica and follower.
 
-    Exactly one of `replica` and `connection` is set. `cluster` is the view of that one.
+    A replica has `replica` set, and a follower has `connection`; the other one is None. `cluster` answers questions
+    about the other nodes in either role.
     """
 
     def __init__(self, settings: Settings, components: Components, backend: Replica | Follower) -> None:
@@ -126,7 +127,7 @@ class Roles:
 
     @property
     def waits_for_ports(self) -> bool:
-        """Whether the replica of this host is another process, which is to have the ports for clients."""
+        """Whether this worker follows its host's replica, and so leaves the Redis and HTTP ports to that process."""
         return self._host_lock is not None and self.connection is not None
 
     @property
@@ -172,7 +173,8 @@ class Roles:
         readiness = ReplicaReadiness(replica, state.lock, run, state.clock, has_seeds=bool(settings.peers))
         if saver is not None and self._is_isolated:
             readiness.awaits_folder = lambda: saver.state == "standby"
-        # This must precede setting `self.cluster`, which lookups read without the lock.
+        # Record the takeover before `self.cluster` is set below. Lookups read that field without the lock, and must see
+        # at once that the new replica may still lack entries.
         readiness.take_over(killed, was_ready=was_ready)
         commit = saver.commit if saver else None
         self._replica_view = ReplicaView(
@@ -293,13 +295,16 @@ class Roles:
 
         self._server, local.tracker.upstream, replica.operations.emit = server, upstream, emit
         upstream.barriers.expect(self._expected, state.clock.reading())
-        # A replica process keeps the list, because `make_driver` restarts its wait for these followers.
+        # `_expected` lists the followers of a crashed replica, whose queued writes are awaited. Only a replica process
+        # needs the list again: `make_driver` restarts the wait after the disk has been read.
         self._expected = self._expected if self._services else ()
         return upstream
 
     def _keep_apart(self, error: Exception) -> None:
         if self._host_lock is not None:
-            self._host_lock.release()  # so that a process which can serve takes it
+            # Give up the host lock, so that another process, which can serve followers, becomes the replica of the
+            # host.
+            self._host_lock.release()
             self.sharing_failure = (
                 f"this process cannot share a copy with others of this host, so it holds all entries itself: {error}"
             )
@@ -329,7 +334,10 @@ class Roles:
 
     @property
     def storages(self) -> list[Store | Saver]:
-        """The store and the disk, in the order in which they start: reading the disk may evict values."""
+        """The overflow store and the disk, in the order in which they start.
+
+        The store comes first, because reading the disk may already evict values into the store.
+        """
         return [each for each in (self.store, self.disk) if each is not None]
 
     @property
@@ -432,8 +440,9 @@ class Roles:
                 server.upstream.retire(dismiss=True)
 
         def step() -> bool:
-            # A successor first takes the host lock, and then hangs up. Under `lock`, it is therefore seen either as a
-            # follower or as the holder.
+            # The follower that replaces this replica first takes the host lock, and then disconnects. No disconnect is
+            # processed while the node's lock is held. So this check cannot overlook the successor: it is still a
+            # follower, or it already holds the host lock.
             with lock:
                 successor = host_lock.holder() if host_lock is not None and not self._is_isolated else ""
                 is_done = retirement.step(_now_ns(), successor)
@@ -500,7 +509,11 @@ class Roles:
     def succeed(
         self, lock_file: int, killed: str, peers: list[Peer], siblings: list[Identity], *, was_ready: bool
     ) -> None:
-        """Before each start: adopt the host lock, and what the spawning worker knew of peers and other workers."""
+        """Prepare a replica process to become the replica of its host. Call it before each start.
+
+        The process gets the host lock (`lock_file`) from the worker that spawned it, together with that worker's list
+        of `peers` and of other workers (`siblings`). `killed` names the former replica if it crashed.
+        """
         assert self.replica is not None
         self.host_lock.inherit(lock_file, self.settings.name)
         with self._state.lock:
@@ -516,7 +529,7 @@ class Roles:
         self._server.open(self.host_lock)
 
     def close_to_host(self) -> int:
-        """Send all followers away. Returns a file that keeps the host lock after the node is closed."""
+        """Dismiss all followers. Returns a file descriptor that holds the host lock even after the node is closed."""
         assert self._server is not None
         self._server.resign()
         with self._state.lock:
@@ -543,9 +556,10 @@ class Roles:
         self._state.listen()
 
     def changed(self, wake: Callable[[], None] | None) -> None:
-        """Send what followers have written or wait for. `wake` is called once, at the next wakeup.
+        """Send the followers' new writes and requests on to the peers. The thread that serves followers calls this.
 
-        If it can, the server's thread sends by itself, which saves waking the network thread.
+        That thread writes to the links itself if it can, which saves waking the network thread. `wake` is called once,
+        when the node next wakes its waiting callers, so that the followers' open waits are checked again.
         """
         waiters, driver = self._state.waiters, self._state.driver
         if wake is not None:

@@ -22,8 +22,9 @@ from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, no
 
 _log = logging.getLogger("crdtcache")
 
-# The main task of each run that has not ended. If trio gives up a run, its tasks stay here for good. The garbage
-# collector would run their `finally` inside some task of a later run, and corrupt the cancel scopes of that task.
+# The main task of each `trio.run` that has not ended. If trio itself fails and abandons its tasks, this set keeps them
+# alive for good. Otherwise the garbage collector would run their `finally` blocks inside some task of a later run, and
+# corrupt the cancel scopes of that task.
 _unfinished: set[trio.lowlevel.Task] = set()
 
 
@@ -39,7 +40,8 @@ class TrioLoop:
         self.closing = threading.Event()  # set on close, so that trio is not restarted after a failure
         self.wakeup = trio.Event()  # set to end the current driver, for a change of role or a stop
         self._scope = trio.CancelScope()
-        self._stop_by_s, self._is_serving = inf, False  # the deadline of a stop is on trio's clock
+        # The time on trio's clock by which a requested stop must be over, and whether a driver is up and running.
+        self._stop_by_s, self._is_serving = inf, False
         self._stopped, self._ended, self._pid = trio.Event(), threading.Event(), os.getpid()
         self._at_exit = partial(despite_signals, partial(self.end_thread, 10.0), self._ended, GOODBYE_S)
 
@@ -64,11 +66,15 @@ class TrioLoop:
         return self._stop_by_s < inf
 
     def left_s(self) -> float:
-        """The time that a driver may take to hand over."""
+        """The seconds that the driver has left to hand its entries over to another node before it must end."""
         return max(0.0, self._stop_by_s - trio.current_time()) if self.is_stopping else STOP_S
 
     def limit(self, *, is_serving: bool) -> None:
-        """Set the cancel deadline of a stop. A serving driver enforces it itself, so that it can log what is lost."""
+        """If a stop was requested, arrange that the driver's tasks are cancelled at the stop's deadline.
+
+        A driver that is up (`is_serving`) is not cancelled. It keeps the deadline itself, so that it can log what it
+        could not hand over.
+        """
         self._is_serving = is_serving
         if self.is_stopping:
             self._scope.deadline = inf if is_serving else self._stop_by_s
@@ -80,7 +86,7 @@ class TrioLoop:
         self.wakeup.set()
 
     async def stop(self, seconds: float = inf) -> None:
-        """Stop the node within `seconds` or the usual time, and wait for that."""
+        """Ask the node to stop within `seconds`, by default within `STOP_S`, and wait until it has stopped."""
         self._request_stop(seconds)
         if self.token is not None:
             await self._stopped.wait()
@@ -88,15 +94,16 @@ class TrioLoop:
     # ---- in other threads -----------------------------------------------------------------------------------------
 
     def call(self, function: Callable[[], object]) -> None:
-        """Call `function` in trio, if that runs."""
+        """Schedule `function` in the trio loop from any thread. Does nothing if the loop is not running."""
         if (token := self.token) is not None:
             with contextlib.suppress(trio.RunFinishedError):
                 token.run_sync_soon(function)
 
     def start_thread(self, main: Callable[[], None], name: str, timeout: float | None) -> None:
-        """Run `main` in a thread, and wait for `started` unless `timeout` is None. Nothing runs after an exception.
+        """Run `main` in a new thread, and wait for the event `started` unless `timeout` is None.
 
-        Raises `ConfigError`, and RuntimeError or MemoryError if the system refuses a new thread.
+        Raises `ConfigError` if the node cannot listen, and RuntimeError or MemoryError if the system refuses a new
+        thread. Before any exception is raised, the thread is told to end.
         """
 
         def run() -> None:

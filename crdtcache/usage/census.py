@@ -18,14 +18,15 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.usage.key_groups import Group, group_of
 
-_SAMPLES: Final = 4_000  # a table with no more entries is counted exactly
+# About how many entries are sampled. A table with at most this many is counted exactly.
+_SAMPLES: Final = 4_000
 
 
 class Contents:
     """The estimated number and bytes of the entries in one group of keys, such as all with one prefix."""
 
     def __init__(self) -> None:
-        #: Values in memory. A counter counts once for each process that adds to it.
+        #: The estimated number of values in memory. A counter counts once for each process that adds to it.
         self.keys = 0.0
         #: All accounted memory, also that of tombstones and of the keys of evicted values.
         self.bytes = 0.0
@@ -62,4 +63,5 @@ def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, Co
                 contents.keys += stands_for
                 if value_bytes > contents.largest[0]:
                     contents.largest = value_bytes, named(key)
-        time.sleep(0)  # a thread that waits for the lock gets it now
+        # Yield the processor between two batches, so that a thread that waits for the node's lock can take it.
+        time.sleep(0)

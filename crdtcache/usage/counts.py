@@ -29,7 +29,9 @@ _MOST_WRITTEN: Final = 64
 # With at most this many samples, a key's write count is not scaled up, because chance would make the key look hot.
 _FEW: Final = 3
 _PERIOD_S: Final = 60.0
-_SLOW_S: Final = 0.001  # each load that takes longer is counted, because a sample would miss a rare, slow one
+# A load that takes at least this long is always counted. Only faster ones are sampled, because sampling would miss a
+# rare, slow load.
+_SLOW_S: Final = 0.001
 
 
 class Tally:
@@ -124,7 +126,9 @@ class Counts:
             loads.sample((key,), seconds)
         else:
             loads.pending[key] += seconds
-            if len(loads.pending) > 2 * _MOST_PENDING:  # a node that was never started has no `tick`
+            # Usually `tick` bounds the pending samples by adding them to their groups. It is never called on a node
+            # that was not started, so bound them here too.
+            if len(loads.pending) > 2 * _MOST_PENDING:
                 self.assign()
 
     def note_fetch(self, key: Any) -> None:

@@ -23,7 +23,9 @@ _MOST_ROWS: Final = 12
 # If more different words than this follow a prefix, they are taken for ids, and the prefix gets a single row.
 _MOST_DETAILS: Final = 24
 _OFTEN: Final = 50  # a warning names a key only if it was written at least this many times
-_LEAST_GAP: Final = 16  # lookups that one sample stands for in a quiet process (`cache.hot_keys`)
+# Even a quiet process samples only about one in this many lookups (`cache.hot_keys`). Warnings allow for the resulting
+# error.
+_LEAST_GAP: Final = 16
 # About how many lookups a busy process samples in a minute. It serves to estimate the sampling error of hits and
 # misses.
 _SAMPLES: Final = 1_500
@@ -65,8 +67,12 @@ def shares(rows: Mapping[Name, Row]) -> dict[Name, float]:
 
 
 def host_table(answers: Iterable[Mapping[str, Any]]) -> list[Row]:
-    """The most notable groups in these answers to "top", the largest first. Each row has `name` and `findings`."""
-    parts = list(combined([answer.get("usage", ()) for answer in answers]))  # releases up to 0.4 report none
+    """Merge the nodes' `answers` to `crdtcache top` into a row for each notable group of keys, the largest first.
+
+    A row has the group's `name`, its counts, and the warnings about it (`findings`).
+    """
+    # The answers of nodes up to release 0.4 have no "usage".
+    parts = list(combined([answer.get("usage", ()) for answer in answers]))
     details = Counter(prefix for prefix, _ in {(part["prefix"], part["detail"]) for part in parts})
     rows: defaultdict[Group, Row] = defaultdict(empty_row)
     for part in parts:
@@ -111,7 +117,8 @@ def _findings(group: Group, row: Row, gap: float, *, resets: bool) -> Iterator[s
         yield f"one value takes {size_text(size)}: {_quoted(largest)}"
     times, key = row.get("most_written", (0, None))
     reads, unserved = row["hits"] + row["misses"], row["misses"] - row["fetched"]
-    if group.prefix == TAGS:  # the lookups of tags are not counted
+    # Lookups of tags are not counted, so the only warning about a tag is that it is invalidated often.
+    if group.prefix == TAGS:
         if times >= _OFTEN:
             tag = _quoted(str(key).removeprefix("__tag__:"))
             yield f"the tag {tag} was invalidated about {times:,} times, and each time all its values became misses"

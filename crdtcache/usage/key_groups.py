@@ -94,7 +94,10 @@ def _group_of_text(text: str) -> Group:
 
 
 def _split(text: str) -> tuple[str, str]:
-    """The leading words of `text`, and the text after their colon. The latter is "" if they end before a colon."""
+    """Split a key into its prefix of words and the rest after the colon: "user:42" gives ("user", "42").
+
+    The rest is "" if no colon follows the words: "report_2026" gives ("report", "").
+    """
     found = _WORDS.match(text)
     if found is None or "@" in text.partition(":")[0]:  # an e-mail address names one user, so it is no prefix
         return "", ""

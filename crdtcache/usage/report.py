@@ -14,7 +14,8 @@ from crdtcache.usage.census import Contents, census
 from crdtcache.usage.counts import Counts
 from crdtcache.usage.key_groups import Group, group_of
 
-# A census samples the table. Its result is reused for so long that censuses take at most this share of a core.
+# Estimating the memory of each group of keys (`census`) costs CPU. An estimate is reused for long enough that this work
+# takes at most this share of a core.
 _SHARE: Final = 0.01
 _CHEAP: Final = 500  # a table with fewer entries is counted anew for each report
 
@@ -30,7 +31,7 @@ class Usage(Counts):
         self._valid_until_s = -inf
 
     def watch(self, replica: Replica | None) -> None:
-        """Count the writes and evictions of `replica` from now on. A follower has none, because its upstream counts."""
+        """Count the writes and evictions of `replica` from now on. A follower passes None: its upstream counts them."""
         self._replica, self._contents, self._valid_until_s = replica, {}, -inf
         if replica is not None:
             replica.report.observe(self.writes.sample, self.evictions.sample)
