@@ -13,6 +13,6 @@ if TABLE == "native":
 
 
 def new_table(maxsize: int | None, max_bytes: int | None, policy: str = "lru", **options: Any) -> Table:
-    """A `NewTable`: the native one where the extension runs, unless the policy exists only in Python."""
+    """Make an empty table: the native one if the C extension is in use and has `policy`, else the Python one."""
     kind = NativeTable if TABLE == "native" and policy in IS_SIEVE else PythonTable
     return kind(maxsize, max_bytes, policy, **options)

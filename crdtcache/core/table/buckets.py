@@ -6,15 +6,16 @@ from typing import Final
 
 from crdtcache.core.entry import Key
 
-# A bucket that takes more bytes per key than this is copied. A dict that has just grown takes a quarter of it.
+# A bucket whose dict takes more bytes per key than this is replaced by a compact copy. A dict that has just grown takes
+# a quarter as much, so only the removal of keys leads to a copy.
 _SPARSE_BYTES: Final = 512
 
 
 class Buckets(dict[int, dict[Key, None]]):
-    """Number -> its keys, in the order in which they came. No bucket is empty.
+    """Maps a number to a bucket: a set of keys, in the order of their insertion. Empty buckets are removed.
 
-    A dict keeps its table when keys leave. One key that stays would hold the table of a million that have gone, so a
-    sparse bucket is copied.
+    A dict does not shrink when keys are removed, so one remaining key could hold the memory of a million. A bucket that
+    has become sparse is therefore replaced by a compact copy.
     """
 
     __slots__ = ()
@@ -37,5 +38,7 @@ class Buckets(dict[int, dict[Key, None]]):
         count = len(keys)
         if not count:
             del self[number]
-        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:  # checked only at powers of two
+        elif not count & (count - 1) and keys.__sizeof__() > _SPARSE_BYTES * count:
+            # Free the memory of removed keys by copying. To save time, this is checked only when the number of keys is
+            # a power of two.
             self[number] = dict.fromkeys(iter(keys))

@@ -46,10 +46,13 @@ def weights(values: Sequence[Value | Key]) -> int:
 
 
 class Budget(ABC):
-    """`maxsize` limits the number of live values, and `max_bytes` the memory of values and index. None: no limit.
+    """Counts the memory of a table, and compares it with the limits.
 
-    `index_bytes` is the memory of a live entry besides its key and value, and `index` the same by state. `bytes` is all
-    that is accounted. Of these, `sizes` are the entries without a value, by state, and `overhead` is other indexes.
+    `maxsize` limits the number of live values, and `max_bytes` the memory of values and index. None means no limit.
+    `index_bytes` is the memory of a live entry besides its key and value, and `index` has that figure for each state.
+
+    `bytes` is the total. It includes `sizes`, the bytes of the entries that are not live, by state, and `overhead`, the
+    bytes of helper structures such as the prefix index.
     """
 
     bytes: int
@@ -75,7 +78,7 @@ class Budget(ABC):
     @property
     @abstractmethod
     def pins(self) -> int:
-        """How many of the live values are pinned (`pins`)."""
+        """The number of live values that are pinned against eviction."""
 
     @property
     @abstractmethod
@@ -84,7 +87,7 @@ class Budget(ABC):
 
     @abstractmethod
     def reserve(self, size: int) -> None:
-        """Account for `size` more bytes in an index beside the entries."""
+        """Count `size` more bytes of a helper structure, such as the prefix index. A negative size releases bytes."""
 
     @abstractmethod
     def over(self) -> bool:
@@ -92,7 +95,11 @@ class Budget(ABC):
 
     @abstractmethod
     def evicts(self) -> bool:
-        """Whether a value is to be evicted. Those without a pin may always take a quarter of `max_bytes` (E3)."""
+        """Whether a value must be evicted to meet the limits.
+
+        Values without a pin may always take a quarter of `max_bytes`, even if the total then exceeds it. Otherwise a
+        large index would leave no room for any value (E3).
+        """
 
     def size_of(self, key: Key, entry: Entry) -> int:
         """The accounted bytes of an entry, with its key and its part of the index."""
@@ -105,7 +112,10 @@ class Budget(ABC):
         return self.max_bytes is None or 2 * (self.pin_bytes + size) <= self.max_bytes
 
     def evicts_pins(self) -> bool:
-        """Whether pins exceed three quarters of a limit, so that they go first. Only other nodes can write so many."""
+        """Whether pinned values take over three quarters of a limit, in which case they are evicted before others.
+
+        This node stops pinning at half of a limit, so only the pins of other nodes can cause this.
+        """
         if self.maxsize is not None and self.pins and 4 * (self.pins - 1) >= 3 * self.maxsize:
             return True
         return self.max_bytes is not None and 4 * self.pin_bytes > 3 * self.max_bytes

@@ -16,7 +16,10 @@ _FAR: Final = 16  # a far slot spans 2**16 ms, about 65 s
 
 
 class _Slots:
-    """Slots of keys by number. `keys.discard` may drop a slot; its number leaves the heap later."""
+    """Keys grouped into numbered time slots, with a heap that finds the earliest slot.
+
+    A slot vanishes with its last key. Its number stays in the heap until `first` skips it, or the heap is rebuilt.
+    """
 
     __slots__ = ("_heap", "keys")
 
@@ -73,7 +76,9 @@ class Wheel(Expiring):
     def __init__(self) -> None:
         self._near = _Slots()
         self._far = _Slots()
-        self._moved = 0  # far slots below this number are being moved to near ones, and are never made again
+        # The 65 s slots below this number have been split into 64 ms slots, or are being split. A new key that expires
+        # in one of them goes directly into a 64 ms slot.
+        self._moved = 0
 
     def __len__(self) -> int:
         return sum(map(len, self._near.keys.values())) + sum(map(len, self._far.keys.values()))
@@ -107,7 +112,8 @@ class Wheel(Expiring):
         while (slot := self._near.first()) is not None and slot << _NEAR <= now_ms:
             keys = self._near.keys[slot]
             later: dict[Key, None] = {}
-            while keys and (most is None or len(ready) < most):  # a step checks no more keys than it takes
+            # Stop as soon as `most` keys are found, so that a large slot is not scanned whole in each call.
+            while keys and (most is None or len(ready) < most):
                 key, _ = keys.popitem()
                 expires = expires_of(key)
                 if 0 < expires <= now_ms:
@@ -125,7 +131,8 @@ class Wheel(Expiring):
         while (far := self._far.first()) is not None and (far - 1) << _FAR <= now_ms:
             self._moved = far + 1
             keys = self._far.keys[far]
-            # There is a minute until the slot begins, so other threads get the lock between two steps.
+            # Until the slot begins, move only a limited number of keys per call, so that other threads get the lock in
+            # between. Once it has begun, its keys may be due, so all are moved.
             count = 4 * most if most is not None and now_ms < far << _FAR else None
             for key in list(islice(keys, count)):
                 del keys[key]

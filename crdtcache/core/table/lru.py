@@ -25,9 +25,9 @@ from crdtcache.core.table.budget import PythonBudget, weight
 
 
 class InOrder(OrderedDict[Key, Entry]):
-    """A young group in the exact order of use: the last used key is the last one. `get` does not count as a use.
+    """The used values of a small table, in exact LRU order: indexing moves a key to the end, and `get` does not.
 
-    Each step is one call of C, so readers need no lock.
+    Readers need no lock, because the lookup and the move are each one atomic call into C.
     """
 
     __slots__ = ()
@@ -48,7 +48,9 @@ class InOrder(OrderedDict[Key, Entry]):
 _item_of = cast("Callable[[dict[Key, Entry], Key], Entry]", dict.__getitem__)
 _set_in_place = cast("Callable[[dict[Key, Entry], Key, Entry], None]", OrderedDict.__setitem__)
 _EXACT: Final = 1_000  # up to this `maxsize`, used values are kept in exact LRU order
-_AGING: Final = 64  # `_age` runs after this many new values, and makes up to four times as many young ones old
+# After this many new values, `_age` moves up to four times as many from the recently used (young) group to the old
+# group, from which they can be evicted.
+_AGING: Final = 64
 
 
 def is_exact(maxsize: int | None) -> bool:
@@ -57,12 +59,15 @@ def is_exact(maxsize: int | None) -> bool:
 
 
 class Lru:
-    """The groups of one table. Only the table calls it. Another policy overrides `oldest`, and keeps its own order.
+    """Chooses the values to evict, by sorting them into the groups `young`, `old` and `unused`.
+
+    Only the table calls it. Another policy overrides `oldest`, and keeps its own order.
 
     `young` and `old` are never replaced by other dicts, because readers without a lock hold references to them.
     """
 
-    DOES: ClassVar[str] = "evicts the least recently used values"  # describes it in the error for a wrong `policy=`
+    # The description of this policy in the error message for a wrong `policy=`.
+    DOES: ClassVar[str] = "evicts the least recently used values"
     __slots__ = ("_budget", "_new", "_unused_bytes", "old", "unused", "young")
 
     def __init__(self, budget: PythonBudget, *, exact: bool = True) -> None:
@@ -86,13 +91,14 @@ class Lru:
             if self.old.pop(key, None) is None and self.unused:
                 self._drop_unused(key)
             self._new += 1
-            # Values age only in a nearly full table. Before that they stay young, and are read without the lock.
+            # Reads push other values out of the recently used (young) group only if the table is nearly full. Until
+            # then nothing is evicted, and values that stay young are read without the lock.
             if not self._new % _AGING and self._budget.is_filled(7):
                 self._age()
         return entry
 
     def show(self, key: Key, entry: Entry) -> None:
-        """Put a live entry into the young group."""
+        """Let lookups find a live entry, and count it as just used."""
         self.enter(key, entry, used=True)
 
     def enter(self, key: Key, entry: Entry, used: bool) -> None:
@@ -121,7 +127,8 @@ class Lru:
         """Note that `count` values were added or enlarged by `size` bytes, and age the young group if due."""
         self._new += count
         most = self._budget.max_bytes
-        # A large growth in bytes triggers aging at once.
+        # After a large growth in bytes, move young values to the old group at once. A few large values can fill the
+        # table long before `_AGING` of them were added.
         if self._new >= _AGING or (most is not None and size > most // (16 * _AGING)):
             self._age()
 
@@ -132,7 +139,10 @@ class Lru:
         return entry is not None
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Order values from another table, so that each is evicted before those that came earlier (V3)."""
+        """V3: take over the order of use of another table, whose `keys` come with the most recently used first.
+
+        Each key is placed so that it is evicted before the previous ones. `used` says that they were in use there.
+        """
         for key in keys:
             if key not in self.unused:
                 continue
@@ -142,21 +152,24 @@ class Lru:
             (self.old if used else self.unused).move_to_end(key, last=False)
 
     def hide(self, key: Key, evicted: bool = False) -> bool:  # noqa: ARG002 - for other policies
-        """Take a key out of the groups. Returns whether it was in one. `evicted`: a ghost replaces it."""
+        """Hide `key` from lookups, and return whether it was shown. `evicted` says that its entry becomes a ghost."""
         return self.old.pop(key, None) is not None or self.young.pop(key, None) is not None or self._drop_unused(key)
 
     def forget_all(self, keys: Iterable[Key]) -> None:
         """A hook for policies that remember evicted keys: `keys` have left the table. LRU has nothing to do."""
 
     def hide_all(self) -> None:
-        """Take every key out of the groups."""
+        """Hide all values from lookups, and forget their order of use."""
         self.young.clear()
         self.old.clear()
         self.unused.clear()
         self._unused_bytes = 0
 
     def _age(self) -> None:
-        """Make the earliest young values old, while the young ones take more than a quarter of the limit."""
+        """Move the earliest values of the recently used (young) group to the old group, where they can be evicted.
+
+        Values are moved only while the young group has more than a quarter of those that fit into the table.
+        """
         self._new = 0
         if self.young.__class__ is InOrder:
             return
@@ -186,16 +199,21 @@ class Lru:
         young, old, unused = self.young, self.old, self.unused
         if unused and (not (young or old) or self._has_many_unused()):
             return next(iter(unused))
-        # The young group can be too large, because reads do not age it while the cache has room.
+        # Move some recently used (young) values to the old group, from which the victim is taken. The young group may
+        # hold most values, because reads move none out of it while the cache has room.
         if young.__class__ is not InOrder and len(young) > len(old):
             self._make_old(min(4 * _AGING, (len(young) - len(old) + 1) // 2))
         while young and not old:
-            with suppress(RuntimeError):  # a reader changed the order between the two steps
+            # Try again if a reader without the lock has reordered the dict between `iter` and `next`.
+            with suppress(RuntimeError):
                 return next(iter(young))
         return next(iter(old))
 
     def _has_many_unused(self) -> bool:
-        """Whether unused values take more than a quarter of the reached limit. A single one never does."""
+        """Whether the values that this process never used are over a quarter of all, so that they are evicted first.
+
+        They are measured in bytes if `max_bytes` is exceeded, and otherwise by number. One value is never too many.
+        """
         count, budget = len(self.unused), self._budget
         if budget.crowded():
             values = budget.value_bytes - budget.pin_bytes

@@ -29,7 +29,9 @@ BUCKET_BITS = 16
 GROUP_BITS = 12
 GROUPS = 1 << GROUP_BITS
 _GROUP_WIDTH = BUCKET_BITS - GROUP_BITS
-_FRONT = 32  # `remove` searches only this many keys at the front of a group, and leaves the rest to `tidy`
+# `remove` looks for a key only among this many at the front of its list, to avoid long scans. A key further back stays
+# listed until `tidy` cleans the list.
+_FRONT = 32
 ROOT = 1
 LEAF = 1 << BUCKET_BITS
 BUCKET_SHIFT = 64 - BUCKET_BITS
@@ -87,10 +89,10 @@ class Tree(ABC):
 
     @abstractmethod
     def keys_of_group(self, group: int) -> list[Key]:
-        """The keys that are stored now in one of the 4,096 groups, in the order of their arrival, as a copy."""
+        """A copy of the stored keys in one `group`, a 4,096th of the hash space, in the order of their arrival."""
 
     def tidy(self, groups: range) -> None:  # noqa: B027 - a tree may have nothing to do
-        """Release what these groups still hold of keys that `Table.drop` has forgotten."""
+        """Remove the keys that `Table.drop` has forgotten from the key lists of these hash ranges, to free memory."""
 
     @property
     def version(self) -> int:
@@ -106,7 +108,7 @@ class Tree(ABC):
         return (self.root(), len(self._entries)) if node == ROOT else self.span(*_buckets(node))
 
     def keys_below(self, node: int) -> Iterator[list[Key]]:
-        """The keys below `node`, in groups. Each group is read from the map when it is reached."""
+        """Yield the keys below the tree node `node` in batches. Each is read only when the caller asks for it."""
         low, high = _buckets(node)
         if node < LEAF:
             for group in range(low >> _GROUP_WIDTH, high >> _GROUP_WIDTH):
@@ -115,9 +117,10 @@ class Tree(ABC):
             yield [k for k in self.keys_of_group(low >> _GROUP_WIDTH) if self.keyhash64(k) >> BUCKET_SHIFT == low]
 
     def keys_from(self, group: int, count: int) -> tuple[list[Key], int]:
-        """The keys of whole groups from `group` on, until there are `count`; and the next group, `GROUPS` at the end.
+        """Collect at least `count` keys, if there are so many, from the hash ranges numbered `group` and up.
 
-        The hash chooses the group, so these are a random sample.
+        Also returns the range at which to continue, which is `GROUPS` at the end. Each range is taken whole. The keys
+        are a random sample, because their hash decides their range.
         """
         keys: list[Key] = []
         for number in self._filled_groups(group):
@@ -128,7 +131,7 @@ class Tree(ABC):
         return keys, group if len(keys) >= count else GROUPS
 
     def _filled_groups(self, first: int) -> Iterable[int]:
-        """The groups from `first` on. Empty ones may be left out."""
+        """The numbers of the hash ranges from `first` on that may have keys. Subclasses skip the empty ones."""
         return range(first, GROUPS)
 
     def check(self) -> None:
@@ -168,7 +171,8 @@ class Digest(Tree):
 
     def change(self, key: Key, old: Entry | None, new: Entry | None) -> None:
         """Update the tree for the change of one entry."""
-        # The most common keys and expiries are inlined, because every `set` comes here.
+        # Text keys and entries that were never touched are hashed inline, without a call of the helpers, because every
+        # `set` comes here.
         content = key.encode() if key.__class__ is str else _content(key)
         seed = self.seed
         bucket = hash64(content, seed) >> BUCKET_SHIFT
@@ -214,7 +218,8 @@ class Digest(Tree):
     def remove(self, keys: Sequence[Key], entries: Sequence[Entry]) -> list[int]:
         """Remove forgotten visible entries from the tree, and return the `keyhash64` of each.
 
-        A group lists its keys in the order of their arrival, so old ones are near its front. `tidy` unlists the others.
+        Each key is also removed from the key list of its hash range, if it is near the front, as old keys are. The
+        other keys stay listed until `tidy` runs.
         """
         seed, sums, counts, groups = self.seed, self.sums, self._counts, self._groups
         total = self.total
@@ -232,7 +237,9 @@ class Digest(Tree):
             listed = groups[bucket >> _GROUP_WIDTH] or []
             try:
                 del listed[listed.index(key, 0, _FRONT)]
-            except (ValueError, BytesWarning):  # `python -bb` refuses to compare text with the bytes of another key
+            except (ValueError, BytesWarning):
+                # The key was not found near the front, so leave it to `tidy`. Under `python -bb`, the search also fails
+                # when it compares a text key with a bytes key.
                 self._stale[bucket >> _GROUP_WIDTH] += 1
         self.total = total & MASK
         return places
@@ -280,7 +287,11 @@ class Digest(Tree):
             listed.append(key)
 
     def _unlist(self, bucket: int) -> None:
-        """Count a key that is forgotten. It stays listed until half of its group is stale."""
+        """Subtract a forgotten key from the count of its bucket.
+
+        The key stays in the key list of its hash range, since finding it would need a scan. That list is rebuilt once
+        half of its keys are forgotten ones.
+        """
         self._counts[bucket] -= 1
         group = bucket >> _GROUP_WIDTH
         self._stale[group] += 1
@@ -290,6 +301,6 @@ class Digest(Tree):
             self._stale[group] = 1  # the key being forgotten is still in `entries`, so it has stayed in the list
 
     def _map(self, listed: list[Key]) -> list[Key]:
-        """Those keys of a group that have an entry. One that was forgotten and has come again keeps its later place."""
+        """Return `listed` without the forgotten keys. A key that is listed twice keeps its later position."""
         entries = self._entries
         return [*reversed(dict.fromkeys([key for key in reversed(listed) if key in entries]))]

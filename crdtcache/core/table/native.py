@@ -75,7 +75,7 @@ class _Prefixes(Prefixes):
 
 
 class NativeTable(compiled.Table, Table):
-    """A `Table` of records in C. `index_bytes` is what an entry is accounted with, besides its key and value."""
+    """A `Table` of records in C. `index_bytes` is the memory counted for each entry besides its key and value."""
 
     scans_above = 200_000
 

@@ -18,13 +18,15 @@ from crdtcache.core.table.buckets import Buckets
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.merkle_digest import hash64
 
-_DEEPEST: Final = 4  # the deepest level; a prefix with more colons uses the bucket of its first four parts
+# Prefixes with up to this many colons are indexed. A longer prefix is looked up by its first four parts.
+_DEEPEST: Final = 4
 _BUCKETS: Final = 4_096
-_KEY_BYTES: Final = 64  # the accounted memory of one key in one level
+# The memory that is counted for a key, once for each prefix depth at which it is indexed.
+_KEY_BYTES: Final = 64
 
 
 def _bucket_of(text: str, depth: int) -> int | None:
-    """The bucket of `text` in a level; None if it has fewer colons."""
+    """The bucket for the first `depth` colon-separated parts of `text`; None if it has fewer than `depth` colons."""
     parts = text.split(":", depth)
     if len(parts) <= depth:
         return None
@@ -32,7 +34,10 @@ def _bucket_of(text: str, depth: int) -> int | None:
 
 
 class Prefixes:
-    """The index over `entries`. `text_of` gives the text of a key that is no string. Empty until it is first used."""
+    """An index that finds the keys of `entries` by a prefix such as "tenant:". It is built at its first use.
+
+    It has one level for each number of colons in the prefixes. `text_of` gives the text of a key that is no string.
+    """
 
     __slots__ = ("_budget", "_entries", "_text_of", "levels", "waiting")
 
@@ -41,7 +46,7 @@ class Prefixes:
         self._budget = budget
         self._text_of = text_of
         self.levels: dict[int, Buckets] = {}
-        #: The keys that a new level lacks, which `step` adds. None if all levels are complete.
+        #: The keys that `step` has yet to add while the index is built for a new prefix depth; otherwise None.
         self.waiting: Iterator[Key] | None = None
 
     def prepare(self, begin: str) -> None:
@@ -67,13 +72,13 @@ class Prefixes:
         return [key for key in keys if (key if key.__class__ is str else self._text_of(key)).startswith(begin)]
 
     def candidates(self, begin: str) -> Collection[Key]:
-        """The keys that `below` checks: one bucket, or all keys while its level is being built."""
+        """The keys that may start with `begin`: its bucket of the index, or all keys while the index is being built."""
         self.prepare(begin)
         bucket = self.bucket(begin)
         return self._entries if bucket is None else bucket
 
     def bucket(self, begin: str) -> Collection[Key] | None:
-        """The bucket that has all keys below `begin`; None unless its level is complete."""
+        """The bucket with all keys that start with `begin`, among others; None if that index is not built yet."""
         depth = min(begin.count(":"), _DEEPEST)
         if depth not in self.levels or self.waiting:
             return None

@@ -22,7 +22,7 @@ POLICIES: Final[dict[str, type[Lru]]] = {"lru": Lru, "sieve": Sieve}
 
 
 class PythonTable(Table):
-    """A `Table` of dicts. `index_bytes` is what an entry is accounted with, besides its key and value."""
+    """A `Table` of dicts. `index_bytes` is the memory counted for each entry besides its key and value."""
 
     budget: PythonBudget
     expiring: Wheel
@@ -60,7 +60,9 @@ class PythonTable(Table):
                 self._forget(key, old)
             return
         state = entry[STATE]
-        if old is not None and state == old[STATE] == LIVE:  # as `recount`, without its calls: most writes come here
+        # Most writes replace one live value by another. For speed, count their bytes here instead of calling
+        # `budget.recount`.
+        if old is not None and state == old[STATE] == LIVE:
             value: Any = entry[VALUE]
             before: Any = old[VALUE]
             kind = type(value)
@@ -210,7 +212,8 @@ class PythonTable(Table):
 
     def recent(self, count: int | None = None) -> list[Key]:
         order = self._order
-        young = [*order.young]  # a copy: a reader may change the order between two steps
+        # Copy the keys, because a reader without the lock may reorder the dict while we iterate over it.
+        young = [*order.young]
         groups = reversed(young), reversed(order.old), reversed(order.unused), reversed(self._pins)
         return list(islice(chain(*groups), count))
 

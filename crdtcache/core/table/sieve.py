@@ -20,12 +20,16 @@ from crdtcache.core.entry import Entry, Key
 from crdtcache.core.table.budget import PythonBudget
 from crdtcache.core.table.lru import Lru
 
-# The most keys that the hand spares in one call. Without a limit it could hold the lock while it passes every key.
+# One search for a key to evict skips at most this many used keys. Without a limit, the search could hold the lock while
+# it passes every key.
 _MOST_SPARED: Final = 64
 
 
 class Sieve(Lru):
-    """The SIEVE eviction policy. Its young group holds the keys that were used since the hand last passed them."""
+    """The SIEVE eviction policy: a cursor, the hand, goes round the keys and evicts those that were not used.
+
+    `young` holds the keys that were used since the hand last passed them.
+    """
 
     DOES = "also resists scans"
     __slots__ = ("_ahead", "_evicted", "_generation", "_noted", "_passed")
@@ -34,8 +38,9 @@ class Sieve(Lru):
         super().__init__(budget, exact=False)  # SIEVE orders keys by arrival, not by use
         self._ahead: OrderedDict[Key, None] = OrderedDict()  # the keys that the hand has yet to visit, the oldest first
         self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
-        # The keys of ghosts, each with the generation in which it was evicted. A generation lasts as many evictions as
-        # the cache has values, and defines "soon" for `enter`.
+        # The keys of ghosts, each with the period (`_generation`) in which it was evicted. A period lasts as many
+        # evictions as the cache has values. `enter` counts a key as used if this process writes it again in the same
+        # period or the next.
         self._evicted: dict[Key, int] = {}
         self._generation = self._noted = 0
 
@@ -59,7 +64,7 @@ class Sieve(Lru):
             self.enter(key, entry, used=False)
 
     def hide(self, key: Key, evicted: bool = False) -> bool:
-        """Take a key out of the order. Returns whether it was shown. `evicted`: a ghost replaces it."""
+        """Hide `key` from lookups, and return whether it was shown. `evicted` says that its entry becomes a ghost."""
         if evicted:
             self._note_evicted(key)
         else:
@@ -89,7 +94,7 @@ class Sieve(Lru):
         self._noted += 1
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Order values from another table (V3): used ones count as used here, and the others go first."""
+        """V3: take over another table's order of use. Mark `keys` as used if `used`, or else as the next to evict."""
         for key in keys:
             if used:
                 self.promote(key)
@@ -97,17 +102,18 @@ class Sieve(Lru):
                 self._ahead.move_to_end(key, last=False)
 
     def is_used(self, key: Key) -> bool:
-        """Whether `key` was used since the hand last passed it, or was spared then for an earlier use."""
+        """Whether `key` was used since the eviction scan last passed it, or was spared then for an earlier use."""
         return key in self.young or key in self._passed
 
     def _age(self) -> None:
-        """Do nothing: in SIEVE, only the moving hand (`oldest`) makes a key old."""
+        """Do nothing: in SIEVE, a key stops counting as recently used only when the scan of `oldest` passes it."""
 
     def oldest(self) -> Key:
         """The key that is evicted next. There must be one."""
         spared = 0
         while True:
-            if len(self._ahead) < 2:  # restart the hand before the newest key, which has had no chance to be used
+            # Restart the scan at the oldest key before it reaches the newest one, which has had no chance to be used.
+            if len(self._ahead) < 2:
                 self._turn()
             key = next(iter(self._ahead))
             if key not in self.young or spared == _MOST_SPARED:
@@ -121,11 +127,11 @@ class Sieve(Lru):
             spared += 1
 
     def _turn(self) -> None:
-        """The hand has come to the newest key, and begins again at the oldest one."""
+        """Restart the eviction scan at the oldest key, after it has reached the newest one."""
         self._passed.update(self._ahead)
         self._ahead, self._passed = self._passed, OrderedDict()
 
     def check(self) -> None:
-        """Raise AssertionError unless the groups agree, and the hand reaches every key."""
+        """Raise AssertionError unless each shown key is in one group, and in the queue that eviction scans."""
         super().check()
         assert {*self.young, *self.old} == {*self._ahead, *self._passed}, "keys that the hand does not reach"

@@ -42,7 +42,7 @@ _GOLDEN = 0x9E37_79B9  # 2**32 divided by the golden ratio; its multiples spread
 
 
 def no_text(_key: Key) -> str:
-    """The `text_of` of a table whose keys belong to no namespace."""
+    """Return "", so that a key that is no string matches no prefix. This is the default for a table's `text_of`."""
     return ""
 
 
@@ -109,9 +109,10 @@ class Table(ABC):
 
     @abstractmethod
     def rebuild(self, shows: Callable[[Key, Entry], bool] | None) -> None:
-        """Compute all from the entries, and show the live ones that `shows` accepts. None: forget all entries, too.
+        """Recompute the digest, byte counts and expiry schedule from the stored entries.
 
-        The order of use and all reserved bytes are lost.
+        Afterwards, lookups find the live entries that `shows` accepts. If `shows` is None, the table is emptied. The
+        order of use and the bytes counted by `Budget.reserve` are lost.
         """
 
     # ---- what lookups find ----------------------------------------------------------------------------------------
@@ -145,7 +146,7 @@ class Table(ABC):
 
     @abstractmethod
     def hide(self, key: Key) -> bool:
-        """Do not show the value of `key`, unless it is a sum. Its entry stays. Returns whether it was shown."""
+        """Hide the value of `key` from lookups, and return whether it was shown. Entries and counter sums stay."""
 
     @abstractmethod
     def hide_all(self) -> None:
@@ -160,21 +161,23 @@ class Table(ABC):
         return None
 
     def has_stamp_above(self, reach: Callable[[int], int], /) -> bool:
-        """Whether the stamp of any entry is above the `reach` of its origin."""
+        """Whether any entry lies beyond the frontier of its origin, which `reach(origin)` returns."""
         return any(entry[STAMP] > reach(entry[ORIGIN]) for entry in self.entries.values())
 
     def snapshot(self, *, by_use: bool = False, latest_first: bool = False) -> Iterator[Key]:
-        """The present keys of all entries, in the order of their arrival; or `by_use`, those of `recent`.
+        """Iterate over the keys that are stored now, in the order of their arrival.
 
-        The table may change while they are taken. The native table copies on write, so this call is quick.
+        With `by_use`, iterate over the keys of the shown values instead, in their order of use. The table may change
+        during the iteration. The native table copies on write, so this call is quick.
         """
         keys = self.recent() if by_use else list(self.entries)
         return iter(keys) if by_use == latest_first else reversed(keys)
 
     def sample(self, base: int, certain: int) -> Iterator[list[Key]]:
-        """A sample of the keys, in short steps. The chance of each is `(base + weight of its value) / certain`.
+        """Yield a sample of the keys in small batches, in which large values are more likely to appear.
 
-        The table may change between two steps. The two implementations draw different samples.
+        A key is drawn with the probability `(base + bytes of its value) / certain`. The table may change between two
+        batches. The two implementations draw different samples.
         """
         entries, draw = self.entries, 0
         groups = GROUPS if len(entries) < _SAMPLE_STEP else max(1, GROUPS * _SAMPLE_STEP // len(entries))
@@ -192,8 +195,9 @@ class Table(ABC):
     ) -> list[Key]:
         """Hide the keys that a clear of the namespace `name` at `mark` removes, and return them.
 
-        `belongs`: whether a key is in that namespace. If the native table must check many keys, lookups miss at once,
-        but it leaves the keys to `scan_step`, except the `urgent` ones.
+        `belongs` says whether a key is in that namespace. If the native table must check many keys, it makes lookups
+        miss at once, but returns the keys later, in batches, from `scan_step`. The `urgent` keys are always checked in
+        this call.
         """
         entries, former = self.entries, self.former
         keys = [key for key in self._near(name) if belongs(key) and cleared(former.get(key) or entries[key], mark)]
@@ -230,9 +234,10 @@ class Table(ABC):
 
     @abstractmethod
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """These values came from another table, its most recently used first. Evict each before all that came earlier.
+        """Take over the order of use of another table, whose `keys` come with the most recently used first.
 
-        `used`: they were in use there, and count as used here.
+        Each key is placed so that it is evicted before the previous ones. With `used`, they were in use there, and
+        count as used here.
         """
 
     @abstractmethod
@@ -252,7 +257,7 @@ class Table(ABC):
 
     @abstractmethod
     def schedule(self, key: Key) -> None:
-        """Let `due` return `key` at its expiry, even if it did so before."""
+        """Put `key` on the expiry schedule, so that `due` returns it at its expiry, even if it was returned before."""
 
     def check(self) -> None:
         """Raise AssertionError unless everything agrees with the entries."""

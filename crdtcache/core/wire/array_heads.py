@@ -12,14 +12,16 @@ import msgpack
 
 _SHORT: Final = 256  # data up to this size is not checked, since it can reserve only about 200 kB
 _COUNTED: Final = 4_096
-_MOST_RESERVED: Final = 16_384  # data that could reserve more items than this is walked before it is decoded
+# If the arrays in the data could make the decoder reserve more items than this, `walk` first checks that the items are
+# really there.
+_MOST_RESERVED: Final = 16_384
 
 
 def check_heads(data: bytes) -> None:
     """Raise ValueError if decoding `data` would reserve much memory for items that are not there.
 
     The head of a long array begins with 0xDC or 0xDD, and reserves at most one item for each byte of `data`. So data
-    with few such bytes needs no walk.
+    with few such bytes cannot reserve much, and skips the full check by `walk`.
     """
     size = len(data)
     if size <= _SHORT or not (0xDC in data or 0xDD in data):

@@ -36,7 +36,7 @@ def encode_slice(part: Slice) -> tuple[object, ...]:
 
 
 def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
-    """The columns of these entries, without their keys."""
+    """Encode `entries` without their keys as columns: one for all stamps, one for all values, and so on."""
     if not entries:
         return (), None, b"", None, None, None, None, ()
     if len(entries) == 1:
@@ -97,7 +97,8 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
     values = _unpacked(values, packed)
     versions = decode_column(stamps, count)
     ends: Sequence[int] = decode_column(expires, count) if expires is not None else bytes(count)
-    if touched is states is None and not loads and _short(values, limits.value_bytes):  # the case of nearly all slices
+    # A fast path for nearly all slices: live entries of plain writes, never touched, and small enough to keep.
+    if touched is states is None and not loads and _short(values, limits.value_bytes):
         writers = [origins[as_number(maker)] for maker in makers] if any(makers) else origins[:1] * count
         times = versions.tolist()
         return names, list(zip(times, writers, times, writers, ends, times, [LIVE] * count, values, strict=True))
@@ -124,10 +125,13 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
                 raise FrameError("a large value of 0 bytes")
         elif kind not in _VALUES:
             raise FrameError(f"a {kind.__name__} as a value")
-        elif state == DEAD or (state == GHOST and kind is not int):  # the ghost of a number keeps it, for counters
+        elif state == DEAD or (state == GHOST and kind is not int):
+            # Tombstones and ghosts have no value. Only the ghost of an integer keeps it, because a counter's sum
+            # includes the number that was set under its key.
             value = None
         elif kind in _SIZED and len(value) > limits.value_bytes and (state != LOADING or kind is not bytes):
-            state, value = GHOST, announced(value)  # larger than this replica keeps; the version counts all the same
+            # The value is larger than this replica keeps. Store a ghost, whose version still replaces older values.
+            state, value = GHOST, announced(value)
         entries.append((stamp, origin, touch, toucher, ends[i], begins[i], state, value))
     return names, entries
 

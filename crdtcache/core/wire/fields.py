@@ -66,7 +66,10 @@ def as_rows(value: object) -> list[Row]:
 
 
 def as_key(key: object, limits: Limits) -> Key:
-    """Checks a key, also with `key_bytes`. Numbers and short texts need only a check of their type."""
+    """Return `key` if its type is valid and its size is within `limits.key_bytes`. Otherwise raise `FrameError`.
+
+    Integers and short texts cannot be too long, so they are not encoded to measure them.
+    """
     kind = key.__class__
     if kind is int or (kind is str and len(key) * 4 < limits.key_bytes):  # type: ignore[arg-type]
         return key  # type: ignore[return-value]

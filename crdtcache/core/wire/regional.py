@@ -47,7 +47,10 @@ def home_of(key: object) -> str | None:
 
 
 def is_foreign(key: object, home: str) -> bool:
-    """Whether the value of `key` is withheld from a process with this home; "" is no home."""
+    """Whether `key` has a regional value that must not be sent to a process in the region `home`.
+
+    If `home` is "", the process gets no regional values at all.
+    """
     needed = home_of(key)
     return needed is not None and not (home and needed == home)
 
@@ -67,7 +70,8 @@ def restricted(message: Message, home: str) -> Message:
         return message._replace(items=ItemColumns(items.keys, entries, items.odd))
     if message.__class__ is Part or message.__class__ is Push:
         return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, home) else message
-    pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())  # covers future message types, too
+    # Filter any message that has an `entries` field, so that a future message type cannot leak regional values.
+    pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())
     if not pairs or not _has_foreign([key for key, _ in pairs], home):
         return message
     allowed = [(key, exported(key, entry, home)) for key, entry in pairs]
