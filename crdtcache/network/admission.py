@@ -30,13 +30,18 @@ from crdtcache.process.platforms import open_files
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 
 _MOST_STRANGERS = 128
-_SHARE = 8  # an address from which a member has come may have this many times as many connections
-_SILENT = 8  # a connection that has sent nothing counts this many times when one must be closed
+# When too many handshakes are pending, the address with the most loses one. The count of an address from which a member
+# has connected before is divided by this, so that unknown addresses lose theirs first.
+_SHARE = 8
+# When a pending handshake must be closed, a connection that has sent nothing weighs this many times as much as others.
+_SILENT = 8
 _MOST_KNOWN = 1_024
-_AT_ONCE = 20  # this many failed connections a second are closed without delay
+# Up to this many connections a second are closed without delay after a failed handshake.
+_AT_ONCE = 20
 _HOLD_S = 1.0  # further ones are held open this long, to slow down their retries
 
-# A handshake may take this many times `silent_ms`. If forty workers start on two cores, giving up only adds work.
+# A handshake may take this many times `silent_ms`. The limit is generous, because a retry only adds work on a machine
+# that is overloaded, as when forty workers start on two cores.
 _PATIENCE = 3
 
 _log = logging.getLogger("crdtcache")
@@ -57,9 +62,10 @@ class Stranger:
 class Strangers:
     """All accepted connections that have not completed their handshake.
 
-    A connection whose handshake has failed is closed first. Then follows the oldest connection of the address that has
-    the most. A silent connection counts as eight, because a member speaks as soon as it is connected. So 2,000 silent
-    connections a second do not keep out a member that needs 320 ms for each round trip, even from the same address.
+    At the limit, each new connection closes another: first one whose handshake has failed, else the oldest of the
+    address that has the most. A silent connection counts as eight, because a member speaks as soon as it is connected.
+    So 2,000 silent connections a second do not keep out a member that needs 320 ms for each round trip, even from the
+    same address.
 
     Decision: no connection is refused before it has spoken, because a node may share its address with an attacker
     (NAT).
@@ -107,7 +113,10 @@ class Strangers:
             del self._known[next(iter(self._known))]
 
     async def hold(self) -> None:
-        """After a failed handshake: wait if there were many, so that a caller that retries at once costs little."""
+        """Delay the closing of a connection whose handshake has failed, if many have failed in the last second.
+
+        This slows down a caller that retries at once, so that its attempts take little CPU.
+        """
         now = trio.current_time()
         self._failures = max(0.0, self._failures - _AT_ONCE * (now - self._failed_s)) + 1
         self._failed_s = now
@@ -117,7 +126,7 @@ class Strangers:
 
 
 class Admitted(NamedTuple):
-    """A link that may carry the protocol, its name for logs, and both HELLOs."""
+    """The result of a successful handshake: the link, its name for logs, and the HELLO message of each side."""
 
     link: FrameStream
     name: str
@@ -195,7 +204,9 @@ class Admission:
             there = ends(stream)[1]
             with trio.move_on_after(limit_s):
                 link, own, hello = await self._knock(stream, address, introduce, excuses)
-                # The core compares addresses as text, and one address has many spellings.
+                # If the peer reports the IP address and port that this connection reached, replace them with the
+                # address as it was dialled. The core compares addresses as text, and would take two spellings for two
+                # addresses.
                 admitted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
         except Refused as refused:
             who = "this node refused" if refused.here else "this node was refused by"
@@ -219,7 +230,9 @@ class Admission:
         elif address in (admitted.hello.at, admitted.hello.advertise):
             self.agrees(address)
         else:
-            self.review()  # other nodes behind this address may still refuse
+            # The node that answered has an address of its own, so the dialled one may lead to several nodes. Another of
+            # them may still refuse this node, so forget only the refusals that no longer matter.
+            self.review()
         return admitted
 
     def agrees(self, address: str, text: str = "agrees now") -> None:
@@ -248,15 +261,16 @@ class Admission:
                 self.agrees(address, "is connected now, or no peer any more")
 
     async def probe(self, stream: trio.abc.Stream, address: str, *, quietly: bool = False) -> Hello | None:
-        """The HELLO of the node of this cluster that answers on a new connection, which is closed again.
+        """Find out which node answers on `stream`: run a handshake, close the connection, and return its HELLO.
 
-        `quietly`: a node of another cluster is to log no refusal.
+        Returns None unless a node of this cluster answers. With `quietly`, a node of another cluster is told that its
+        refusal was expected, so that it logs no warning.
         """
 
         def introduce(connection: trio.abc.Stream) -> Hello:
             return self._hello(connection)._replace(origin=0)
 
-        # The node may be busy for seconds, with forty workers on two cores.
+        # Allow seconds for the answer, because the other node may be overloaded, as with forty workers on two cores.
         limit_s = self._handshake_s(address, self._tuning.silent_ms)
         with trio.move_on_after(limit_s), suppress(NotAPeer, LinkLost, Refused):
             link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
@@ -318,8 +332,8 @@ class Admission:
 
         tune(stream)
         admitted = _checked(*await shake_hands(stream, introduce, credentials, caller=False), where)
-        # On a busy machine the caller may have given up before the answer. This node may have dialled it meanwhile.
-        # A dead link would replace that new one, again and again.
+        # Drop the connection if the caller has already given up waiting, as happens on a busy machine. This node may
+        # have dialled the caller meanwhile, and the dead link would replace that working one, again and again.
         if await hung_up(stream):
             raise LinkLost("closed before the answer")
         return admitted

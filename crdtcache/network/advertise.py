@@ -27,12 +27,16 @@ def first_address(given: str, listening: Listening) -> str:
     if not given:
         return "" if listening.address.wildcard else str(listening.address)
     if listening.taken is not None and (address := parse(given, "advertise=")).port == listening.taken.port:
-        return str(address._replace(port=listening.address.port))  # another worker has that port
+        # Another worker has the port in `advertise=`, so advertise the port that this node got instead.
+        return str(address._replace(port=listening.address.port))
     return given
 
 
 def learn_own_address(replica: Replica, lock: AbstractContextManager[object], stream: object, port: int) -> None:
-    """For a node that listens at all addresses: advertise its own end of the first link that leaves the machine."""
+    """Advertise the local IP address of `stream`, for a node that listens at a wildcard address such as 0.0.0.0.
+
+    The first address that is found stays, except that a loopback address is replaced by one that other machines reach.
+    """
     with suppress(OSError):
         host = callable_host(stream.socket.getsockname()) if isinstance(stream, trio.SocketStream) else None
         if host is None:
@@ -66,7 +70,10 @@ class ReachabilityCheck:
 
     @trio.lowlevel.enable_ki_protection
     async def check(self, link: int, hello: Hello, dialed: str | None) -> None:
-        """Call the peer of a link where it advertises, until it answers there. The end of the link cancels this."""
+        """Test whether the peer of `link` can be dialled at the address that it advertises, and tell it the result.
+
+        It retries until the peer answers there, or until the end of the link cancels this task.
+        """
         if not hello.at or hello.calls or hello.advertise in ("", dialed):
             return  # skip release 0.2.0, links not made through a seed, and empty or just dialled addresses
         tuning = self._replica.tuning

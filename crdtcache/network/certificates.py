@@ -132,7 +132,7 @@ def _no_password() -> NoReturn:
 
 
 def _pem(argument: str, path: str, label: str) -> bytes:
-    """The content of a file that has a PEM block with this `label`. Raises ValueError, which says what it has else."""
+    """Read a file that must have a PEM block with this `label`. Otherwise raise ValueError, saying what is wrong."""
     content = Path(path).read_bytes()
     if f"{label}-----".encode() in content:
         return content

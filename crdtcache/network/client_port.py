@@ -9,7 +9,8 @@ import trio
 from crdtcache.errors import ConfigError
 from crdtcache.network.status_conditions import Conditions
 
-_END_S: Final = 0.1  # the longest wait for tasks with closed connections; their threads may still work
+# How long `stop` waits for the ports' cancelled tasks to end. A task may still be waiting for a worker thread.
+_END_S: Final = 0.1
 
 
 class ClientPort(Protocol):

@@ -28,11 +28,15 @@ SHORTEST = 1_024
 """The bytes of the shortest value that is compressed. Shorter ones gain little, and are often tokens."""
 
 _MARK = b"\xc1"
-_LEVEL = 1  # higher levels gain 2 % on values of this size, in up to four times the time
-_GAIN = 16  # bytes that a compressed value must save, to pay for its item in the list
-_BATCHES = "multi_compress_to_buffer" in zstandard.backend_features  # builds against the system's libzstd lack it
+# The level of zstd. Higher levels make typical values only 2 % smaller, and take up to four times as long.
+_LEVEL = 1
+# A value is sent compressed only if that saves more than this many bytes, because each one needs extra headers.
+_GAIN = 16
+# Whether zstandard can compress many values in one call. A build against the system's libzstd cannot.
+_BATCHES = "multi_compress_to_buffer" in zstandard.backend_features
 
-# Where the messages with entries have their keys, by the type's number. The columns of the entries come next.
+# For each type of message that carries entries, by its number on the wire: the index of the field with the keys. The
+# next field has the entries, as one list (column) for each of their attributes.
 _KEYS_AT = {code: kind._fields.index("entries") + 1 for code, kind in enumerate(KINDS, 1) if "entries" in kind._fields}
 _KEYS_AT[KINDS.index(Slice) + 1] = Slice._fields.index("items") + 1
 _VALUES_AT = 7  # the position of the values among those columns
@@ -75,7 +79,8 @@ class Compression:
         if not data.startswith(_MARK):
             return data
         try:
-            # Only the outer list may have items, so nested heads reserve no memory.
+            # Refuse nested lists and maps. Otherwise msgpack would reserve memory for any length that their headers
+            # claim. The limits do not apply to the outer list, which is read item by item.
             reader = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
             reader.feed(data[1:])
             pieces: list[Any] = [reader.unpack() for _ in range(reader.read_array_header())]

@@ -87,9 +87,10 @@ def _node_at(path: Path) -> _Found | None:
 
 
 def choose(name: str | Path | None, cluster: str | None = None) -> Path:
-    """The socket of the node with this name or pid; None: of one that is connected to all others here.
+    """Return the control socket of the node with this name or pid.
 
-    Raises the same as `connected`.
+    If `name` is None, any node of this host will do, provided that they are all connected. Raises the same as
+    `connected`.
     """
     return connected(name, cluster)[0][0]
 

@@ -100,7 +100,8 @@ class Control:
                 self.maintain(conditions)
                 own = self.listener
         finally:
-            # Python may end an abandoned task late: in a forked child, or when the next run has opened its own socket.
+            # Close the socket only if it is still the one that this task served. Python may finalize an abandoned task
+            # late, when a forked child or a restarted driver has already opened a new socket.
             if self.listener is own:
                 self.close()
 

@@ -34,15 +34,17 @@ from crdtcache.process.clocks import TimeSource
 _IDLE_NS = 1_000_000
 _MOST_LINKS = 4
 _MOST_BYTES = 16_384
-_MOST_POLLS = 2  # one poll for a frame and one to see that nothing is left; more could each scan the table
+# How often `drain` asks the replica for a frame: once to get it, and once to see that nothing is left. Further frames
+# are left to the link's writer task, because making each one may scan the table.
+_MOST_POLLS = 2
 _is_direct = attrgetter("link.direct")
 
 
 class Wakeup:
     """Wakes a task of the network thread from any thread, through an eventfd. It needs Linux and the extension.
 
-    The caller keeps the GIL. Trio's `run_sync_soon`, which other systems use, releases it once. The caller then waits
-    for a busy thread, or for the very thread that it has woken.
+    Signalling does not release the GIL. Trio's `run_sync_soon`, which is used on other systems, does release it. The
+    signalling thread must then wait to get it back from a busy thread, or from the thread that it has just woken.
     """
 
     IS_AVAILABLE = hasattr(extension, "signal_event") and hasattr(os, "eventfd")
@@ -82,9 +84,10 @@ class DirectSender:
     def send(
         self, parked: dict[int, PeerConnection], soon: Callable[[Callable[[], object]], None], *, urgent: bool
     ) -> bool:
-        """Send what there is to send on the `parked` links. False if the network thread must do it.
+        """Send pending frames from the calling thread. Returns False if the network thread must do it instead.
 
-        If a link has more to send than one `set` should, `soon` wakes its writer. `urgent`: the caller waits.
+        `parked` has the links whose writer tasks sleep. If a link has too much to send during one `set`, its task is
+        woken through `soon`. `urgent` says that the caller is about to wait for an answer, and so has time to send.
         """
         now_ns = time.monotonic_ns()
         if not urgent and now_ns - self._sent_ns < _IDLE_NS:
@@ -102,7 +105,10 @@ class DirectSender:
         return True
 
     def drain(self, connection: PeerConnection, reading: Reading, most: int) -> bool:
-        """Send up to about `most` bytes for a sleeping writer, under the lock. False if that writer must be woken."""
+        """Send up to about `most` bytes on a link whose writer task sleeps. The caller holds the replica's lock.
+
+        Returns False if something may be left to send, so that the task must be woken.
+        """
         link = connection.link
         for _ in range(_MOST_POLLS):
             if most <= 0 or link.unsent:

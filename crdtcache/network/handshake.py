@@ -100,8 +100,8 @@ async def shake_hands(
 ) -> tuple[FrameStream, Hello, Hello]:
     """Open a link on a new connection; returns it, the HELLO that was sent, and that of the other side.
 
-    `introduce` makes the HELLO when it is due, because it carries the time. `excuses`: the refusals that a caller
-    expects, and answers with SORRY.
+    `introduce` makes this node's HELLO just before it is sent, because the message carries the time. `excuses` has the
+    refusal codes that the dialling side expects. It answers these with SORRY, so that the other side logs no warning.
 
     Raises `Refused` (configurations differ), `NotAPeer` (not this protocol) and `LinkLost`. The caller limits the time,
     closes the stream after an exception, and raises the link's limit afterwards.
@@ -143,7 +143,8 @@ async def _call(
 async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Credentials:
     """Read the first bytes of an accepted connection. Raises the same exceptions as `shake_hands`, which comes next.
 
-    Returns the credentials that show the caller's own secret: it may know no other.
+    If this node accepts several secrets, it returns the credentials for the one that the dialling node has used,
+    because that node may know no other.
     """
     opening = b""
     while len(opening) < OPENING_BYTES:
@@ -193,7 +194,10 @@ async def _encrypt(stream: TlsStream, credentials: Credentials) -> None:
 
 
 def _mismatch(hello: Hello, own: Hello) -> tuple[bytes, str]:
-    """Why the two do not belong together, in the form to send and the form to log. Empty if they do."""
+    """Check that two nodes share a cluster name and a wire version.
+
+    Returns the refusal code to send and the reason to log. Both are empty if the nodes match.
+    """
     if hello.cluster != own.cluster:
         return b"CLUS", f"another cluster= than {own.cluster!r}"
     if max(hello.wire_min, own.wire_min) > min(hello.wire_max, own.wire_max):
@@ -203,9 +207,12 @@ def _mismatch(hello: Hello, own: Hello) -> tuple[bytes, str]:
 
 
 async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoReturn:
-    """Send the code, and wait until the other side has read it. Closing at once could reset the connection before."""
+    """Send the refusal `code`, wait briefly for the other side to close, and raise `Refused`.
+
+    Closing at once could reset the connection before the other side has read the code.
+    """
     last = b""
-    # A follower calls outside trio, on a blocking socket that has its own timeout.
+    # Limit the wait only inside trio. A follower runs this outside trio, on a blocking socket with its own timeout.
     limit = trio.move_on_after(_REFUSING_S) if trio.lowlevel.in_trio_run() else nullcontext()
     with limit, suppress(*_NETWORK):
         await stream.send_all(code)

@@ -52,12 +52,14 @@ async def read_some(stream: trio.abc.Stream) -> bytes | bytearray:
 
     Trio tries the read first. On an idle link that fails each time, and costs half as much as the frame that follows.
     """
-    if not POSIX or type(stream) is not trio.SocketStream:  # `isinstance` runs Python code for an abstract class
+    # Compare the type directly, because `isinstance` is slow for trio's streams, which have an abstract base class.
+    if not POSIX or type(stream) is not trio.SocketStream:
         return await stream.receive_some(READ_BYTES)
     while (number := stream.socket.fileno()) >= 0:
         await trio.lowlevel.wait_readable(number)
         try:
-            return os.read(stream.socket.fileno(), READ_BYTES)  # the socket may be closed by now, so ask for its number
+            # Ask for the descriptor again. The socket may have been closed during the wait, and `number` reused.
+            return os.read(stream.socket.fileno(), READ_BYTES)
         except BlockingIOError:
             continue
     await trio.lowlevel.checkpoint()
@@ -150,11 +152,13 @@ class FrameStream:
             raise LinkLost(f"sending failed: {_cause(error)}") from None
 
     def send_now(self, frame: bytes) -> bool:
-        """Send one frame without waiting, in any thread. False if it is left to `send`.
+        """Send one frame without waiting, in any thread. Returns False if the caller must pass it to `send` instead.
 
-        No `send` may be under way, and nothing may be `unsent`. What the kernel does not take goes there.
+        Call it only while no `send` is running and `unsent` is empty. Bytes that the kernel does not accept are kept in
+        `unsent`, for the next `send`.
         """
-        # Compressing takes too long here, where the caller may hold the replica's lock.
+        # Leave a frame that may need compression to `send`. Compressing is slow, and the caller may hold the replica's
+        # lock.
         if self.compression is not None and len(frame) > SHORTEST:
             return False
         plain = len(frame).to_bytes(HEADER) + frame
@@ -164,7 +168,9 @@ class FrameStream:
         try:
             self.unsent = data[os.write(self._below.socket.fileno(), data) :]  # type: ignore[attr-defined]
         except OSError as error:  # the socket is full or broken; the next `send` retries or reports it
-            if error.errno is None:  # a signal handler has raised it, perhaps after the write
+            # An error without an errno comes from the application's signal handler. Pass it on, and do not queue the
+            # frame again, because it may have been written already.
+            if error.errno is None:
                 raise
             self.unsent = data
         self.traffic.sent += len(plain)

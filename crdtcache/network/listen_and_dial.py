@@ -137,9 +137,12 @@ class Listener:
                 _log.info("port %d was taken, so %s was chosen", listening.taken.port, self.address)
         with self._lock:
             self._replica.profile.advertise = advertise
-            self._unasked = not self.shared  # the owner of the port looks for neighbours, and the others wait for it
+            # The worker that owns the port must look for other nodes on this machine before it may found a cluster,
+            # because they may have entries. The other workers need not: they dial the owner.
+            self._unasked = not self.shared
             self._replica.joining.doubt("neighbours", holds=self._unasked)
-            # `_find_seeds` does this too, but a short-lived node may stop before that task runs.
+            # Without `peers=`, use the port's owner and the parent process as seeds right now. `_find_seeds` does so
+            # too, but a short-lived node may stop before that task runs.
             if self._near and not self._seeds and (self._parent or not WORKER):
                 self._replica.links.learn_seeds(self._near, self._clock.reading())
 
@@ -159,7 +162,8 @@ class Listener:
                 ours = await self._is_ours(taken.address)
                 if ours or WORKER:
                     break
-                last = trio.current_time() > asked_until  # one more attempt: the owner may have ended during the probe
+                # When the time is up, still try to bind once more, because the owner may have ended during the probe.
+                last = trio.current_time() > asked_until
             await trio.sleep(_ENDING_S / 10)  # the former worker may be closing the port
         return await tcp_sockets.bind(listen, local=local, exposed=exposed, share=True)
 
@@ -169,7 +173,7 @@ class Listener:
         return None if isinstance(stream, str) else await self._admission.probe(stream, str(address)) is not None
 
     async def ask(self, address: str) -> Hello | None:
-        """The HELLO of the node of this cluster at `address`, if there is one. No link comes of it."""
+        """Dial `address` only to learn which node answers. Returns its HELLO, or None if it is not of this cluster."""
         stream = await self._connect(address)
         return None if isinstance(stream, str) else await self._admission.probe(stream, address, quietly=True)
 
@@ -195,7 +199,8 @@ class Listener:
                 try:
                     await trio.sleep_forever()
                 finally:
-                    self._nursery = None  # at once, because a nursery that is closing accepts no new task
+                    # Unset the nursery before it waits for its tasks to end, so that `call` starts no new task in it.
+                    self._nursery = None
         finally:
             for listener in self._listeners:
                 with trio.CancelScope(shield=True):
@@ -217,7 +222,10 @@ class Listener:
 
     @trio.lowlevel.enable_ki_protection
     async def _warn_of_sibling(self, taken: Address) -> None:
-        """This node has no `peers=`, and its port was taken. The owner may be another worker of the same service."""
+        """Warn if another node of this cluster has the port `taken`, and the two do not connect for lack of `peers=`.
+
+        They are probably workers of one service, which were meant to share their cache.
+        """
         other = await self.ask(str(taken))
         if other is not None and not self._links:
             self.conditions.begin(
@@ -258,7 +266,7 @@ class Listener:
                 close_here(each.socket)
 
     def renewed(self) -> Listener:
-        """A copy for a new run. Tasks of an abandoned run cannot reach it."""
+        """Return a copy of this listener for a restart, so that leftover tasks of the old run cannot change it."""
         new = copy.copy(self)
         new.reset()
         return new
@@ -295,7 +303,8 @@ class Listener:
     def _other_seeds(self) -> set[str]:
         """The seeds that are not this node. Call it with the lock.
 
-        A parent does not count beside another seed: it may have ended for good, as the former replica of a host has.
+        The address of the parent process, or of the host's former replica, is left out if there is another seed,
+        because that process may have ended for good.
         """
         seeds = set(self._replica.links.directory.book.seeds())
         # An address that is listed twice is both the parent and a configured seed, and so stays.
@@ -394,7 +403,8 @@ class Listener:
             addresses += self._near
             if addresses != known:
                 known = addresses
-                # Another worker of pytest-xdist may have the port that both are configured to use.
+                # Under pytest-xdist, skip seeds at which another cluster answers. Parallel test processes have the same
+                # port in their settings, and must stay apart.
                 seeds = [each for each in addresses if not WORKER or await self._is_ours(each) is not False]
                 with self._lock:
                     self._replica.links.learn_seeds(seeds, self._clock.reading())
@@ -403,7 +413,8 @@ class Listener:
             self.found = [] if failures else addresses
             if not self._seeds.changing:
                 return
-            # Also after a lost link the waits grow step by step: a name server may list the ended pod for a while.
+            # Double the pause between lookups. A lost link resets it to the minimum, so several lookups follow soon.
+            # One would not be enough, because a name server may still list the ended pod for a while.
             wait_ms = min(wait_ms * 2, self._tuning.redial_slow_ms)
             self._fewer = trio.Event()
             with trio.move_on_after(wait_ms * rng.uniform(0.8, 1.2) / 1_000):
@@ -420,9 +431,11 @@ async def _await_neighbours(replica: Replica, lock: AbstractContextManager[objec
     port, and its seed is itself. It is empty, and the other workers have the entries.
     """
     names: set[str] = set()
-    # The folder of the control sockets may belong to another user, or no thread can be started.
+    # List the other replicas of this machine through their control sockets. Assume none if the folder of these sockets
+    # belongs to another user, or if no thread can be started.
     with suppress(OSError, ValueError, RuntimeError):
-        if tcp_sockets.REPLACEMENT.get() is None:  # otherwise no other process can call
+        # Skip the search if a test has replaced TCP with an in-memory transport, which no other process can dial.
+        if tcp_sockets.REPLACEMENT.get() is None:
             found = await trio.to_thread.run_sync(nodes, replica.profile.cluster, abandon_on_cancel=True)
             names = {node["name"] for _, node in found if not node.get("follows")} - {replica.name}
     with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):

@@ -26,10 +26,11 @@ async def hand_over(
     seconds: float,
     is_only_seed: Callable[[], bool],
 ) -> None:
-    """Wait less than `seconds` until a peer has all entries, and log what it lacks. `wake` wakes the writers.
+    """Wait less than `seconds` until a peer has all entries, and log what it lacks. `wake` makes the driver send.
 
     Up to 0.6 s are spent waiting for a first link, because a process may write and end at once. If all dials have
-    failed for a second, it does not wait. A node that `is_only_seed`, and misses no member, has no peer to warn of.
+    failed for a second, it does not wait. Unsent writes cause no warning if this node is its own only seed
+    (`is_only_seed`) and all other members have left, because no peer could lack them.
     """
 
     def owes(*, expected: bool = False) -> bool:
@@ -65,7 +66,7 @@ async def hand_over(
 
 
 def warn_if_last(replica: Replica, lock: AbstractContextManager[object]) -> None:
-    """Log that the entries of a cluster end with `replica`, which has no disk, if no connected member stays."""
+    """Warn that the entries will be lost, if the closing `replica` is the last connected one. It has no disk."""
     with lock:
         in_cluster = replica.links.directory.book.resolved or bool(replica.report.peers())
         is_last = not (replica.handover.full_members() or replica.handover.is_cut_off())

@@ -30,7 +30,10 @@ _log = logging.getLogger("crdtcache")
 
 
 class _Kind:
-    """The cases of one kind: by subject, the text and the time until which it holds."""
+    """The current problems of one kind, such as "refused", and which of them were logged.
+
+    `cases` maps each subject, such as an address, to its message and the monotonic time at which it expires.
+    """
 
     __slots__ = ("cases", "silent", "warned", "warned_s")
 
@@ -65,7 +68,9 @@ class Conditions:
     def begin(
         self, case: str, text: str, *, warn: bool = True, lasts_s: float = inf, error: BaseException | None = None
     ) -> None:
-        """`case` holds from now on, or still does. Example: `begin("refused 10.0.0.7", "wrong secret")`.
+        """Report a new or continuing problem, as in `begin("refused 10.0.0.7", "wrong secret")`.
+
+        `case` is the kind of the problem and its subject, separated by a space. `text` is the message.
 
         `warn`: False to show it in `status()` and not yet in the log. `lasts_s`: the case ends by itself unless it is
         repeated within this many seconds; for events that have no end, such as a refused stranger. `error`: the cause,
@@ -136,7 +141,8 @@ class Conditions:
             _log.warning("the clock was set back by %d ms: %d writes moved", event.back_ms, len(event.moved))
         elif isinstance(event, PeerGone) and event.reason == "down":
             text = f"{event.member.name} ({event.member.region}) is down: no member hears it"
-            self.begin(f"down {event.member.name}", text, lasts_s=0)  # only logs, at most one warning a minute
+            # With `lasts_s=0` this never shows in `status()`. It only logs, with the limit of one warning a minute.
+            self.begin(f"down {event.member.name}", text, lasts_s=0)
             _log.info("%s", text)
         elif isinstance(event, PeerUp):
             hello = event.hello

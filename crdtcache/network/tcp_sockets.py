@@ -61,9 +61,10 @@ async def _connected(host: str, port: int) -> trio.SocketStream:
 
 
 def tune(stream: trio.abc.Stream) -> None:
-    """Limit a socket's unsent bytes, if the system can. Trio has set TCP_NODELAY, and an eighth of this limit.
+    """Limit the unsent bytes that the kernel queues for a socket, if the system can.
 
-    Otherwise a new frame would wait behind a megabyte of old ones, and the priorities of the core would have no effect.
+    Without a limit, an urgent frame could wait behind a megabyte of old ones, and the priorities of the core would have
+    no effect. This replaces trio's own limit, which is an eighth of ours. Trio has already set TCP_NODELAY.
     """
     lowat = getattr(socket, "TCP_NOTSENT_LOWAT", None)
     if lowat is not None and isinstance(stream, trio.SocketStream):
@@ -123,8 +124,9 @@ async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -
     A taken port is an error. There are two exceptions: "auto", and `share`, which says that another worker of this
     service has the port. Then a free port is used.
 
-    Raises `ConfigError`, with nothing left open, if the address cannot be bound or the port is taken (`PortTaken`). It
-    also does so if other machines can reach the port and there is a reason against it, `exposed`.
+    Raises `ConfigError`, with nothing left open, if the address cannot be bound or the port is taken (`PortTaken`). A
+    non-empty `exposed` is the reason why other machines must not reach this node, such as a missing secret. Any address
+    but loopback is then a `ConfigError` too.
     """
     if (replacement := REPLACEMENT.get()) is not None:
         return await replacement.bind(listen, local=local, exposed=exposed, share=share)
@@ -182,7 +184,8 @@ def _bind_all(hosts: Sequence[str], port: int, taken: Address | None) -> Listeni
             except OSError as error:
                 if error.errno == errno.EADDRINUSE:
                     raise
-                failure = failure or error  # one address family may be off if the other works
+                # Raise this error only if no address can be bound at all. IPv6 may be turned off while IPv4 works.
+                failure = failure or error
             else:
                 port = opened[0].getsockname()[1]
         if not opened and failure is not None:

@@ -118,7 +118,9 @@ class TlsStream(Layer):
                     await self._flush()
                 raise
             else:
-                return  # the client's last flight leaves with its first data, which saves both sides a wakeup
+                # Do not flush here. The client's last handshake message is sent together with its first data, which
+                # saves both sides a wake-up.
+                return
             data = await self._take()
             if first and data[0] not in _RECORDS:
                 raise FrameTooLong(int.from_bytes(data[:HEADER].ljust(HEADER), "big"), 0)
@@ -156,7 +158,11 @@ class TlsStream(Layer):
         await self.stream.send_all(encrypted)
 
     def encode_now(self, data: bytes) -> bytes | None:
-        """Encrypt `data` in a thread that holds the lock of a node, and so must not wait for `unforked`."""
+        """Encrypt `data` without waiting, because the calling thread may hold the lock of a node.
+
+        Returns None after a TLS error, or if another thread holds `unforked`, the lock that delays forks during TLS
+        calls.
+        """
         try:
             return self.encrypted(data) if unforked.acquire(blocking=False) else None
         except ssl.SSLError:
@@ -186,20 +192,23 @@ class TlsStream(Layer):
         while not data:
             received = await read_some(self.stream)
             if not received:
-                return b""  # a truncated stream is no danger: every frame has its length
+                # Accept an end without TLS's closing message. Each frame states its length, so a frame that was cut off
+                # is never taken for a whole one.
+                return b""
             with unforked:
                 data = self.decrypted(received)
         return data
 
     def decrypted(self, received: bytes | bytearray) -> bytes:
-        """The data that `received` completes. The caller keeps the process from forking meanwhile."""
+        """Decrypt `received`, and return the data of all complete records. The caller must prevent forks meanwhile."""
         self._coming.write(received)
         parts = []
         try:
             while part := self._tls.read(READ_BYTES):
                 parts.append(part)
                 if not self._coming.pending and not self._tls.pending():
-                    break  # another read would raise, which costs more than the read itself
+                    # Stop when no input is left. Another read would only raise `SSLWantReadError`, which is slow.
+                    break
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:

@@ -39,7 +39,8 @@ def _check_select() -> None:
 def _check_gunicorn() -> None:
     """Raises `ConfigError` in the master of gunicorn if its workers run on gevent.
 
-    It patches them after the fork. So a node that the master has started could not go on in any of them.
+    Gunicorn applies gevent's patches to each worker after the fork, and trio cannot run with them. So a node that the
+    master has started could not go on in any worker.
     """
     if "gunicorn.workers.ggevent" in sys.modules:
         raise ConfigError(
@@ -48,10 +49,10 @@ def _check_gunicorn() -> None:
 
 
 def _check_forks() -> None:
-    """Raises `ConfigError` in the master of uWSGI, unless it lets Python prepare all its forks.
+    """Raises `ConfigError` in the master of uWSGI, unless uWSGI runs Python's fork hooks for all its children.
 
-    It forks in C. If the thread of the node runs Python code in that moment, the child waits for it for ever. Python
-    can prepare the forks of workers, but not those of mules and spoolers.
+    uWSGI forks in C. If the node's thread holds the GIL at that moment, the child waits for the GIL for ever. An option
+    makes uWSGI run the hooks for workers, but not for mules and spoolers.
     """
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or uwsgi.masterpid() != os.getpid():

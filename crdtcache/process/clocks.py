@@ -19,7 +19,8 @@ from crdtcache.core.members.clock_correction import Correction
 from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.process.platforms import suspended_ns
 
-_new_reading = tuple.__new__  # a third of the cost of calling Reading
+# Builds a `Reading` without its Python constructor, in a third of the time.
+_new_reading = tuple.__new__
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if wall and monotonic time drift apart by more, check whether the machine was suspended
 
@@ -76,6 +77,8 @@ class CorrectedClock:
 
     def _system_ms(self) -> int:
         wall_ms = time.time_ns() // 1_000_000
-        if not 0 <= wall_ms - self._seen_ms < _TRUSTED_MS:  # the clock may have jumped; only a `reading` can tell
+        # If the wall clock has gone back or far ahead since the last full `reading`, it may have been set. Take a new
+        # reading, which detects that by comparing it with the monotonic clock.
+        if not 0 <= wall_ms - self._seen_ms < _TRUSTED_MS:
             return self.reading().wall_ms
         return wall_ms + self._correction.state[1]

@@ -21,7 +21,8 @@ T = TypeVar("T")
 def event_loop() -> str | None:
     """The name of the event loop that the caller runs in, "trio" or "asyncio"; None in a plain thread."""
     trio = sys.modules.get("trio")
-    try:  # `suppress` would take longer than the rest, and each miss of a cached function comes here
+    # This uses `try` because `contextlib.suppress` is slow, and each miss of a cached function calls this function.
+    try:
         if trio is not None and trio.lowlevel.in_trio_run():
             return "trio"
     except AttributeError:  # another thread is in the middle of importing trio
@@ -33,7 +34,7 @@ def event_loop() -> str | None:
 
 
 def refuse_loop(blocking: str, twin: str) -> None:
-    """Raises `WouldBlock`, the caller's fault, inside an event loop. `twin`: the call to write there.
+    """Raise `WouldBlock` if the call named `blocking` is made in an event loop. The message suggests `twin` instead.
 
     A notebook cell may block, although it runs in the loop of its kernel: that loop has nothing else to do.
     """
@@ -61,7 +62,8 @@ async def in_thread(call: Callable[[], T]) -> T:
 async def aside(work: Callable[[], object]) -> None:
     """Run a short blocking call in a worker thread, to its end also if the caller is cancelled.
 
-    If the system refuses a new thread, the call runs here. A start then returns at once, and is tried again later.
+    If the system refuses a new thread, `work` runs in the loop's own thread. If `work` starts a node, it does not block
+    the loop then: it gets no thread either, returns at once, and is tried again later.
     """
     # Ensures that `work` runs once. An executor that could not start a thread still queues the call, and may run it
     # after the fallback here has.

@@ -54,8 +54,9 @@ class _End:
             _make_calls()
 
     def __del__(self) -> None:
-        # `__call__` does not run if this was registered during the exit, so check the main thread too. A child of
-        # `multiprocessing` frees this object at its start, and must not make the calls then.
+        # Clean up only if the process is really exiting: a child of `multiprocessing` also frees this object at its
+        # start. The process is exiting if `atexit` has called this object, or if the main thread has ended. The second
+        # test covers an object that was registered during the exit, which `atexit` never calls.
         if self._called or not threading.main_thread().is_alive():
             _make_calls()
 
@@ -87,7 +88,8 @@ def at_exit(call: Callable[[], object]) -> None:
     if multiprocessing.parent_process() is not None:
         _finalize(call)
     elif hasattr(multiprocessing.current_process(), "_inheriting"):
-        # A child of "spawn" or "forkserver" is importing the main module. It forgets all finalizers after that.
+        # This is a child of "spawn" or "forkserver" that is still importing the main module. `multiprocessing` drops
+        # all finalizers after that import, so register ours from a hook that runs later.
         from multiprocessing.util import register_after_fork
 
         register_after_fork(at_exit, lambda _: _finalize(call))
@@ -153,9 +155,10 @@ def _make_calls_within(seconds: float) -> None:
 
 
 def _hook_into_uvicorn() -> None:
-    """Let uvicorn make the calls once it has served its last request after a SIGTERM.
+    """Patch uvicorn to run the cleanup calls once it has served its last request after a SIGTERM.
 
-    It then raises the signal once more, without a handler, and the process ends without the functions of `atexit`.
+    `atexit` would not run them, because uvicorn then raises the signal again without a handler, which kills the
+    process.
     """
     server: Any = getattr(sys.modules.get("uvicorn.server"), "Server", None)
     if server is None or server in _hooked:
@@ -181,7 +184,8 @@ def _finalize(call: Callable[[], object]) -> None:
 def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) -> None:
     """Wait for the end of a thread that was asked to end. `ended` is set at its end.
 
-    If a signal interrupts this, the process may be about to end. It then waits for the thread once more.
+    If a signal interrupts the wait, the process may be about to exit. A second, short wait is then registered for the
+    exit, so that the thread can finish its work.
     """
     try:
         thread.join(timeout)
@@ -193,7 +197,8 @@ def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) 
 def despite_signals(close: Callable[[], None], ended: threading.Event, seconds: float) -> None:
     """Call `close`. If a signal interrupts it, wait until the thread that it closes has `ended`, for `seconds` at most.
 
-    Gunicorn sends its workers the terminal's signal a second time.
+    Such an interruption is normal under gunicorn: after Ctrl-C, a worker gets one signal from the terminal and a second
+    one from the master.
     """
     try:
         close()

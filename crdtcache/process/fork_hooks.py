@@ -86,8 +86,9 @@ def watch_forks(node: Forked) -> None:
     notice()  # handle an unnoticed fork first, so that this new node is not treated as inherited
     _nodes.add(node)
     if not _registered and hasattr(os, "register_at_fork"):
-        # `before_fork` imports the network code, which needs this module. It registers fork hooks itself: if that
-        # happened during a fork, its hook after the fork would release a lock that no hook has taken.
+        # Import `concurrent.futures.thread` now, or `before_fork` might import it in the middle of a fork, along with
+        # the network code. That module registers fork hooks of its own. Only its hook after the fork would run then,
+        # and would release a lock that was never taken.
         import concurrent.futures.thread  # noqa: F401
 
         os.register_at_fork(before=_before, after_in_parent=_after, after_in_child=_after_in_child)
@@ -112,7 +113,8 @@ def close_in_children(sock: Any) -> None:
 def notice() -> None:
     """Handle a fork, once in each child: close the inherited sockets, and give each node a new identity."""
     with _noticing:  # other threads wait until the fork has been handled
-        if noticed_pid == [os.getpid()]:  # this also stops recursion from `after_fork`
+        # Return if this fork has been handled already, or is being handled: `after_fork` may call `notice` again.
+        if noticed_pid == [os.getpid()]:
             return
         noticed_pid[0] = os.getpid()
         rng.seed()
@@ -202,8 +204,12 @@ def _after() -> None:
 
 
 def _after_in_child() -> None:
-    """Release the fork locks and call `notice`. A host that forks in C may skip the hook before the fork."""
-    for _ in range(len(_held)):  # also those of a fork that a signal handler has interrupted
+    """In a new child: release the locks that were taken for the fork, and renew the nodes through `notice`.
+
+    There may be no such locks, because a server that forks in C may skip the hook before the fork.
+    """
+    # `_held` has several sets of locks if a signal handler has forked during another fork. Release them all.
+    for _ in range(len(_held)):
         _after()
     _noticing._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - a thread of the parent may hold it
     notice()

@@ -218,8 +218,9 @@ def apart_from_terminal() -> dict[str, Any]:
 def ask_with_gil(file: int, question: bytes, wait_ms: int) -> tuple[int, bytes]:
     """Write a short `question` to a socket, and wait `wait_ms`. Returns the number of bytes sent, and the answer.
 
-    The thread keeps the GIL. Beside a busy thread, it would wait for a switch interval after each system call. Without
-    ctypes, and after an error, less or nothing is done: the caller goes on in the usual way.
+    The system calls go through ctypes and keep the GIL, because getting it back from a busy thread takes a whole switch
+    interval each time. Without ctypes, or after an error or a timeout, the answer is empty and the question may not be
+    fully sent. The caller then does the rest with ordinary socket calls.
     """
     if (loaded := _c_library()) is None:
         return 0, b""

@@ -52,8 +52,8 @@ class Closable(Protocol):
         ...
 
 
-# For each module and file: its top-level code, and the nodes that this made. Other code means that the module was
-# reloaded.
+# For each module name and file: the code object of the module's top level, and the nodes that it has made. If another
+# code object makes a node under the same name and file, the module was reloaded.
 _made: Final[dict[tuple[str, str], tuple[CodeType, weakref.WeakSet[Closable]]]] = {}
 
 
@@ -63,7 +63,8 @@ def close_former(node: Closable) -> None:
     if code is None:
         return
     name, file, running = code
-    # `multiprocessing` loads the main script as __mp_main__; a server then imports it once more, by its name.
+    # Also close the nodes that this file made as `__mp_main__`. `multiprocessing` loads the main script under that
+    # name, and a server then imports it once more under its real name.
     for former in ((name, file), ("__mp_main__", file)):
         if former in _made and _made[former][0] is not running:
             log.info("the module %s was loaded again: its former node is closed", name)

@@ -56,7 +56,8 @@ def listen_at(path: Path) -> socket.socket:
 def remove_if_left(path: Path, *, refused: bool) -> None:
     """Remove the control socket at `path` if its process was killed. `refused`: it has just refused a connection.
 
-    A socket also refuses connections between `bind` and `listen`. So a new one stays while its process exists.
+    A refusal alone proves nothing, because a socket also refuses connections between `bind` and `listen`. So a recently
+    created socket is removed only if its process no longer exists.
     """
     with suppress(FileNotFoundError):
         old = refused and time.time() - path.stat().st_mtime > RECHECK_S

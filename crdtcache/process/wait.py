@@ -30,13 +30,14 @@ from crdtcache.process.platforms import now
 __all__ = ["StartOnUse", "Waiters", "Wakeable", "await_until", "now", "wait_until"]
 
 T = TypeVar("T")
-# A sleeper: a function that wakes it, and the object to sleep on.
+# A "sleeper" is a pair for one pause of a thread or task: a function that ends the pause early, and the lock or async
+# function on which the thread or task sleeps.
 S = TypeVar("S", bound=tuple[Callable[[], None], Any])
 
 _SHORTEST_S, _LONGEST_S = 0.0002, 0.01  # the bounds of the pause between two polls
 _WOKEN_S: Final = 0.002  # the shortest poll interval of a wait that events also wake, which needs fewer polls
-# Events wake one wait at once this many times, and after that only once per `_LONGEST_S`. On a busy link, more would
-# waste CPU.
+# The first this many events wake a waiting caller at once. Later ones wake it at most once per `_LONGEST_S`, because
+# checking its condition after every frame of a busy link would waste CPU.
 _WAKES: Final = 16
 _LINGER_S: Final = 1.0  # the alarm thread ends if there was no task to wake for this long
 
@@ -79,9 +80,10 @@ class Waiters:
 def _pauses(
     done: Callable[[], bool], timeout: float, longest_s: float, waiters: Waiters | None, new_sleeper: Callable[[], S]
 ) -> Generator[tuple[float, S] | None, None, None]:
-    """Yield each pause with a new sleeper to spend it in, until `done`. Yields None when the time is over.
+    """Yield the pauses between calls of `done`, until it returns True. Yields None when `timeout` is over.
 
-    The sleeper is registered before `done` is called, so no event is missed.
+    Each pause is its length in seconds and a result of `new_sleeper`: a wake function and an object to sleep on. The
+    wake function is registered with `waiters` before `done` is called, so no event is missed.
     """
     began, woken = now(), 0
     at, shortest_s = began, _SHORTEST_S if waiters is None else _WOKEN_S
@@ -185,9 +187,9 @@ _alarms = [_Alarm()]
 
 
 def _alarm() -> _Alarm:
-    """The alarm thread of this process.
+    """Return this process's `_Alarm`, whose thread wakes sleeping tasks.
 
-    In a forked child the thread of the parent is missing, and the lock may be held.
+    A forked child gets a new one, because the inherited one has no thread, and its lock may be held for ever.
     """
     if _alarms[0].process != os.getpid():
         _alarms[0] = _Alarm()
@@ -208,7 +210,7 @@ async def _nap(pause: float, wake: Callable[[], None], asleep: Callable[[], Awai
 
 
 class Wakeable(Protocol):
-    """The driver, as far as a write needs it.
+    """The part of the driver's interface through which a write asks to be sent.
 
     Decision: a flag instead of an event. A write reads one attribute, and calls `wake` only if the driver sleeps.
     """

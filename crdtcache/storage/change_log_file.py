@@ -56,14 +56,14 @@ class Removed(Exception):
 
 
 class Contents(NamedTuple):
-    """The context in a file. `whole`: each row was there and unchanged, so the context may be used."""
+    """The replica's encoded context, as read from the file. It is valid only if `whole`: no row is lost or damaged."""
 
     context: bytes
     whole: bool
 
 
 class Database(SqliteFile):
-    """The file in `folder`. Raises `Foreign` if it is not that of `cluster`."""
+    """The SQLite file in `folder` that logs changed entries. Raises `Foreign` if it belongs to another `cluster`."""
 
     def __init__(
         self, folder: Path, cluster: str, fork_lock: AbstractContextManager[object], *, writes: bool = True
@@ -196,7 +196,7 @@ def set_aside(folder: Path) -> Path:
 
 
 class _Columns:
-    """Stages all entries between the table and a file, at a start or a rewrite. It acts as a dict of entries or None.
+    """A compact dict from keys to entries or None, which holds all entries while the file is loaded or rewritten.
 
     The native table holds no Python object for an entry besides its key and value. A dict of tuples would take 260
     bytes more for each, and the allocator would keep most of that afterwards. So the numbers are staged in one array.

@@ -48,7 +48,8 @@ from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.overflow_thread import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 
-if TYPE_CHECKING:  # it needs redis-py
+# Imported only for annotations, because `store_threads` needs the optional package redis-py.
+if TYPE_CHECKING:
     from crdtcache.storage.store_threads import Store
 
 _LONGEST_COMMIT_S = 10.0
@@ -60,7 +61,9 @@ _log = logging.getLogger("crdtcache")
 _READ_S = 60.0  # how long a start waits for the file to be read
 _SAVE_S = 0.5
 _RETRY_S = 5.0
-_DYING_S = 1.0  # how long to wait for the folder's lock, which a killed process releases after the host lock
+# How long the successor of a killed replica retries the folder's lock. The killed process may release that lock a
+# moment later than the host lock.
+_DYING_S = 1.0
 _HANDOVER_S = 30.0  # how long to wait for a leaving replica, which keeps the folder until its successor is filled
 _LAST_S = 10.0  # how long `close` waits for the last changes to be saved
 _PART = 65_536  # the most unsaved changes in one dict; resizing one of a million would hold the lock for 100 ms
@@ -71,8 +74,8 @@ _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
 class Commits:
     """Notifies callers when their changes are on disk (`durability="safe"`).
 
-    Each checkpoint has a number. A caller waits for the next one that is taken after its change. So all callers that
-    come while the disk writes share the next write.
+    Each checkpoint, the batch of changes that one save writes, has a number. A caller waits for the first checkpoint
+    after its change. So all callers that arrive during one save share the next one.
     """
 
     def __init__(self) -> None:
@@ -92,7 +95,7 @@ class Commits:
                 raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
 
     def ask(self) -> Callable[[], bool]:
-        """As `wait`, but it returns a function that says whether the wait is over. A failing disk ends it, too."""
+        """Request a save without blocking. Returns a function that tells whether it has finished or has failed."""
         with self._condition:
             number = self._taken + 1
             self.wanted.set()
@@ -164,7 +167,9 @@ class Saver:
         self._stalled_s = self._polled_s = 0.0
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
-        self._parts: list[Staged] | None = None  # the older changes of the next checkpoint; None outside of `_save`
+        # Unsaved changes that `_end_part` has taken out of the replica, oldest first. The next save writes them before
+        # the newer ones. None while `_save` is not running.
+        self._parts: list[Staged] | None = None
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
 
     @property
@@ -197,7 +202,11 @@ class Saver:
         return lambda: self.state not in ("saving", "standby") or done()
 
     def poll(self) -> None:
-        """Report a disk that hangs, which raises no error. Call it often. A pause of the process counts as a second."""
+        """Report a failure if a save has made no progress for `_HUNG_S`, since a hanging disk raises no error.
+
+        Call it often. At most one second is counted between two calls, so that a paused process does not blame its
+        disk. It also keeps the dict of unsaved changes small.
+        """
         before_s, self._polled_s = self._polled_s, time.monotonic()
         self._stalled_s += min(self._polled_s - before_s, 1.0) if self.state == "saving" else 0.0
         if self._stalled_s > _HUNG_S:
@@ -342,7 +351,7 @@ class Saver:
         return Database(self._folder, self._replica.profile.cluster, self._fork_lock, writes=writes)
 
     def _salvage(self) -> None:
-        """Take what can be read of a file that cannot be written."""
+        """Load what entries can be read from a file that cannot be opened for writing. All errors are ignored."""
         with contextlib.suppress(Exception), self._open(writes=False) as database:
             self._load(database)
 
@@ -369,11 +378,13 @@ class Saver:
                     return
             except (Removed, BlockingIOError):  # the folder's lock file was removed; `_run` locks it again
                 raise
-            except Exception as error:  # the system may refuse anything
+            except Exception as error:
+                # Catch every error, because no problem of the disk may end this thread. The loop tries again.
                 if isinstance(error, FileNotFoundError) and not (self._folder / "lock").exists():
                     raise  # the folder is gone, and only `_locked` makes it again
                 if isinstance(error, Unreadable) or is_damage(error):
-                    if not opened:  # a header that forbids writing may still allow reading
+                    # If the file could not be opened for writing, try to load it read-only before it is set aside.
+                    if not opened:
                         self._salvage()
                     text = f"the cache in {self._folder} could not be used as it was; the file is aside.db now"
                     self.conditions.begin("aside", text, error=error, lasts_s=_ASIDE_S)
@@ -390,9 +401,10 @@ class Saver:
             last = closing.wait(pause_s)
 
     def _load(self, database: Database) -> bool:
-        """Take the entries of the file. Returns whether the file can be continued, which needs its context.
+        """Load the file's entries into the replica. Returns whether new changes may be appended to the file.
 
-        Raises `Unreadable` if a part of the file is damaged, after the other parts were taken.
+        That requires the replica to have adopted the file's context; otherwise the file must be rewritten. Raises
+        `Unreadable` if a part of the file is damaged, after the other parts were loaded.
         """
         entries = staging_for(self._replica.table)
         used: list[Key] = []
@@ -469,7 +481,10 @@ class Saver:
             self.conditions.end("disk", f"the cache is saved in {self._folder} again")
 
     def _copy(self) -> Staged:
-        """All entries, read in many turns of the lock. The next checkpoint has those that change meanwhile."""
+        """Copy all entries for a rewrite of the file, releasing the lock between batches.
+
+        Entries that change meanwhile are recorded as unsaved, so the next save includes them.
+        """
         table = self._replica.table
         with self._lock:
             # Discard the unsaved changes, because the full copy of the table includes them.

@@ -73,13 +73,13 @@ def encode_changes(changes: Sequence[Change]) -> bytes:
 
 
 def encode_used(keys: Sequence[Key]) -> bytes:
-    """A row without changes, which says that the values of `keys` were in use, the last one most recently."""
+    """Encode a row that saves the LRU order for the next start: `keys`, with the most recently used one last."""
     row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), keys)))
     return row
 
 
 def encode_horizon(piece: Piece) -> bytes:
-    """A row without changes, with times of entries that were forgotten early."""
+    """Encode a row that saves a piece of the horizon, so that old writes are still refused after a restart."""
     row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), (), tuple(piece))))
     return row
 
@@ -87,10 +87,10 @@ def encode_horizon(piece: Piece) -> bytes:
 def decode_changes(
     row: bytes, max_value_bytes: int, used: list[Key] | None = None, horizon: list[Piece] | None = None
 ) -> list[Change]:
-    """The changes in `row`. Larger values become ghosts. Raises ValueError if it is not a row of changes.
+    """Decode the changes in `row`, or raise ValueError. Values above `max_value_bytes` become ghosts.
 
-    The keys in use are appended to `used`, and a piece to `horizon`. Only the shape is checked: `Database` has verified
-    the row's checksum.
+    If the row has keys in LRU order, they are appended to `used`. If it has a piece of the horizon, that is appended to
+    `horizon`. Only the shape is checked, because `Database` has verified the row's checksum.
     """
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)

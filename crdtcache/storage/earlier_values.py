@@ -21,7 +21,11 @@ _PASS_S = 1_800.0  # a check of all values on disk for outdated ones is spread o
 
 
 class EarlierValues(Overflow):
-    """An overflow whose thread only deletes values. The store takes the evictions and lookups, and calls `read`."""
+    """The values that were evicted to disk before the node got an overflow store.
+
+    New evictions and all lookups go to the store, which calls `read` for these older values. The thread of this class
+    only deletes values from the file.
+    """
 
     _is_empty = False
 
@@ -37,7 +41,7 @@ class EarlierValues(Overflow):
         return super().running(loaded) if has_values(self._folder) else contextlib.nullcontext()
 
     def expect(self) -> None:
-        """Nothing waits for the folder during a handover, because the store is open already."""
+        """Do nothing. Lookups need not wait for the former replica to release the folder, as the store serves them."""
 
     def after_fork(self) -> None:
         """In a forked child: leave the file to the parent."""

@@ -63,7 +63,7 @@ class EvictedValues:
         return self._evicted.values, self._writing
 
     def after_fork(self) -> None:
-        """In a forked child, which has none of the threads: keep no values."""
+        """Stop collecting evicted values in a forked child, which has no thread to write or read them."""
         self._wake = threading.Event()
         self._open = False
         self._wanted, self._within_ms = {}, {}
@@ -85,7 +85,7 @@ class EvictedValues:
         return saved if saved is not None and saved[:2] == ghost[:2] else None
 
     def _stop(self) -> None:
-        """Keep no values any more, and let other nodes answer the lookups that wait."""
+        """Stop collecting evicted values, drop the unwritten ones, and pass waiting lookups on to other nodes."""
         self._open = False
         with self._lock:
             self._replica.persistence.keep_evicted(None)
@@ -120,7 +120,9 @@ class EvictedValues:
             for key, saved in answers.items():
                 found = saved is not None and persistence.take_back(key, saved, reading)
                 if not found and (ghost := self._ghost(key)) and (saved := self._unwritten(key, ghost)):
-                    found = persistence.take_back(key, saved, reading)  # a later version, evicted during the read
+                    # The key was rewritten and evicted again during the read. Restore that newer value from the write
+                    # queue.
+                    found = persistence.take_back(key, saved, reading)
                 within_ms = self._within_ms.pop(key, None)
                 if self._wanted.pop(key, False) and not found:
                     self._replica.operations.ask_members(key, reading, within_ms)

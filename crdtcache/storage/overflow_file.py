@@ -206,7 +206,7 @@ def _key(packed: bytes) -> Key:
 
 
 def _is_current(number: int, packed: bytes, current: Current) -> bool:
-    """Whether a row has the value of the entry that the map holds."""
+    """Whether the row with the id `number` holds the current version of its key, which `packed` encodes."""
     key = _key(packed)
     entry = current(key)
     return entry is not None and _id(key, entry) == number

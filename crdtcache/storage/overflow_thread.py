@@ -72,14 +72,16 @@ class Overflow(EvictedValues):
         self.room = _Room(folder)
         self._room_wanted = False  # the change log waits for evicted values to be dropped from a full disk
         self._files = threading.Lock()  # held by the thread that uses the files of the values
-        self._forgets = True  # whether dropping values last freed any keys; if not, dropping more saves no memory
+        # Whether the last dropping of values from disk let the replica forget any keys. If not, no more values are
+        # dropped just to free the memory of their keys.
+        self._forgets = True
         self._file: ValueFile | None = None  # the open file, from which `read_now` reads in a caller's thread
         #: The versions that `read_now` has found since values were last dropped. They need not be written again.
         self._on_disk: dict[Key, tuple[int, int]] = {}
         self._is_expected = False  # true while lookups wait for the former replica to release the folder
 
     def expect(self) -> None:
-        """The former replica of this host still has the folder. Let lookups and evicted values wait for the file."""
+        """Queue lookups and evicted values until the file can be opened, while the host's former replica has it."""
         if self._most_bytes and not self._is_expected:
             with self._lock:
                 self._replica.persistence.keep_evicted(self._keep)
@@ -103,7 +105,7 @@ class Overflow(EvictedValues):
         return super().is_reading(key) and not (self._is_expected and self._ghost(key) is None)
 
     def read_now(self, key: Key) -> bool:
-        """Take a small value back in the caller's thread, unless the file is busy. Returns whether that was done."""
+        """Read a small evicted value back into memory in the caller's thread. False if that fails or would wait."""
         ghost, file, replica = self._ghost(key), self._file, self._replica
         if ghost is None or file is None or not self._open or key in self._wanted:
             return False
@@ -256,7 +258,8 @@ class Overflow(EvictedValues):
     def _write(self, file: ValueFile) -> None:
         with self._lock:
             self._writing = self._evicted.take()
-            # Bound `_on_disk`: with twice as many keys as there are values in memory, most of its keys were deleted.
+            # Empty `_on_disk` if it has more than twice as many keys as there are values in memory. Most of it is
+            # outdated then, and it would otherwise grow without limit.
             if len(self._on_disk) > 2 * self._replica.table.budget.live:
                 self._on_disk = {}
         self._make_room(file)  # other programs may have filled the disk since the last round
@@ -314,12 +317,13 @@ class Overflow(EvictedValues):
 
 
 class _Room:
-    """The bytes that the entries in `folder` need of their disk. On a small disk they come before evicted values.
+    """Computes how much disk space the change log in `folder` needs. It has priority over evicted values.
 
     The thread that saves the entries announces each row before it writes it. If the disk is short of room, that thread
     waits until the thread of the evicted values has dropped enough of them.
 
-    Writing the log anew takes its size once more, because the journal gets the new rows, and zeroes for the old ones.
+    Space for a second copy of the log is reserved too, because a rewrite passes the new rows, and the zeroes that erase
+    the old ones, through SQLite's journal.
     """
 
     def __init__(self, folder: Path) -> None:

@@ -44,8 +44,9 @@ class SqliteFile:
 
     def __init__(self, path: Path, fork_lock: AbstractContextManager[object], *, writes: bool = True) -> None:
         self._fork_lock = fork_lock
-        # Use `immutable` only if there is no journal. It would ignore the one that a killed process leaves, but without
-        # a journal SQLite cannot open a read-only folder in any other way.
+        # For read-only access, set SQLite's `immutable` flag only if the file has no journal. Without a journal, SQLite
+        # needs the flag to open a file in a read-only folder. With one, as a killed process leaves it, the flag would
+        # hide the changes in that journal.
         reads = "mode=ro" if _has_journal(path) else "mode=ro&immutable=1"
         source = f"{path.absolute().as_uri()}?{'mode=rw' if writes else reads}{UNLOCKED_SQLITE}"
         # Create the file for this user only. SQLite gives its journal the same permissions.

@@ -97,7 +97,9 @@ class Store(EvictedValues):
         if self._open:
             return
         self._wake, self._due, self._closing, self._ended = (threading.Event() for _ in range(4))
-        try:  # the threads get their own events, because those of an earlier run may still hang in the store
+        # Pass the new events as arguments. Threads from before a restart may still hang in a call to the store, and
+        # must keep seeing their old events, which tell them to end.
+        try:
             for name, work, events in (
                 ("reader", self._reader, (self._wake, self._closing)),
                 ("writer", self._writer, (self._due, self._closing, self._ended)),
@@ -161,7 +163,9 @@ class Store(EvictedValues):
         if len(self._notes) < _MOST_NOTES:
             self._notes.setdefault(version, key)
         else:
-            self._sweep_s = 0.0  # too many notes: start a full pass instead, which renews the touched records
+            # The queue of records to renew or remove is full. Start a pass over all ghosts instead, which also renews
+            # the records of those whose expiry has changed.
+            self._sweep_s = 0.0
 
     # ---- the thread that reads ------------------------------------------------------------------------------------
 
@@ -209,7 +213,9 @@ class Store(EvictedValues):
             else:
                 self._report("damaged", "has records that are damaged, or were made with another secret=")
                 with self._lock:
-                    self._note(None, ghost[:2])  # remove the bad record, which would block a good one
+                    # Queue the unreadable record for removal. Replicas write only absent records, so none would replace
+                    # it.
+                    self._note(None, ghost[:2])
         return found
 
     # ---- the thread that writes -----------------------------------------------------------------------------------
@@ -251,12 +257,18 @@ class Store(EvictedValues):
         try:
             self._write_evicted(client)  # last, so that a full store does not prevent the removals above
         except Exception:
-            if has_dropped:  # the batch may have a value that the store will never take, and must not block all others
+            # Give up the failed batch if the queue behind it is overflowing. It may have a value that the store will
+            # never accept, which must not block all later ones.
+            if has_dropped:
                 self._writing = {}
             raise
 
     def _last_round(self, client: StoreClient) -> None:
-        """If the cache has outgrown the memory, write the values in it too: a successor may lack room for them."""
+        """Before closing, write the queued evicted values to the store.
+
+        If the table has ghosts, also write the values that are in memory, because the next replica may lack room for
+        them.
+        """
         table, end_s = self._replica.table, now() + 0.8 * _CLOSE_S
         while any(self.waiting()) and now() < end_s:
             self._write_evicted(client)
@@ -280,8 +292,8 @@ class Store(EvictedValues):
             self._ensure(client, [(key, (*new[:STATE], *old[STATE:])) for key, new, old in current if new is not None])
             with self._lock:
                 for key, entry in some:
-                    # A lookup took the value back into memory meanwhile. Remember that it has a record, so that this is
-                    # removed with it.
+                    # If a lookup has taken the value back into memory meanwhile, remember that the store has a record
+                    # of it. `_poll_loaded` then has the record removed when the entry is replaced or deleted.
                     if self._ghost(key) is None:
                         self._loaded.setdefault(key, _Loaded(entry[:2], entry[EXPIRES], now()))
         self._writing = {}
@@ -319,7 +331,8 @@ class Store(EvictedValues):
     def _poll_loaded(self) -> None:
         """Check some values that were read from the store. If one was replaced since, queue its record for removal."""
         self._unpolled = self._unpolled or list(self._loaded)
-        # Go on while many are gone. Otherwise a workload that reads and then deletes would outrun this check.
+        # Check further batches as long as at least a quarter of the last one was replaced or deleted. With one batch a
+        # call, `_loaded` would keep growing under a workload that reads values and then deletes them.
         gone = _STEP
         while self._unpolled and gone >= _STEP // 4:
             gone = 0
