@@ -87,9 +87,12 @@ class LoadOrder:
         return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0], forgotten, self._of_all)
 
     def known(self, key: Key) -> int:
-        """The `as_of` of the latest change of `key`, including forgotten changes and the starts of its registers."""
+        """The `as_of` of the latest change of `key`, including forgotten changes and increments."""
         changed, registers = self.changed(key), self._counters.registers.get(key)
-        return max(changed, *[entry[AS_OF] for entry in registers.values()]) if registers else changed
+        if not registers:
+            return changed
+        total = self._table.sums.get(key)
+        return max(changed, total[STAMP] if total is not None else 0, *[entry[AS_OF] for entry in registers.values()])
 
     def forgot(self, key: Key, as_of: int) -> None:
         """Keep the time of a change whose entry is being forgotten, so that an older load of `key` is not stored."""

@@ -878,6 +878,18 @@ def test_refresh_deletes_a_result_that_is_out_of_date_if_the_new_one_is_not_stor
     assert page("home") == 410
 
 
+@pytest.mark.parametrize(("counts_meanwhile", "left"), [(False, None), (True, 3)])
+def test_a_rejected_refresh_deletes_a_counter_unless_it_has_changed_meanwhile(node, counts_meanwhile, left):
+    @node.cached(key="likes", cache_if=bool)
+    def likes() -> int:
+        if counts_meanwhile:
+            node.incr("likes")
+        return 0
+
+    assert (node.incr("likes"), node.incr("likes"), likes.refresh()) == (1, 2, 0)
+    assert node.get("likes") == left
+
+
 def test_refresh_also_deletes_what_another_load_has_stored_meanwhile(node, runs):
     @node.cached(key="state", cache_if=lambda state: state == "open")
     def get_state():
