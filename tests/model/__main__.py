@@ -27,7 +27,8 @@ from hypothesis.stateful import run_state_machine_as_test
 from crdtcache import native
 from tests.model.clock import SharedClock
 from tests.model.machine import Machine, Trial
-from tests.model.set_ups import SET_UPS, SetUp, stretch_timeouts
+from tests.model.set_ups import SET_UPS, SetUp
+from tests.model.timeouts import stretch_timeouts
 
 # Hypothesis derives most later examples of a search from earlier ones. Many short searches vary more.
 _SETTINGS = hypothesis.settings(

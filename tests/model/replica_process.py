@@ -11,6 +11,7 @@ from pathlib import Path
 from crdtcache.cli import replica
 from crdtcache.followers import spawn_replica
 from tests.model.clock import SharedClock
+from tests.model.timeouts import stretch_timeouts
 
 _BOOT = spawn_replica._BOOT
 
@@ -42,8 +43,9 @@ class RemoteNode:
 
 
 def attach(address: str, clock_file: str) -> None:
-    """In the replica process: take the clock of the test, and make the calls that come from `address`."""
+    """In the replica process: take the clock and the timeouts of the test, and make the calls from `address`."""
     SharedClock(Path(clock_file))
+    stretch_timeouts()
 
     def serve(node) -> None:
         with Client(address) as connection, suppress(EOFError):

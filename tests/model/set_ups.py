@@ -13,9 +13,6 @@ from pathlib import Path
 import redis
 
 from crdtcache import Node, Tuning
-from crdtcache.cache import state
-from crdtcache.followers import connection
-from crdtcache.runtime import blocking_calls
 from tests.model.clock import HOUR, SharedClock
 from tests.model.reference.cache import NODE_TTL
 from tests.model.replica_process import RemoteNode
@@ -55,17 +52,6 @@ _COMMON = {
     "control": False,
     "tuning": _TUNING,
 }
-
-
-def stretch_timeouts() -> None:
-    """Lengthen the waits that no setting controls, and after which a late answer counts as a miss."""
-    for module, name, value in (
-        (connection, "_THREAD_NS", int(LIMIT_S * 1e9)),
-        (connection, "_EVENT_LOOP_WAIT_NS", int(LIMIT_S * 1e9)),
-        (state, "EVICTED_S", LIMIT_S),
-        (blocking_calls, "EVICTED_S", LIMIT_S),
-    ):
-        setattr(module, name, value)
 
 
 class SetUp:
