@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import ItemsView
+from contextlib import closing
+from functools import partial
+
 import pytest
 
+from crdtcache.cache.listing import Listing
+from crdtcache.cache.reading import Items, Reader
+from crdtcache.cache.writing import Writer
+from crdtcache.core.clock import COUNTER_BITS
 from tests.model.reference.cache import Cache
-from tests.model.reference.world import World
+from tests.model.reference.world import Freedom, World
+from tests.model.set_ups import SetUp
+from tests.model.timeouts import stretch_timeouts
 
 
 @pytest.mark.parametrize(
@@ -31,3 +42,89 @@ def test_a_listing_lacks_a_fetched_value_only_while_the_other_caller_has_evicted
         callers[name].fetch("key")
     items = [("key", value) for value in found]
     assert any(result == items for result, _ in world.outcomes(world.state, callers[lister].items)) == is_allowed
+
+
+@pytest.mark.parametrize(
+    ("extra", "is_allowed"),
+    [(None, True), (1_800_000_000_000 << COUNTER_BITS, True), ("old", False), ("new", False), (100, False)],
+)
+def test_no_outdated_value_passes_for_the_entry_of_a_tag(extra, is_allowed):
+    cache = Cache(World(1_800_000_000.0, ["key"], ["red"]), "first", "default")
+    cache.set("key", "old", tags=["red"])
+    cache.invalidate_tags(["red"], keep_stale=True)
+    cache.set("key", "new")
+    assert (cache.values() == ["new", extra]) == is_allowed
+
+
+# ---- bugs that are planted in the product, where `LIST_UPSTREAM` applies ----
+
+#: `first` is the replica, and `second` its follower.
+_STEPS = {
+    "old value": ("first", "set", "key", "old"),
+    "first listing": ("second", "items"),
+    "new value": ("first", "set", "key", "new"),
+    "the follower caches it": ("second", "fetch", "key"),
+    "the replica evicts it": ("first", "evict", "key"),
+    "the follower still has it": ("second", "fetch", "key"),
+    "listing while evicted": ("second", "items"),
+    "the replica has it again": ("first", "fetch", "key"),
+    "last listing": ("second", "items"),
+}
+
+
+def no_bug(monkeypatch):
+    pass
+
+
+def fill_gaps_from_the_former_listing(monkeypatch):
+    items, former = Items.__iter__, {}
+    monkeypatch.setattr(Items, "__iter__", lambda self: former.update(items(self)) or iter(former.items()))
+
+
+def never_list_a_key_again_after_its_eviction(monkeypatch):
+    evict, result, evicted = Writer.evict, Listing.result, set()
+    monkeypatch.setattr(Writer, "evict", lambda self, key: evicted.add(key) or evict(self, key))
+    monkeypatch.setattr(Listing, "result", lambda self: [key for key in result(self) if key not in evicted])
+
+
+def append_the_own_keys_to_those_of_the_upstream(monkeypatch):
+    snapshot = Reader.snapshot
+    monkeypatch.setattr(Reader, "snapshot", lambda self: snapshot(self) + self._state.table.keys())
+
+
+def first_difference(set_up: SetUp) -> str | None:
+    world = World(time.time(), ["key"], [])
+    states, nodes = [world.state], dict(zip(["first", "second"], set_up.clients, strict=True))
+    for step, (client, method, *args) in _STEPS.items():
+        set_up.turn_to(nodes[client])
+        found = getattr(nodes[client], method)(*args)
+        found = list(found) if isinstance(found, ItemsView) else found
+        call = partial(getattr(Cache(world, client, "eu"), method), *args)
+        states = [after for state in states for result, after in world.outcomes(state, call) if result == found]
+        if not states:
+            return step
+    return None
+
+
+def deny_the_freedom(monkeypatch):
+    """This shows that the steps need the freedom."""
+    may = World.may
+    monkeypatch.setattr(World, "may", lambda self, freedom: freedom is not Freedom.LIST_UPSTREAM and may(self, freedom))
+
+
+@pytest.mark.parametrize(
+    ("plant", "step"),
+    [
+        (no_bug, None),
+        (deny_the_freedom, "listing while evicted"),
+        (fill_gaps_from_the_former_listing, "listing while evicted"),
+        (never_list_a_key_again_after_its_eviction, "last listing"),
+        (append_the_own_keys_to_those_of_the_upstream, "last listing"),
+    ],
+)
+def test_the_model_finds_bugs_in_the_listing_of_a_real_follower(plant, step, monkeypatch, tmp_path):
+    stretch_timeouts(monkeypatch.setattr)
+    with closing(SetUp("host", tmp_path, clock=None)) as set_up:
+        set_up.start()
+        plant(monkeypatch)
+        assert first_difference(set_up) == step

@@ -13,7 +13,7 @@ from crdtcache import ConfigError, CounterError
 from crdtcache.config.times_and_sizes import DEFAULT
 from tests.model.clock import HOUR
 from tests.model.reference.loading import PROVISIONAL, Loader, Options
-from tests.model.reference.matchers import A_VERSION, ANY, about, between, listed, listing
+from tests.model.reference.matchers import A_VERSION, ANY, about, between, listed, listing, tag_content
 from tests.model.reference.world import Entry, Freedom, Slot, Tag, World
 
 NODE_TTL = 4.5 * HOUR
@@ -105,7 +105,7 @@ class Cache:
 
     def _items(self) -> tuple[list, list]:
         """The items that a listing must show, and those that it may show: evicted values, and the entries of tags."""
-        required, optional = [], [(key, ANY) for key in self._tag_keys()]
+        required, optional = [], [(key, tag_content(self._world.state.now)) for key in self._tag_keys()]
         for key in self._all_keys():
             if entry := self._present(key):
                 is_evicted = self._caller in entry.evicted_for

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from datetime import datetime
 
 from crdtcache import Version
+from crdtcache.core.clock import stamp_ms
 
 _SLACK_S = 420  # for the real time that an example takes; two expiries of the model are at least 900 s apart
+_LONGEST_EXAMPLE_S = 7 * 86_400  # by the clock of the model
 
 
 class Matcher:
@@ -35,6 +37,15 @@ def about(seconds: float, per_second: int = 1) -> Matcher:
         return isinstance(number, int | float) and abs(number / per_second - seconds) < _SLACK_S
 
     return Matcher(f"about {seconds * per_second:.0f}", fits)
+
+
+def tag_content(now: float) -> Matcher:
+    """The value of a tag's own entry. It is None, or a stamp of the past after an invalidation with `keep_stale`."""
+
+    def fits(found) -> bool:
+        return found is None or (type(found) is int and -_SLACK_S < now - stamp_ms(found) / 1_000 < _LONGEST_EXAMPLE_S)
+
+    return Matcher("None or a stamp", fits)
 
 
 def between(least: int, most: int) -> Matcher:
