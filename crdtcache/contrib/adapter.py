@@ -46,12 +46,13 @@ class Adapter:
     Its methods take keys that already have the framework's prefix, and a `ttl` of None means for ever. A subclass sets
     the attributes below.
 
-    `_pickles`: None to leave pickling to the node. `_wait_s`: the longest wait for the region; None for no waits.
-    `_patience`: how calls that depend on an entry wait for a silent replica (`outages`).
-    `_slides`: whether storing an unchanged value follows the rule of `cache.sliding`, and waits for nobody.
+    `_pickles` signs and verifies pickles; None leaves that to the node. `_wait_s` is the longest wait for the region to
+    confirm a write; None turns these waits off. `_patience` says how long calls wait for a silent replica. With
+    `_slides`, storing an unchanged value again only extends its expiry now and then, and waits for no peer.
     """
 
-    _title = "a cache"  # in the log
+    # The name of this backend in the warning about a value that could not be stored.
+    _title = "a cache"
     _first_use: FirstUse
     _pickles: Pickles | None = None
     _wait_s: float | None = WAIT_S
@@ -109,7 +110,10 @@ class Adapter:
         return await assembly_of(self._first_use.node()).waiting.aremove(write, keys)
 
     def _touch_instead(self, key: str, value: Any, ttl: float | None) -> bool:
-        """Touch `key` if the caller has just read this `value` there (`rewrites`). False if it must be set."""
+        """If the caller stores the same value that it has just read, only renew the TTL, and do not send the value.
+
+        Returns False if the value must be written in full.
+        """
         if not was_read(key) or _is_over(ttl):
             return False
         with self._signing(), suppress(EncodeError, ValueTooLarge):
@@ -124,7 +128,8 @@ class Adapter:
         # This inlines `_storing`, whose `with` would add a third to the time of a write.
         before = assign(in_use, self._pickles)
         try:
-            value = self._prepared(key, value)  # a `set` without a condition is many times as fast
+            # `if_present` is passed below only if it is set, because `set` is many times as fast without that argument.
+            value = self._prepared(key, value)
             return (node.set(key, value, ttl, if_present=True) if if_present else node.set(key, value, ttl)) is not None
         except (ValueTooLarge, Uncacheable) as error:
             assembly_of(node).loads.not_stored(self._title, key, error)
@@ -159,7 +164,8 @@ class Adapter:
             won = assembly_of(node).waiting.elect(
                 key, self._prepared(key, value), ttl, self._wait_s, counter=guards and _begins(value), pin=guards
             )
-            # A disabled cache reports success, as Django's dummy cache does. A log-in retries until it gets that.
+            # A disabled cache reports success, as Django's dummy cache does. Otherwise a log-in would keep trying new
+            # session keys, because it takes False to mean that the key is taken.
             return won or assembly_of(node).loads.is_disabled
         return False
 
@@ -174,7 +180,11 @@ class Adapter:
         return False
 
     def _incr(self, key: str, value: Any, delta: Any, ttl: float | None) -> Any:
-        """Add `delta` to `value`, which `key` holds. Only whole numbers of 64 bits add up over all processes."""
+        """Add `delta` to `value`, the current value of `key`, and return the sum.
+
+        Whole numbers of 64 bits use a counter, so concurrent increments add up. Any other sum is stored by a plain
+        write, which may overwrite the increment of another process.
+        """
         node = self._first_use.node()
         if delta.__class__ is int and value.__class__ in (int, str):
             try:

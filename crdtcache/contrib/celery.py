@@ -41,13 +41,14 @@ def use(node: N) -> N:
             first_use.node()
 
     def begin() -> None:
-        # Each task tries the start again, and logs the error then.
+        # Ignore a failed start in this background thread. Each task tries the start again, and logs the error.
         with suppress(ConfigError):
             node.start()
 
     def start(**_: object) -> None:
         works.set()
-        # Celery kills a child that is not ready after 4 s, again and again. Reading the disk may take longer.
+        # Start the node in a thread, because reading its disk may be slow. Celery kills a child that is not ready after
+        # 4 s, and would kill each replacement too.
         threading.Thread(target=begin, name="crdtcache start", daemon=True).start()
 
     def start_beside(sender: Any, **_: object) -> None:

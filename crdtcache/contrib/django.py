@@ -297,10 +297,12 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
     async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """As `incr`, in an event loop."""
         own = self.make_and_validate_key(key, version)
-        value = await self._aget(own, MISSING)  # brings an evicted number back
+        # Fetch the value first, because it may be evicted, and the increment below needs it in memory.
+        value = await self._aget(own, MISSING)
 
         def incr() -> Any:
-            with self._signing():  # another task may have changed the number meanwhile
+            # Read the number again, because another task may have changed it during the awaits.
+            with self._signing():
                 return self._incr_found(own, self._first_use.node().peek(own, value), delta)
 
         return await self._adecide(own, incr)
@@ -332,7 +334,10 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         return await self._adelete_all(list(keys), version)
 
     def _log_out(self, keys: list[str], version: int | None) -> None:
-        """After a confirmed delete of `keys`: delete the sessions among them until no save has brought one back."""
+        """Repeat the delete of the sessions among `keys`, until a delete finds none of them.
+
+        A concurrent request may save a session again just after its delete, which would undo the log-out.
+        """
         for sessions in repeated_deletes(keys):
             if not self._confirmed(partial(self._delete_all, sessions, version)):
                 break
@@ -353,7 +358,8 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
 
     def _delete_all(self, keys: Iterable[str], version: int | None) -> int | None:
         own = [self.make_and_validate_key(key, version) for key in keys]
-        return self._first_use.node().delete_many(own) if own else None  # Django's own tests require None
+        # Without keys, return None instead of 0, as Django's own tests of cache backends require.
+        return self._first_use.node().delete_many(own) if own else None
 
     def clear(self) -> None:
         """Remove everything in this cluster, on every node, whichever alias wrote it."""

@@ -17,25 +17,30 @@ from crdtcache.contrib.django_settings import is_session
 from crdtcache.contrib.request_writes import wait_at_once
 from crdtcache.process.wait import now
 
-#: The most repeats of a log-out's delete; one is usual. A program that keeps creating the key must not hang it.
+#: How often a log-out repeats its delete at most; once is usual. The limit keeps the log-out from hanging if another
+#: program keeps creating the key.
 _MOST_REPEATS: Final = 32
-_SAVE_S: Final = 5.0  # a `set` that comes later after its `get` is not the second half of a save
+# Django saves a session by a `get` and then a `set`. The two count as one save if they are less than this far apart.
+_SAVE_S: Final = 5.0
 
 _found: ContextVar[tuple[object, str, float] | None] = ContextVar("found session", default=None)
 
 
 def note_lookup(cache: object, key: str, *, found: bool) -> None:
-    """Note the result of a lookup of a session, for the caller's thread or task."""
+    """Remember which session this thread or task has just found, so that `is_save` can recognize the `set` after it."""
     assign(_found, (cache, key, now()) if found else None)
 
 
 def forget_lookup() -> None:
-    """The caller has removed sessions itself, so its next `set` creates one on purpose."""
+    """Forget the caller's last session lookup, so that its next `set` may create the session, as after its delete."""
     assign(_found, None)
 
 
 def is_save(cache: object, key: str) -> bool:
-    """Whether this `set` of a session is the first one since a lookup that has just found it."""
+    """Whether this `set` saves a session that the caller has just found.
+
+    Such a `set` must write only if the session still exists, or it could undo a concurrent log-out.
+    """
     found = _found.get()
     if found is None or found[:2] != (cache, key):
         return False
@@ -53,7 +58,10 @@ def begin_deletes(keys: list[str]) -> None:
 
 
 def repeated_deletes(keys: list[str]) -> list[list[str]]:
-    """The sessions among `keys`, once for each time that their delete may be repeated."""
+    """The list of the session keys among `keys`, `_MOST_REPEATS` times; empty if there are none.
+
+    A log-out loops over the result, and deletes the sessions again until a delete finds none of them.
+    """
     sessions = list(filter(is_session, keys))
     if not sessions:
         return []

@@ -48,7 +48,10 @@ class DjangoRedisMethods(Adapter):
         return count
 
     def _matching(self, pattern: str, version: int | None, prefix: str | None) -> dict[str, str]:
-        """The keys of the node that match, each with the key that the caller knows. Some may have no valid value."""
+        """Map each stored key that matches `pattern` to the application's key, without prefix and version.
+
+        Only keys are checked, so a lookup of some of them may still miss.
+        """
         prefix, version = self.key_prefix if prefix is None else prefix, self.version if version is None else version
         before, found, after = self.key_func("\0", prefix, version).partition("\0")
         if not found:

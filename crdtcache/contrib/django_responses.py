@@ -19,7 +19,8 @@ from crdtcache import register
 
 __all__ = ["plain_response"]
 
-# Django's other subclasses differ from `HttpResponse` only in their constructors.
+# The response classes that are stored without a pickle. Django's other subclasses can be stored as a plain
+# `HttpResponse`, because they differ from it only in their constructors.
 _KINDS: Final = (
     http.HttpResponse,
     http.HttpResponseRedirect,
@@ -32,13 +33,14 @@ _NO_ATTRIBUTES: Final = frozenset((*_IN_PARTS, "text", "_resource_closers", "_ha
 
 
 def plain_response(response: Any) -> Any:
-    """The same response and attributes, of the nearest class that the safe format has."""
+    """Copy `response` and its attributes into its nearest base class that can be stored without a pickle."""
     kind = next(kind for kind in type(response).__mro__ if kind in _KINDS)
     return _response(kind, _parts(response))
 
 
 def _parts(response: Any) -> tuple[Any, ...]:
-    state = response.__getstate__()  # a `TemplateResponse` leaves out what it was rendered from
+    # Use `__getstate__` and not `vars`, so that a `TemplateResponse` leaves out its template, context and request.
+    state = response.__getstate__()
     attributes = {name: value for name, value in state.items() if name not in _NO_ATTRIBUTES}
     if attributes.get("_charset") is None:
         attributes.pop("_charset", None)
@@ -58,8 +60,10 @@ def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
     # A standard phrase is left unset, so that Django derives it anew if the status changes.
     if reason != response.reason_phrase:
         response.reason_phrase = reason
-    response.headers = type(response.headers)(headers)  # a 304 has no Content-Type
-    for line in cookie_lines:  # as release 0.2.0 wrote them
+    # Replace all headers, because the constructor has added a Content-Type, which a 304 response must not have.
+    response.headers = type(response.headers)(headers)
+    # Release 0.2.0 stored cookies as header lines. Later releases leave this list empty, and use `cookies`.
+    for line in cookie_lines:
         response.cookies.load(line)
     for name, value, coded, settings in cookies:
         response.cookies[name] = value
@@ -71,4 +75,5 @@ def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
 
 for _kind in _KINDS:
     register(_kind, name=f"django.{_kind.__name__}", encode=_parts, decode=partial(_response, _kind))
-register(SafeString, name="django.SafeString", encode=str.__str__, decode=SafeString)  # for `{% cache %}`
+# The template tag `{% cache %}` stores its rendered fragments as `SafeString`.
+register(SafeString, name="django.SafeString", encode=str.__str__, decode=SafeString)

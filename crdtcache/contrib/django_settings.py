@@ -29,13 +29,15 @@ _SESSIONS: Final = "django.contrib.sessions.cache"  # the keys of `cached_db` be
 
 #: Django's own cache of the settings that were read. Reading `settings.NAME` would take as long as a whole hit.
 _read_settings = vars(settings)
-_prefixes: dict[str, tuple[str, ...]] = {}  # of session keys, by engine
+# For each SESSION_ENGINE, the prefixes with which its cache keys begin.
+_prefixes: dict[str, tuple[str, ...]] = {}
 
 
 def secret_keys() -> list[str | bytes]:
     """SECRET_KEY and its fallbacks, as they are now; none if the site has no key."""
     try:
-        return [settings.SECRET_KEY, *getattr(settings, "SECRET_KEY_FALLBACKS", ())]  # from Django 4.1
+        # SECRET_KEY_FALLBACKS exists only from Django 4.1 on.
+        return [settings.SECRET_KEY, *getattr(settings, "SECRET_KEY_FALLBACKS", ())]
     except ImproperlyConfigured:
         return []
 
@@ -100,9 +102,10 @@ def _session_prefixes() -> tuple[str, ...]:
 
 
 def unknown_session(error: TimeoutError) -> Any:
-    """Raise `error` for a lookup of a session that got no answer; or return data that raises it at its first use.
+    """Fail the request with `error`, because the lookup of its session got no answer.
 
-    Django's engine for caches takes any exception in `load` for a missing session, and the user's cookie is deleted.
+    Usually this raises. But Django's cache engine takes any exception in `load` for a missing session, and the user's
+    cookie is deleted. So inside `load`, this returns a lazy object that raises when the session's data is first used.
     """
 
     def fail() -> NoReturn:

@@ -56,7 +56,7 @@ class CrdtBackend(Adapter, CacheBackend):
         self._first_use = given(node, url, options, _READY_S) if node is not None else shared(url, options, _READY_S)
 
     def get(self, key: str) -> Any:
-        """The value with its time, the bytes of a region that has a serializer, or NO_VALUE."""
+        """The `CachedValue` of `key`, or NO_VALUE. If dogpile.cache uses a serializer, it is the stored bytes."""
         found = self._get(key, NO_VALUE)
         if found.__class__ is list and len(found) == 2:
             return CachedValue(*found)
@@ -95,11 +95,11 @@ class CrdtBackend(Adapter, CacheBackend):
         return self._locks
 
     def get_mutex(self, key: str) -> _Mutex | None:
-        """The lock for making the value of `key`; None for dogpile.cache's own, which knows one process."""
+        """The lock that lets one process compute `key`. With None, dogpile.cache locks only within this process."""
         if not self._locks:
             return None
         name, patience = f"lock:{key}", self._patience
-        # An `async_creation_runner` releases it in another thread.
+        # The lock is not thread-local, because dogpile's `async_creation_runner` releases it in another thread.
         return _Mutex(
             Lock(self._first_use, self._wait_s, name, self._lock_s, 0.01, thread_local=False, patience=patience)
         )

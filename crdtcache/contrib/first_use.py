@@ -80,7 +80,8 @@ class FirstUse:
         """Start the node and wait, in an event loop."""
         if not self._over or self._process != os.getpid():
             self._begin()
-            if not self._node.running:  # the first start in a process imports trio, which is no work for a loop
+            # Start the node in a thread, because the first start imports trio, which would block the event loop.
+            if not self._node.running:
                 with ThreadPoolExecutor(1, "crdtcache start") as aside:
                     starting = aside.submit(self._node.start)
                     await await_until(starting.done, inf)
@@ -90,7 +91,7 @@ class FirstUse:
             self._over = True
 
     def renew(self) -> None:
-        """Another app will use the node. If the former app has closed it, the next use starts it again."""
+        """Prepare the node for a new app. If an earlier app has closed it, the next use starts it and waits again."""
         if not self._node.running:
             self._end, self._over = None, False
 
@@ -187,11 +188,12 @@ def adapted_nodes() -> list[Node[str, Any]]:
     return [node for reference in _adapted.valuerefs() if (node := reference()) is not None]
 
 
-_shared: dict[str, FirstUse] = {}  # by URL and options
+# The nodes that the backends of this process share, one for each combination of URL and options.
+_shared: dict[str, FirstUse] = {}
 
 
 def given(node: Node[str, Any], url: str | None, options: Mapping[str, Any], timeout: float) -> FirstUse:
-    """A node that the application has made. Its settings are final, so a URL or options beside it get a warning."""
+    """Wrap a node that the application has passed to an adapter, and warn that any URL or options are ignored."""
     unused = ["the URL"] * bool(url) + [f"{name}=" for name in options]
     if unused:
         text = "a cache with node= ignores %s: give the settings to that Node"

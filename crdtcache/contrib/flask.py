@@ -43,7 +43,8 @@ __all__ = ["CrdtCache"]
 
 _NOT_FOR_THE_NODE = ("node", "PICKLE", "WAIT", "SLIDING", *OPTIONS)
 _NO_PREFIX = "flask_cache_"  # Flask-Caching sets this if an app has no CACHE_KEY_PREFIX
-_VERSION = "_memver"  # ends the key of the version of a memoized function
+# Flask-Caching stores the current version of each memoized function under a key with this suffix.
+_VERSION = "_memver"
 
 
 class CrdtCache(Adapter, BaseCache):
@@ -71,7 +72,8 @@ class CrdtCache(Adapter, BaseCache):
     @classmethod
     def factory(cls, _app: Any, config: dict[str, Any], _args: list[Any], kwargs: dict[str, Any]) -> CrdtCache:
         """Called by Flask-Caching, with CACHE_OPTIONS and two settings of its own in `kwargs`."""
-        app = _app  # the parameter has its name from release 0.2.0
+        # The parameter keeps the name `_app`, which it had in release 0.2.0, for callers that pass it by keyword.
+        app = _app
         own = ("default_timeout", "ignore_delete_many_errors")
         settings = {name: kwargs.pop(name) for name in own if name in kwargs}
         timeout = float(config.get("CACHE_CRDTCACHE_READY_TIMEOUT", 10))
@@ -98,7 +100,10 @@ class CrdtCache(Adapter, BaseCache):
 
     @property
     def node(self) -> Node[str, Any]:
-        """The node behind this cache, started and filled by its peers. At import, that happens at its first use."""
+        """The node behind this cache, started and filled by its peers.
+
+        Outside an app context, as during imports, the node starts only at its first lookup or write.
+        """
         return self._first_use.node() if has_app_context() else self._first_use.lazy()
 
     @cached_property
@@ -115,7 +120,8 @@ class CrdtCache(Adapter, BaseCache):
         return None if timeout == inf else time_to_live(self._normalize_timeout(timeout) or None)
 
     def _prepared(self, key: str, value: Any) -> Any:
-        if value.__class__ is tuple and value and isinstance(value[0], Response):  # with a status or headers
+        # A view may return a tuple of a response and a status or headers. Prepare the response inside it.
+        if value.__class__ is tuple and value and isinstance(value[0], Response):
             return (self._prepared(key, value[0]), *value[1:])
         if not isinstance(value, Response):
             return value
@@ -146,7 +152,8 @@ class CrdtCache(Adapter, BaseCache):
                 self._wait()
             return True
         stored, is_version = self._set(own, value, ttl), isinstance(key, str) and key.endswith(_VERSION)
-        # Flask-Caching invalidates a memoized function by storing a new version, so that waits as a delete does.
+        # Wait for the region after a write that deletes, saves a session, or stores a new version of a memoized
+        # function, which is how Flask-Caching invalidates its results.
         if is_version or self._is_session(key) or (ttl is not None and ttl <= 0):
             self._wait()
         return stored

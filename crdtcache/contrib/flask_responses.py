@@ -24,9 +24,10 @@ _NO_ATTRIBUTES: Final = frozenset(("_status", "_status_code", "headers", "respon
 
 
 def buffered(response: Any, most_bytes: int) -> Any:
-    """A copy to store. The body is read into memory, so that it can still be sent. Raises `Uncacheable` before that.
+    """Return a copy of `response` for the cache. The body is read into memory, so the original can still be sent.
 
-    `send_file` answers the Range and If-None-Match of one request. Such an answer must not be sent to other clients.
+    Raises `Uncacheable`, before reading, for a file that is too large or whose status is not 200. Such a status answers
+    the Range or If-None-Match header of one request, and must not be sent to other clients.
     """
     if response.direct_passthrough:
         if response.status_code != 200:
@@ -36,7 +37,8 @@ def buffered(response: Any, most_bytes: int) -> Any:
         response.direct_passthrough = False
     response.make_sequence()
     kept = copy(response)
-    vars(kept)["_on_close"] = []  # these calls belong to the running request
+    # Drop the `call_on_close` callbacks from the copy, because they belong to the current request only.
+    vars(kept)["_on_close"] = []
     return kept
 
 
@@ -54,7 +56,8 @@ def _parts(response: Any) -> tuple[Any, ...]:
 def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
     status, headers, body, *attributes = parts
     response = kind(body, status=status)
-    response.headers = Headers(headers)  # the constructor would add a Content-Type
+    # Set the headers afterwards, because the constructor would add a Content-Type that the original may not have had.
+    response.headers = Headers(headers)
     vars(response).update(*attributes)
     return response
 
@@ -66,7 +69,8 @@ def _raised(kind: Any, state: dict[str, Any]) -> Any:
 
 
 register(Response, name="flask.Response", encode=_parts, decode=partial(_response, Response))
-register(AnyResponse, name="werkzeug.Response", encode=_parts, decode=partial(_response, AnyResponse))  # `redirect`
+# Werkzeug's own response class is registered too, because `redirect` may return it.
+register(AnyResponse, name="werkzeug.Response", encode=_parts, decode=partial(_response, AnyResponse))
 _kinds: list[Any] = [HTTPException, BadRequestKeyError, *default_exceptions.values()]
 for _kind in _kinds:  # Flask-Caching also stores what a view has raised by `abort`
     register(_kind, name=f"werkzeug.{_kind.__name__}", encode=vars, decode=partial(_raised, _kind))

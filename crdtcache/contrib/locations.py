@@ -37,7 +37,8 @@ PRIVATE: Final = {
 }
 """The arguments that keep a cache inside its process."""
 
-#: The offsets that a further cluster may add to its ports. An offset of 1 would hit the usual web port.
+#: If an application has several clusters on the same hosts, each but the first adds one of these offsets to its port
+#: numbers. The offset 1 is left out, because it would give the usual HTTP port, 2739.
 _OFFSETS: Final = range(2, 202)
 _OF_ONE_NODE: Final = (
     *("path", "durability", "max_disk_bytes", "one_copy_per_host", "maxsize", "max_bytes", "policy"),
@@ -50,7 +51,7 @@ _log = logging.getLogger("crdtcache")
 
 
 def inherited(location: Location, all_locations: Sequence[Location]) -> dict[str, Any]:
-    """The arguments that a URL takes from the variables. Logs the variables that are set, and that it does not take.
+    """The arguments of `Node` that a cache with a URL takes from the CRDTCACHE_ variables. Logs the ignored ones.
 
     A URL without peers is a cache of one process, and takes none.
     """
@@ -60,7 +61,8 @@ def inherited(location: Location, all_locations: Sequence[Location]) -> dict[str
         return {}
     cluster = own.get("cluster", "default")
     overridden = {*own, *(_SECURITY if _SECURITY & own.keys() else ())}
-    # A cache without a URL uses these variables, so it is no mistake that this cache ignores them.
+    # If another cache has no URL, the variables in `_OF_ONE_CACHE` are meant for it. So do not warn that this cache
+    # ignores them.
     if any(not url for url, _ in all_locations):
         overridden.update(_OF_ONE_CACHE)
     try:
@@ -71,7 +73,9 @@ def inherited(location: Location, all_locations: Sequence[Location]) -> dict[str
         _log.warning("the cache %r has a URL, and ignores the CRDTCACHE_ variables: %s", cluster, error)
         return {}
     if taken.get("path") and any(_seeds(each) != _seeds(namesakes[0]) for each in namesakes):
-        del taken["path"]  # another cluster of the same name would have the same folder
+        # Ignore CRDTCACHE_PATH. Its subfolders are named after the clusters, and another cache has the same cluster
+        # name with other peers, so the two would share a folder.
+        del taken["path"]
     elif taken.get("path"):
         taken["path"] = _subfolder(taken["path"], cluster)
     merged = {**taken, **own}
@@ -90,7 +94,7 @@ def _subfolder(path: str, cluster: str) -> Path:
 
 
 def moved(location: Location, all_locations: Sequence[Location]) -> dict[str, Any]:
-    """The arguments that move `location` out of the way of earlier clusters with the same peers; often none.
+    """The arguments that give `location` other ports if an earlier cluster has the same peers; else an empty dict.
 
     >>> pages, sessions = ("crdtcache://10.0.0.1:7000/pages", {}), ("crdtcache://10.0.0.1:7000/sessions", {})
     >>> moved(pages, [pages, sessions]), moved(sessions, [pages, sessions])["peers"]
@@ -139,7 +143,9 @@ def _shifted(own: Mapping[str, Any], offset: int, others: Sequence[Mapping[str, 
         found["listen"] = shift(parse(listen, "listen=", lowest_port=0))
     if own.get("advertise"):
         found["advertise"] = shift(parse(own["advertise"], "advertise="))
-    for name in ("path", "resp", "http"):  # each belongs to one cluster
+    # Two clusters cannot share a folder, a Redis port or an HTTP port. If they were given the same one, this cluster
+    # uses a subfolder, or does not open the port.
+    for name in ("path", "resp", "http"):
         if own.get(name) is not None and any(other.get(name) == own[name] for other in others):
             found[name] = _subfolder(own[name], own["cluster"]) if name == "path" else None
     return found

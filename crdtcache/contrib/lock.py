@@ -25,7 +25,8 @@ from crdtcache.runtime.lookups import Patience
 
 _Error: Any = ValueError
 _NotOwned: Any = ValueError
-with suppress(ImportError):  # code that comes from django-redis catches the errors of redis-py
+# If redis-py is installed, our lock errors inherit from its errors, which code written for django-redis catches.
+with suppress(ImportError):
     _redis = import_module("redis.exceptions")
     _Error, _NotOwned = _redis.LockError, _redis.LockNotOwnedError
 

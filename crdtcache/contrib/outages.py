@@ -30,7 +30,10 @@ application's own source is probably quicker.
 
 
 def strictly(patience: Patience) -> Patience:
-    """The patience for a key whose miss logs a user out. It asks other regions too, and raises without an answer."""
+    """Return the stricter form of `patience` for sessions, where a wrong miss would log a user out.
+
+    A lookup with it also asks other regions for an evicted value, and raises instead of missing if it gets no answer.
+    """
     return Patience(patience.outage_s, max(patience.outage_s, patience.value_s), strict=True)
 
 

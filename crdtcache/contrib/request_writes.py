@@ -17,10 +17,10 @@ _current: Final[ContextVar[Writes | None]] = ContextVar("writes of the request",
 
 
 class Writes:
-    """The writes since a request began, on `node` or else on the nodes of all adapters.
+    """Lets a request wait once for the region to confirm all its writes, on `node` or else on all adapters' nodes.
 
-    It takes over the waits of adapters inside its `with`, up to its own first wait. A stream or a background task that
-    writes later waits by itself.
+    Inside its `with`, adapters skip their own waits until `wait` is first called. After that they wait by themselves
+    again, as for the writes of a streamed response or a background task.
     """
 
     def __init__(self, node: Node[Any, Any] | None, wait_s: float, also: Node[Any, Any] | None = None) -> None:
@@ -70,6 +70,9 @@ def leave_to_request(node: Node[Any, Any], wait_s: float) -> bool:
 
 
 def wait_at_once() -> None:
-    """Let each further call of this request wait by itself, because it acts on what arrives during that wait."""
+    """Stop postponing this request's waits for the region to its end, so that each further call waits by itself.
+
+    A log-out needs that, because it checks after each confirmation whether another request has saved the session again.
+    """
     if (writes := _current.get()) is not None:
         writes.takes_waits = False

@@ -81,7 +81,10 @@ def _watch(attribute: Any) -> None:
 
 
 def _entering(method: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a method of `Session` so that its caller joins the transaction. It has no event before the flush."""
+    """Wrap a method of `Session`, so that the calling thread or task counts as inside the session's transaction.
+
+    A wrapper is needed because SQLAlchemy fires no event for this method until the session is flushed.
+    """
 
     @functools.wraps(method)
     def entering(session: Any, *args: Any, **kwargs: Any) -> None:

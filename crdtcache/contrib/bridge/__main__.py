@@ -14,7 +14,8 @@ from crdtcache import ConfigError, CrdtCacheError
 from crdtcache.contrib.bridge import copying
 from crdtcache.contrib.bridge.both import Both
 
-_BAR: Final = 30  # characters
+# The width of the progress bar, in characters.
+_BAR: Final = 30
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -71,7 +72,9 @@ def copy(caches: Mapping[str, Both], *, back: bool = False) -> int:
         for title, both in caches.items():
             _run(f"{title}: to Redis", copying.copy_back, both, list({*both.redis.names(), *both.ours.names()}))
         return 0
-    for title, both in caches.items():  # before all copies, because the prefix of one cache may cover another's keys
+    # First delete from crdtcache the keys that Redis no longer has. Do that for all caches before copying any: the
+    # prefix of one cache may cover the keys of another, whose fresh copies would be deleted.
+    for title, both in caches.items():
         _run(f"{title}: already in crdtcache", copying.prune, both, both.ours.names())
     refused = 0
     for title, both in caches.items():
@@ -99,7 +102,7 @@ def _run(
 
 
 def report(caches: Mapping[str, Both], *, reset: bool = False) -> None:
-    """Print the evidence of all `caches`."""
+    """Print each cache's numbers of reads and writes, and how often crdtcache agreed with Redis in sampled reads."""
     for title, both in caches.items():
         counts = both.evidence.totals()
         ratio = f": {counts['reads'] / counts['writes']:,.1f} reads for each write" if counts["writes"] else ""

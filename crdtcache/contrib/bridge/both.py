@@ -39,9 +39,10 @@ def reads_redis(given: object, name: str) -> bool:
 
 
 class Both:
-    """One cache of a site. `old` and `new` are its backends, and `read` is the one that answers lookups.
+    """Keeps one cache of a site equal in Redis (the backend `old`) and in crdtcache (the backend `new`).
 
-    `share`: the part of the reads from Redis that is compared.
+    `read` is the backend that answers lookups. `share` is the fraction of the reads from Redis whose result is compared
+    with that of crdtcache.
     """
 
     def __init__(self, old: Any, redis: RedisSide, ours: NodeSide, *, reads_redis: bool, share: float) -> None:
@@ -54,7 +55,8 @@ class Both:
     def reading(self, keys: Sequence[Any], name_of: Callable[[Any], str]) -> Any:
         """The backend that answers a read of `keys`.
 
-        A read of Redis starts the node too. Otherwise a new process might hold no replica when the last old one ends.
+        This starts the node even while Redis is read. Otherwise a process that only reads would hold no replica, and
+        crdtcache's entries could be lost when a deploy ends the last old process.
         """
         if self.reads_redis:
             self.ours.node  # noqa: B018
@@ -96,10 +98,13 @@ class Both:
     def add(self, name: str, value: Any, arguments: tuple[Any, ...], *, guards: bool = True) -> bool:
         """Store `value` unless the key exists. `arguments` are those of a backend's `add` and `set`.
 
-        `guards`: the key may be a lock, so rule 3 applies.
+        `guards` says that the key may be a lock. A bridge that reads crdtcache must then win the `add` in both caches
+        (rule 3 at the top of this file).
         """
         if not self.old.add(*arguments):
-            if not self.reads_redis:  # the caller's next step is often a `get` or an `incr` of this key
+            # Another caller has added the key to Redis. Wait briefly until it is in crdtcache too, because this
+            # caller's next step is often a `get` or an `incr` there.
+            if not self.reads_redis:
                 wait_until(lambda: self.ours.has(name), _WINNER_S)
             return False
         if self.reads_redis or not guards:
@@ -112,7 +117,9 @@ class Both:
         finally:
             if not won:
                 self.redis.client.delete(self.redis.prefix + name)
-        if won and value.__class__ is not int:  # a copy of a counter would count the increments under way twice
+        # Check that Redis still has this value, unless it is an int and may be a counter. Copying a counter from Redis
+        # would count those increments twice that have reached Redis but not yet crdtcache.
+        if won and value.__class__ is not int:
             self._settle({name: value})
         return won
 
@@ -120,7 +127,8 @@ class Both:
         """Increment a number in both caches. Increments commute, so their order needs no check."""
         self.evidence.count("writes")
         if not self.reads_redis:
-            with suppress(ValueError):  # Redis lacks a counter that a process without a bridge has begun
+            # Ignore a key that is missing in Redis. A process that already uses crdtcache alone may have created it.
+            with suppress(ValueError):
                 call(self.old)
             return call(self.new)
         total = call(self.old)
@@ -148,11 +156,13 @@ class Both:
     def _load_if_absent(self, name: str) -> bool:
         """Copy the key from Redis if crdtcache lacks it, and return whether it did.
 
-        Otherwise a running `copy` command could store the key as it was before the caller's change.
+        It is called after a touch or an increment in Redis. A running `copy` command may have read the key before that
+        change, and would otherwise store the outdated state in crdtcache.
         """
         with self._tolerating():
             if not self.ours.has(name):
-                # The delete beats a running load of the `copy` command, which could otherwise tie with this load.
+                # Delete the key first, which invalidates any load that the `copy` command has begun. Otherwise that
+                # load could have the same time as this one, and its older value could win.
                 self.ours.delete(name)
                 self.load([name])
                 return True
@@ -167,7 +177,10 @@ class Both:
                 self.load(stale)
 
     def _in_ours(self, call: Call, written: Sequence[str] = ()) -> Any:
-        """Make `call` in crdtcache. If it fails, the old values of `written` go, because Redis has newer ones."""
+        """Make `call` in crdtcache. If it fails, delete the keys in `written` there, as Redis has newer values.
+
+        The error is raised only if the site reads crdtcache. Otherwise it is only counted.
+        """
         try:
             return call(self.new)
         except (CrdtCacheError, OSError, TypeError, ValueError) as error:

@@ -41,7 +41,7 @@ def check(caches: Sequence[Both], *, back: bool) -> None:
 
 
 def _confirm(both: Both) -> None:
-    """Wait until the site has the writes of this process, which might otherwise evict them or end first."""
+    """Wait until all other nodes have the copied values, which would be lost if this process evicted them or ended."""
     result = both.ours.node.wait_replicated(to="all", timeout=_WAIT_S)
     if not result.ok:
         raise CopyFailed(f"the cluster has not confirmed the copy: {result.why}")
@@ -70,9 +70,9 @@ def copy(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
 def copy_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Give these keys of Redis the values that they have in crdtcache, or delete them.
 
-    Redis has no loads, so a compare-and-set lets the site's changes win. The first pause lets the changes that Redis
-    had before reach crdtcache. A compare-and-set cannot notice the delete of an absent key, so new keys are checked
-    again after a second pause.
+    Changes that the site makes meanwhile must win. So each batch is read from Redis, and a pause lets the changes that
+    Redis already has reach crdtcache too. Then each key is replaced only if Redis still has the bytes that were read.
+    That test misses a delete of a key that Redis lacked, so such keys are checked again after a second pause.
     """
     for some in _batches(names, _BACK_BATCH):
         outcomes: Counter[str] = Counter()

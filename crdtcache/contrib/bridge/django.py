@@ -56,7 +56,8 @@ class Bridge(BaseCache):
         for setting, attribute in _SHARED.items():
             if getattr(old, attribute) != getattr(self, attribute):
                 raise ConfigError(f"a bridge in CACHES needs the same {setting} as its REDIS has")
-        # The text before the first part that depends on the key, the version or, as in django-tenants, the request.
+        # Find the prefix that all stored keys of this cache share, by comparing eight sample keys. It is used only if
+        # it begins with KEY_PREFIX, because another beginning may depend on the request, as in django-tenants.
         columns = zip(*(self.make_key(key, version) for version, key in enumerate("abcdefgh")), strict=False)
         common = "".join(column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns))
         self._prefix = common if common.startswith(f"{self.key_prefix}:") else ""
@@ -86,7 +87,11 @@ class Bridge(BaseCache):
         return self._reading([key], version).get(key, default, version)
 
     async def aget(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        """As `get`. crdtcache is read in the caller's task, where it can tell a session engine of a silent replica."""
+        """As `get`, in an event loop.
+
+        crdtcache is read in the caller's task, not in a thread. During an outage, its backend looks for Django's
+        session engine on the call stack, to keep it from taking the outage for a missing session.
+        """
         if self._both.reads_redis:
             return await super().aget(key, default, version)
         self._both.evidence.count("reads", may_block=False)
@@ -145,7 +150,8 @@ class Bridge(BaseCache):
         if not self._both.add(self._name(key, version), value, (key, value, timeout, version), guards=False):
             if (found := self.get(key, MISSING, version)) is not MISSING:
                 return found
-            self.set(key, value, timeout, version)  # only Redis has it
+            # The `add` failed because Redis has the key, but the lookup missed it. Store this value in both caches.
+            self.set(key, value, timeout, version)
         return value
 
     async def aget_or_set(self, *args: Any, **options: Any) -> Any:
@@ -178,14 +184,17 @@ class Bridge(BaseCache):
         return count
 
     def _follow_log_outs(self, keys: list[str], version: int | None) -> None:
-        """Delete in Redis the sessions among `keys` that crdtcache has ended.
+        """After a log-out, delete from Redis once more those sessions among `keys` that are gone in crdtcache.
 
-        A log-out beats a concurrent save only in crdtcache (`django_log_outs`). A rollback would revive the cookie.
+        A concurrent request may have saved the session again, and only crdtcache undoes that (`django_log_outs`). If
+        the site went back to reading Redis, the user would be logged in again.
         """
         ours = self._both.ours
         for key in () if self._both.reads_redis else filter(is_session, keys):
             name = self._name(key, version)
-            if not ours.has(name) and ours.value_and_ttl(name)[0] is MISSING:  # `has` is also False in an outage
+            # `has` is also False while the replica is silent. So confirm the miss with a lookup that raises in that
+            # case.
+            if not ours.has(name) and ours.value_and_ttl(name)[0] is MISSING:
                 self._both.old.delete(key, version)
 
     def clear(self) -> Any:
@@ -198,7 +207,8 @@ class Bridge(BaseCache):
 
     def __getattr__(self, name: str) -> Any:
         """The further methods of django-redis. Those that crdtcache lacks, such as `client` and `sadd`, use Redis."""
-        if name == "_both":  # the constructor has not ended
+        # The constructor has not set `_both` yet. Reading it below would call this method again, endlessly.
+        if name == "_both":
             raise AttributeError(name)
         both, theirs = self._both, getattr(self._both.old, name)
         if name in ("keys", "iter_keys", "ttl", "pttl"):

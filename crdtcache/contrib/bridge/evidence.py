@@ -26,14 +26,19 @@ _KEPT_S: Final = 7 * 86_400
 
 @dataclass
 class _Unsent:
-    """The counts that Redis does not have yet. They have no lock, because a lost count hardly moves a ratio."""
+    """This process's statistics that are not yet added to the totals in Redis.
+
+    Threads update them without a lock, because a lost count hardly changes the reported ratios.
+    """
 
     counts: Counter[str] = field(default_factory=Counter)
     due_s: float = 0.0
-    logged: set[type] = field(default_factory=set)  # the classes of errors
+    # The exception classes that were logged already. Each is logged only once.
+    logged: set[type] = field(default_factory=set)
 
 
-_unsent: defaultdict[object, _Unsent] = defaultdict(_Unsent)  # by cache; Django has a backend in each thread and task
+# The unsent statistics of each cache. They are global, because Django makes a backend object for each thread and task.
+_unsent: defaultdict[object, _Unsent] = defaultdict(_Unsent)
 in_children(_unsent.clear)
 
 
@@ -110,8 +115,9 @@ class Evidence:
             return "absent" if theirs is MISSING else "missing"
         if theirs is MISSING:
             return "different"
-        # Either test is enough. Only the encodings match for a response, which loses attributes when it is stored. Only
-        # the objects match for sets and pickles, whose encodings may differ.
+        # The values count as equal if the objects or their encodings match. Responses need the second test, because
+        # they lose attributes when they are stored. Sets and pickles need the first, because equal ones may be encoded
+        # differently.
         is_equal = same(theirs, ours) or self._ours.encoded(name, theirs) == self._ours.encoded(name, ours)
         return "equal" if is_equal else "different"
 

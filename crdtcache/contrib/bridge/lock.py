@@ -38,7 +38,8 @@ class LockInBoth:
             try:
                 has_ours = self._ours.acquire(sleep, blocking, left(), token)
             finally:
-                has_redis = self._redis.owned()  # it may have expired during that wait
+                # The lock in Redis may have expired during the wait for the lock in crdtcache.
+                has_redis = self._redis.owned()
                 if has_redis and not has_ours:
                     self._redis.release()
             if not has_ours:

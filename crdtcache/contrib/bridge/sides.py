@@ -85,7 +85,7 @@ class RedisSide:
         return bool(self.client.eval(_REPLACE, 1, self.prefix + name, expected.data, new.data, ms))
 
     def database(self) -> tuple[object, ...]:
-        """A value that differs between two databases."""
+        """The host, port, socket path and number that identify this Redis database."""
         settings = self.client.get_connection_kwargs()
         return settings.get("host"), settings.get("port", 6379), settings.get("path"), int(settings.get("db") or 0)
 
@@ -116,7 +116,7 @@ class NodeSide:
         return self.adapter._get(self.prefix + name, MISSING)  # noqa: SLF001
 
     def value_and_ttl(self, name: str) -> tuple[Any, float | None]:
-        """The value or MISSING, and its seconds. Raises TimeoutError rather than take a silent replica for a miss."""
+        """The value or MISSING, and its remaining TTL in seconds. Raises TimeoutError if the replica is silent."""
         value = self.adapter._get_session(self.prefix + name, MISSING)  # noqa: SLF001
         try:
             return value, self.node.ttl(self.prefix + name)
@@ -130,7 +130,7 @@ class NodeSide:
             return assembly_of(self.node).forms.encoded(self.adapter._prepared(key, value), key=key)  # noqa: SLF001
 
     def begin_load(self, name: str) -> int:
-        """The time of a load that begins now."""
+        """Return the start time to pass to `end_load`, so that any change of the key in between beats the copy."""
         return assembly_of(self.node).loads.began(self.prefix + name)
 
     def end_load(self, name: str, value: Any, ttl: float | None, began: int) -> bool:

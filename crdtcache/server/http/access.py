@@ -83,13 +83,16 @@ def _refused(status: int, text: str, headers: dict[str, str] | None = None) -> R
 
 def _comes_from_another_site(method: str, headers: dict[str, str]) -> bool:
     site = headers.get("sec-fetch-site")
-    if site is not None:  # a page cannot forge this header
+    # Trust `Sec-Fetch-Site` if it is there, because the browser sets it and no page can forge it.
+    if site is not None:
         follows_link = method == "GET" and (headers.get("sec-fetch-mode"), headers.get("sec-fetch-dest")) == (
             "navigate",
             "document",
         )
         return site not in ("same-origin", "none") and not follows_link
-    origin = headers.get("origin")  # the fallback for old browsers, and for plain HTTP from other machines
+    # Otherwise compare `Origin` with `Host`. Old browsers send no `Sec-Fetch-Site`, and no browser sends it over plain
+    # HTTP to another machine.
+    origin = headers.get("origin")
     return origin is not None and origin.partition("://")[2] != headers.get("host")
 
 

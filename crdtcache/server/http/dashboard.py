@@ -24,14 +24,17 @@ from crdtcache.usage.host_table import host_table
 
 _EVERY_S: Final = 1.0  # the least time between two requests of one tab
 _APART_S: Final = 0.4  # the least time between two requests of any tabs
-# The longest that a tab is told to wait. Tabs take turns, and those that hold earlier turns may have been closed.
+# The longest that a browser tab is told to wait before its next request. Each tab is scheduled after all the others, so
+# without a limit it could wait very long behind tabs that have since been closed.
 _MOST_S: Final = 60.0
-_STALE_S: Final = 5.0  # the other workers' statistics are refreshed at least this often, even beyond `_SHARE`
+# The other workers are asked for their statistics at least this often, even if that takes more time than `_SHARE`
+# allows.
+_STALE_S: Final = 5.0
 _SHARE: Final = 0.02  # the share of time that may be spent on asking the other workers
 
 
 class Dashboard:
-    """The page of one node, and its numbers. `ask`: as in `app.web_app`."""
+    """Serves the dashboard's page and its live figures. `ask` sends the node a request, as its control socket would."""
 
     def __init__(self, ask: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
         self._ask = ask
@@ -45,7 +48,9 @@ class Dashboard:
             f"default-src 'none'; script-src {allowed}; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; "
             "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
         )
-        self._next_s = 0.0  # the latest turn given to a browser tab; the next tab's turn comes after it
+        # The time for which the latest browser tab was told to schedule its next request. The next tab gets a later
+        # time, which limits the rate of all tabs together.
+        self._next_s = 0.0
         self._workers = Workers({}, {})  # the last answers of the other workers
         self._round = 0  # counts the polls of the other workers, so the page can tell when their data is new
         self._ask_workers_s = 0.0  # when the other workers are next polled for their statistics

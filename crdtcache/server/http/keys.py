@@ -98,7 +98,7 @@ class KeyResource:
         return response
 
     async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
-        """Call `answer` under the lock. The event loop goes on while a follower asks for the key."""
+        """Call `answer` under the node's lock. A follower first fetches the key in a thread, to keep the loop free."""
         key = self._space.key(name.encode())
         if (remote := self._space.remote).lacks(key):
             await in_thread(partial(remote.ask_all, [key], patient=True))
@@ -161,7 +161,7 @@ def _said(status: int, text: str, headers: dict[str, str] | None = None) -> Resp
 
 
 def _unusable_body(fields: dict[str, str]) -> Response | None:
-    """The refusal of a PUT whose body is not the value itself (RFC 9110, sections 14.5 and 15.5.16)."""
+    """The error response for a PUT with a partial or compressed body, else None (RFC 9110, 14.5 and 15.5.16)."""
     if "content-range" in fields:
         return _said(400, "a PUT replaces the whole value: send it without Content-Range")
     if {coding.strip() for coding in fields.get("content-encoding", "").lower().split(",")} - {"", "identity"}:

@@ -60,7 +60,8 @@ class WebPort:
                 nursery.start_soon(self._port.watch, conditions)
                 while True:
                     if not self._port.sockets:
-                        with suppress(OSError):  # another worker still has it
+                        # Try to take the port over. That fails while another worker has it, and the loop tries again.
+                        with suppress(OSError):
                             self._port.bind()
                     if self._port.sockets:
                         try:

@@ -118,8 +118,8 @@ class Client(Recipient):
     def run(self, commands: list[list[bytes]], most: int, end_ns: int) -> int:
         """Run the first commands, and append the replies to `out`. Returns how many have run.
 
-        The caller holds the lock of the node. `most`: about how many parts the commands may have together.
-        `end_ns`: at most a few commands begin after this time of `time.perf_counter_ns`.
+        The caller holds the node's lock, so the work is limited. It stops after about `most` arguments in all commands
+        together, or a few commands after `time.perf_counter_ns` has passed `end_ns`.
         """
         out, known, now_ns = self.out, COMMANDS, time.perf_counter_ns
         count = 0
@@ -218,8 +218,9 @@ class Client(Recipient):
             self._reply(reply, before)
 
     def _reply(self, reply: bytes, before: int) -> None:
-        """Append `reply`, unless the client wants none. `before`: `mute` before the command."""
-        if not before or not self.mute:  # CLIENT REPLY ON has a reply
+        """Queue `reply`, unless CLIENT REPLY suppresses it. `before` is the value of `mute` before the command ran."""
+        # Reply if replies were on before the command, or if it was CLIENT REPLY ON and has just turned them on.
+        if not before or not self.mute:
             self.out.append(reply)
             if len(reply) > _LARGE:
                 self.pauses = True

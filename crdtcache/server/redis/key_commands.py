@@ -354,7 +354,7 @@ def object_idletime(client: Client, args: list[bytes]) -> bytes:
 
 @command("object|freq", 3, "readonly", (2, 2, 1), since="4.0.0")
 def object_freq(client: Client, args: list[bytes]) -> bytes:
-    """Not known here: the order of eviction is that of the last use."""
+    """Returns an error for an existing key, because this cache does not count how often a key is used."""
     if args[2] not in client.space:
         return client.null
     raise CommandError(

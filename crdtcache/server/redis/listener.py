@@ -113,7 +113,11 @@ class ClientSocket:
         return bool(data)
 
     def hold(self) -> None:
-        """Buffer the input of a client that reads no replies yet, or one that sends a long pipeline would deadlock."""
+        """Buffer a client's input, unparsed, while its socket accepts no more replies.
+
+        A client may send a whole pipeline before it reads any reply. If the port stopped reading too, each side would
+        wait for the other for ever.
+        """
         try:
             data = self.socket.recv(READ_BYTES)
         except _LATER:
@@ -308,7 +312,8 @@ class RedisPort:
             return
         sock.setblocking(False)
         if len(self._connections) >= self._server.most_clients:
-            # The oldest client without the password makes room, or strangers could keep all others out.
+            # At the limit, close the oldest client that has not given the password. Otherwise such connections could
+            # keep all real clients out.
             stranger = next((each for each in self._connections.values() if each.client.stranger), None)
             if stranger is not None:
                 self._close(stranger)
@@ -360,7 +365,8 @@ class RedisPort:
                 connection.waiting = []
         if server.wishes_changed:
             server.listen()
-        self._deliver()  # the others hear of a change before its writer has the reply
+        # Send notifications before replies, so that other clients are told of a change before its writer gets the OK.
+        self._deliver()
         self._served = {}
         for connection in served:
             self._busy.pop(connection, None)
@@ -385,7 +391,9 @@ class RedisPort:
                     connection.waiting = waiting[count:]
                 if most <= 0 or client.pauses or time.perf_counter_ns() > end_ns:
                     break
-                if space.heard:  # one client a turn, so that each event can be attributed to its writer
+                # With event listeners, serve only one client in each hold of the lock. The events are attributed to
+                # `server.writer`, which can name only one client.
+                if space.heard:
                     break
         finally:
             space.end()

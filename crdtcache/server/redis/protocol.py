@@ -68,9 +68,9 @@ LARGEST: Final = 1 << 27
 class Requests:
     r"""The commands of one client, in the order of their bytes.
 
-    `fault`: why the rest cannot be read, in the words of Redis; "" if there is no fault. `stranger`: whether the client
-    still has to give the password. Any of its commands may do that, so they are read one by one. `paused`: `feed(b"")`
-    reads the next one.
+    `fault` is Redis's error message if the input is malformed, and else "". `stranger` says that the client has not
+    given the password yet, so smaller limits apply. Any command may be the AUTH that lifts them, so the parser then
+    stops after each one and sets `paused`. `feed(b"")` continues with the next.
 
     >>> requests = Requests()
     >>> requests.feed(b"*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1")

@@ -56,7 +56,10 @@ def _digest(source: bytes) -> bytes:
 
 
 def _run(client: Client, source: bytes, digest: bytes, lists: list[list[bytes]], *, read_only: bool) -> bytes:
-    """The reply of a script with KEYS and ARGV in `lists`. Without them it is only compiled, and returns its digest."""
+    """Run a script, keep it for EVALSHA, and return its reply.
+
+    `lists` has its KEYS and ARGV. If `lists` is empty, the script is only compiled, and the reply is its digest.
+    """
     code = source
     if shebang := _SHEBANG.match(source):
         code, read_only = source[shebang.end() :], read_only or b"no-writes" in (shebang[1] or b"").split(b",")

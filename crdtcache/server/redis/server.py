@@ -32,9 +32,10 @@ _C = TypeVar("_C", bound=Recipient)
 class RedisServer(Generic[_C]):
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
-    `is_bootstrapping`: whether the node still lacks entries. A counter would begin anew then, and a session be missing.
-    `subscribe` returns a subscription to changes of keys. `wake` lets the thread of the network call `deliver` soon. It
-    may be called in any thread. `change` calls a function of the clocks under the lock of the node.
+    `is_bootstrapping` tells whether the node still lacks entries. Clients must wait then, or they would restart
+    counters and miss sessions. `subscribe` returns a subscription to changes of keys. `wake`, which any thread may
+    call, makes the network thread call `deliver` soon. `change(f)` calls `f` with the current time under the node's
+    lock.
     """
 
     def __init__(
@@ -56,7 +57,8 @@ class RedisServer(Generic[_C]):
         self.readers = TrackedKeys(self.clients)
         self.scripts = Scripts()
         self.lua = LuaRunner()
-        self.elections: dict[Key, trio.Event] = {}  # by key, each SET NX that waits for the region
+        # For each key whose SET NX still waits for the region's confirmation, an event that is set when it is decided.
+        self.elections: dict[Key, trio.Event] = {}
         self.subscribers: dict[Recipient, None] = {}
         self.writer: Recipient | None = None  # the client that is served now
         self.began_s = time.monotonic()
@@ -120,7 +122,7 @@ class RedisServer(Generic[_C]):
     # ---- changes of keys ------------------------------------------------------------------------------------------
 
     def listen(self) -> None:
-        """Subscribe to the changes of keys if a client wants to hear of them. Otherwise writes are faster.
+        """Subscribe to the node's changes while any client wants them, and else unsubscribe, to keep writes fast.
 
         The lock of the node must not be held.
         """
@@ -152,7 +154,7 @@ class RedisServer(Generic[_C]):
         self._wake()
 
     def deliver(self) -> None:
-        """Notify the clients of the changes until now. After a while, the rest is left to the next call."""
+        """Notify the clients of the queued changes. After `_TURN_NS` it stops, and schedules another call."""
         end_ns = time.perf_counter_ns() + _TURN_NS
         while self._events:
             if time.perf_counter_ns() > end_ns:
@@ -170,7 +172,7 @@ class RedisServer(Generic[_C]):
         self.readers.broadcast()
 
     def cleared(self) -> None:
-        """A client has flushed a database. Those that track keys hear of it after the reply, as in Redis."""
+        """After a flush, schedule an invalidation for all tracking clients. As in Redis, it follows the reply."""
         self.readers.forget_keys()
         self._all_changed = True
         self._wake()

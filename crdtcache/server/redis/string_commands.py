@@ -117,9 +117,10 @@ def set_(client: Client, args: list[bytes]) -> bytes:
 
 
 def _put_missing(client: Client, args: list[bytes], expires: int | None, won: bytes, lost: bytes | None) -> bytes:
-    """Store the value `args[2]` for a key that is missing here, and confirm it with the region if the port does so.
+    """Store the value of a SET NX whose key is missing here, as a confirmed write if the port is set up for that.
 
-    `won` and `lost` are the replies. Without `lost`, a loser runs the command again, and so reads the winner's value.
+    The reply is `won`, or `lost` if another writer gets the key. If `lost` is None, the command is run again instead,
+    and so finds the winner's value.
     """
     space = client.space
     if not space.confirms or client.atomic or (expires is not None and expires <= space.now_ms):
@@ -143,7 +144,7 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
 
 
 def _waits_for_election(client: Client, args: list[bytes]) -> bool:
-    """Whether another client's SET NX of this key is not confirmed yet. Then `args` run again after its reply.
+    """Postpone the command `args` while another client's SET NX of its key awaits confirmation. True if postponed.
 
     As with Redis, the winner gets its reply first. The locks of aiocache need that: a loser waits on an event that the
     winner creates in the same process.
@@ -156,7 +157,8 @@ def _waits_for_election(client: Client, args: list[bytes]) -> bool:
     async def again() -> list[bytes]:
         with trio.move_on_after(_ELECTION_S):
             await decided.wait()
-        # Remove a stale entry: if the port failed before the other SET NX began to wait, nothing else would.
+        # The other SET NX normally removes its entry from `elections`. If the port failed before that command's task
+        # began, the entry would block the key for ever, so remove it here.
         if elections.get(key) is decided:
             del elections[key]
         return args

@@ -75,7 +75,8 @@ class TrackedKeys:
     def __init__(self, clients: Mapping[int, Recipient]) -> None:
         self._clients = clients
         self.everyone: dict[Recipient, None] = {}  # all clients that have turned tracking on
-        # The readers of each key, by the key's name in events. Each has the name under which it read the key.
+        # For each key, the clients that have read it and must be told when it changes. A long key is listed under its
+        # shortened name, as in events, so each client is stored with the full name that it used.
         self._of: dict[bytes, dict[Recipient, bytes]] = {}
         # The changed keys that `broadcast` has yet to send, by client and prefix.
         self._batches: dict[tuple[Recipient, bytes], dict[bytes, None]] = {}

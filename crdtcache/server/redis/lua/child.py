@@ -63,7 +63,8 @@ class _Child:
             except MemoryError:
                 reply = _NO_MEMORY
             if reply is _NO_MEMORY or self._lua.get_memory_used() > MEMORY_BYTES // 8:
-                self._lua.gccollect()  # Lua 5.1 does not collect when an allocation fails
+                # Free the garbage for the next script. At its memory limit, Lua 5.1 fails without collecting first.
+                self._lua.gccollect()
 
     def _exchange(self, message: object) -> Any:
         """Send one message, and return the next one of the node."""
