@@ -36,12 +36,14 @@ if TYPE_CHECKING:  # imported only for annotations, because these modules would 
     from crdtcache.network.link import Traffic
 
 
-# a writer sends by itself if the last send is at least this long ago; otherwise the loop sends
+# A thread that writes sends the write itself if the last such send is at least this long ago. Otherwise it leaves the
+# write to the connection loop, so that a burst of writes shares frames.
 _BATCH_NS: Final = 1_000_000
 _BURST_S: Final = 0.005  # the loop's interval while lookups read the socket themselves
 _REVIEW_S: Final = 0.1  # the interval at which the conditions of `status()` are updated
 _POLL_S: Final = 0.25  # the loop's longest sleep while its upstream is missing, late or not ready
-_IDLE_S: Final = 1.0  # its longest sleep otherwise, because `tick` must run that often
+# The loop's longest sleep while the upstream is healthy. The `tick` callback must run at least this often.
+_IDLE_S: Final = 1.0
 _PATIENCE_S: Final = 0.8  # how long `close` waits for a silent upstream
 
 _log = logging.getLogger("crdtcache")
@@ -80,7 +82,8 @@ class FollowerDriver:
         self._wakeup: tuple[socket.socket, socket.socket] | None = None
         self._started, self._ended = threading.Event(), threading.Event()
         self._active = self._stopping = self._forked = False
-        self._is_troubled = True  # whether the last review found no valid lease
+        # Whether the lease was invalid at the last check. The loop then wakes more often, to keep `status()` current.
+        self._is_troubled = True
         self._sent_ns = self._lost_writes = 0
         self._pid = os.getpid()
         self._review_s = self._connected_s = now()
@@ -169,7 +172,9 @@ class FollowerDriver:
             self._release()
             raise RuntimeError(str(error)) from error
         try:
-            if self.clients is None:  # with client ports, trio closes the follower, after those ports
+            # If the node has Redis or HTTP ports, trio closes them at exit and the follower after them. Otherwise the
+            # follower needs its own exit hook to deliver its last writes.
+            if self.clients is None:
                 at_exit(self._at_exit)
             if timeout is not None:
                 self._started.wait(min(timeout, self._source.start_s))
@@ -207,9 +212,10 @@ class FollowerDriver:
         self._source.await_departure(reply, end_s - now())
 
     def deliver(self, seconds: float) -> object:
-        """Wait until the upstream has applied all writes, or this node takes over. Without an upstream it waits less.
+        """Before closing, wait up to `seconds` until the upstream has applied all writes.
 
-        Returns the upstream's reply, which says whether it leaves together with this follower; None without one.
+        The wait ends early if this node becomes a replica, or has had no upstream for `_PATIENCE_S`. Returns the
+        upstream's reply, which says whether it leaves together with this follower; None without a reply.
         """
         connection, end_s = self._connection, now() + seconds
         call = self._source.farewell(seconds) if self._active else None
@@ -222,7 +228,8 @@ class FollowerDriver:
 
     def stop(self) -> None:
         """End the connection loop at once. The node keeps its cached entries, and warns of unsent writes."""
-        # Under the lock, or the loop could see the flag and detach first, which drops the entries.
+        # Set `_stopping` and close under one lock. Otherwise the loop could see the flag and end the connection first,
+        # which would drop the cached entries.
         with self._connection.lock if self._active else nullcontext():
             self._stopping = True
             unsent = self._active and self._connection.close()
@@ -238,7 +245,10 @@ class FollowerDriver:
             despite_signals(self.close, self._ended, _PATIENCE_S)
 
     def abandon(self) -> None:
-        """Close the sockets of a run that continues in the parent of a fork, or that trio has given up."""
+        """Close the sockets without waiting for the upstream.
+
+        This is for the child of a fork, whose parent keeps the connection, and for a run that trio has given up.
+        """
         if self._pid != os.getpid():
             self._forked, self._active = True, False
         self.stop()
@@ -294,7 +304,9 @@ class FollowerDriver:
         connection, source = self._connection, self._source
         self.asleep = True
         connection.exchange()
-        connection.attachment.has_news = False  # the rest of this step acts on it
+        # The rest of this step handles whatever the upstream has announced, so other threads need not wake the loop for
+        # it.
+        connection.attachment.has_news = False
         if (found := source.poll()) is not None:
             connection.attach(found)
         if self._channel is not connection.channel or found is not None:

@@ -33,7 +33,9 @@ class HostLock:
         self._file = -1
         self._holder = ""
         self.crashed_holder = ""  # the name of the previous holder, if it ended without `release`
-        self.fork_lock = threading.Lock()  # held while files are opened, and while this process forks
+        # Held while the lock file is opened or closed, and during a fork. So a child never inherits an unknown
+        # descriptor, which would keep the host lock taken.
+        self.fork_lock = threading.Lock()
 
     @property
     def socket(self) -> Path:
@@ -136,7 +138,10 @@ class HostLock:
             return False
 
     def release(self) -> None:
-        """Release the host lock, so that another process can become the replica. The empty file shows a clean exit."""
+        """Release the host lock, so that another process can become the replica.
+
+        The holder's name is erased from the file first, which tells the next holder that this one did not crash.
+        """
         with self.fork_lock:
             if self._file >= 0:
                 with contextlib.suppress(OSError):

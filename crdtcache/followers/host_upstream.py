@@ -63,7 +63,7 @@ class Source:
         return bool(self.failure) or self._connection.is_current()
 
     def farewell(self, seconds: float) -> Call | None:
-        """Begin the last call of a closing node, whose reply it waits for. None if it need not wait."""
+        """Begin the call whose reply tells a closing node that its writes are applied. None if they already are."""
         connection = self._connection
         return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
 
@@ -82,7 +82,10 @@ class HostSource(Source):
         self._lock, self._pause_s = lock, FIRST_PAUSE_S
 
     def poll(self) -> FramedSocket | None:
-        """Compete for the lock while the host has no replica that stays, and connect to the one that has it."""
+        """Connect to the host's replica if there is no connection, and return the new socket.
+
+        While that replica is missing or about to leave, first try to take the host lock, in order to replace it.
+        """
         attachment, at_s = self._connection.attachment, now()
         connected = self._connection.channel is not None
         if connected and attachment.welcomed:

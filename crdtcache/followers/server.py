@@ -31,8 +31,8 @@ from crdtcache.process.socket_folder import RECHECK_S, listen_at
 
 _TICK_S: Final = 0.1
 _IDLE_S: Final = 0.5  # the longest sleep of a ready replica's server; any frame or change wakes it earlier
-# After a pause, followers get no answer until the replica has caught up, but at most for this long. Workers kill a
-# replica process that stays silent.
+# After its process was stalled, the replica answers no follower until it has caught up with its peers, but at most for
+# this long. The limit is needed because workers kill a replica process that stays silent.
 _CATCH_UP_S: Final = 5.0
 # While a follower or a member waits, the thread polls at a quarter of the time waited so far, within these bounds.
 _BUSY_S: Final = (0.001, 0.02)
@@ -50,7 +50,7 @@ class Host(Protocol):
         """Whether the process was stalled, and the replica has not caught up yet."""
 
     def update_listening(self) -> None:
-        """Called under the lock if `Upstream.listening` may have changed."""
+        """Turn change events on or off, as a follower may have subscribed or left. Called under the lock."""
 
     def changed(self, wake: Callable[[], None] | None) -> None:
         """Send the followers' writes and requests on to the other members.
@@ -75,7 +75,8 @@ class Server:
         self._binding = threading.RLock()
         self._awake = self._closing = False
         self._active_s = self._tick_s = self._check_s = 0.0
-        self._paused_s = inf  # when this thread noticed the pause after which the replica is still behind
+        # When this thread noticed that the process had been stalled; infinite once the replica has caught up.
+        self._paused_s = inf
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._end = socket.socketpair()
         self._end.setblocking(False)
@@ -163,9 +164,10 @@ class Server:
             self.abandon()
 
     def _sits_out_pause(self) -> bool:
-        """Sleep briefly if the replica has yet to catch up after a pause. Returns whether it did.
+        """Sleep briefly instead of serving, if the replica is still catching up after a stall. True if it slept.
 
-        Followers that were frozen with it have lost their leases. An answer would renew those, for stale entries.
+        Followers that were frozen with it have lost their leases. An answer would renew the leases, and the followers
+        would then serve the replica's outdated entries.
         """
         if not self._host.is_paused():
             self._paused_s = inf
@@ -278,7 +280,9 @@ class Server:
     def _drop(self, number: int, reading: Reading, reason: str) -> None:
         _log.debug("a follower has gone: %s", reason)
         channel = self._channels.pop(number)
-        self._selector.unregister(channel.socket)  # first, because a forked child may hold a copy of the socket
+        # Unregister before closing. If a forked child holds a copy of the socket, closing alone would leave it in the
+        # kernel's poll set.
+        self._selector.unregister(channel.socket)
         channel.end()
         channel.socket.close()
         self.upstream.lost(number, reading)

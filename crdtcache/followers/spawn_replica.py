@@ -45,11 +45,13 @@ from crdtcache.process.wait import wait_until
 LOCK_FILE: Final = 3
 """The descriptor of the host lock in the replica. Descriptor 0 is a socket to its starter."""
 
-_OF_WORKERS: Final = {  # the arguments that do not concern the replica
+# The arguments of `Node` that concern only the workers, and are not passed to the replica process.
+_OF_WORKERS: Final = {
     *("name", "one_copy_per_host", "follow", "loader", "stale_ttl", "negative_ttl", "sweep_interval"),
     *("codec", "pickle_key", "thread", "switch_interval", "clock"),
 }
-# The child opens its session itself: a Python built for an old glibc, as conda's is, refuses `setsid=` in posix_spawn.
+# The start-up code of the replica process. It calls `setsid` itself, because a Python built for an old glibc, as
+# conda's is, refuses `setsid=` in posix_spawn.
 _BOOT: Final = """\
 import os, sys
 os.setsid()
@@ -92,7 +94,9 @@ class ProcessSource(HostSource):
         self._retry_s = self._retry_pause_s = 0.0
         self._polled_s, self._silent_s = now(), 0.0
         self._bound: int | None = None
-        self._asked = 0  # the replica's latest request to call `peers=` that this worker has answered
+        # The replica process cannot call a function given as `peers=`, so it asks a worker to. This is the number of
+        # the last such request, so that each is answered once.
+        self._asked = 0
 
     @property
     def is_starting(self) -> bool:
@@ -181,12 +185,15 @@ class ProcessSource(HostSource):
             return
         self._silent_s = 0.0
         found = _NAME.fullmatch(connection.attachment.upstream_name or self._lock.holder())
-        if found is None:  # the replica is a process of the application, or `crdtcache serve`
+        # Only a replica that a worker has spawned may be killed. This one is a process of the application, or
+        # `crdtcache serve`.
+        if found is None:
             return
         pid, command = int(found["pid"]), command_line(int(found["pid"]))
         connected = connection.channel is not None and connection.is_silent()
-        # Kill it only if it is connected or stopped, since otherwise it may be reading a large disk. Check its command
-        # line too: in another PID namespace, the pid means another process.
+        # Kill the replica only if it is connected and silent, or stopped by a signal. One that accepts no connection
+        # yet may be reading a large disk. Check its command line too: in another PID namespace, the pid means another
+        # process.
         if (connected or is_stopped(pid)) and (command is None or found["mark"].encode() in command):
             _log.warning("%s has not answered for %g s, so it is replaced", found[0], _HUNG_LEASES * lease_s)
             with suppress(OSError):
@@ -201,7 +208,9 @@ class ProcessSource(HostSource):
         needed = connection.channel is not None or self.is_starting or connection.follower.queue.waiting
         if not needed:
             return None
-        connection.call("allow", (seconds,), seconds)  # the time limit goes apart: "leave" of 0.4.0 takes none
+        # Tell the replica how long it may take. This is a separate call, because in release 0.4.0 "leave" accepts no
+        # argument.
+        connection.call("allow", (seconds,), seconds)
         return connection.call("leave", (), seconds)
 
     def await_departure(self, reply: object, seconds: float) -> None:
@@ -326,7 +335,9 @@ def _spawn(lock: HostLock, mark: str, order: dict[str, Any]) -> socket.socket:
         paths.insert(0, package)
     with suppress(OSError):  # if the replica has already died, `_hear` finds the socket closed
         ours.sendall(json.dumps({**order, "sys.path": paths}).encode() + b"\n")
-    with suppress(ChildProcessError):  # the application reaps all children, or ignores SIGCHLD
+    # Reap the intermediate process, which exits after forking the replica. It is already gone if the application reaps
+    # all children, or ignores SIGCHLD.
+    with suppress(ChildProcessError):
         os.waitpid(pid, 0)
     ours.setblocking(False)
     return ours

@@ -33,7 +33,9 @@ from crdtcache.process.platforms import now
 T = TypeVar("T")
 
 _AT_ONCE: Final = 4  # replicas that are dialled together; the one that answers first has the shortest round trip
-_HEAD_START_S: Final = 0.25  # how long the other handshakes wait for that of the first replica to connect
+# Of the replicas that are dialled together, the first to accept gets this long for its handshake before the others
+# begin theirs.
+_HEAD_START_S: Final = 0.25
 _RESOLVE_S: Final = 5.0  # the time limit for all name lookups of one search
 _IMPROVE_S: Final = (1.0, 60.0)  # the first and the longest time between two searches for a nearer replica
 _RETIRING_S: Final = 0.25  # the pause between two searches while the upstream is about to leave
@@ -43,8 +45,9 @@ _NOT_READY: Final = "is not ready"
 class PeerSource(Source):
     """Finds a follower's upstream among `settings.peers` and the members that they name. Raises `ConfigError`.
 
-    The nearest one is in the same zone, else in the same region. Among equals the round trip decides. `larger`: F9,
-    the address to try first. The node then follows only a replica with more than twice its memory.
+    It prefers a replica in the same zone, then one in the same region. Among equals the round trip decides. F9:
+    `larger` is given if the node has given up its replica for want of memory, and is the address to try first. The node
+    then follows only a replica with more than twice its memory.
     """
 
     def __init__(
@@ -63,7 +66,8 @@ class PeerSource(Source):
         self._search: _Search | None = None
         self._address = ""  # the address of the last upstream
         self._pause_s, self._improve_s = FIRST_PAUSE_S, _IMPROVE_S[0]
-        self._next_s = self._searched_s = 0.0  # when it may dial again without an upstream; when the last search ended
+        # The earliest time for the next search while there is no upstream, and the time when the last search ended.
+        self._next_s = self._searched_s = 0.0
         self._patience = 1  # the factor of the timeouts; it grows while no replica answers
 
     def _hello(self) -> Hello:
@@ -160,7 +164,7 @@ class PeerSource(Source):
         return [rng.sample(group, len(group)) for group in groups[: distances[0] if nearer and peers else None]]
 
     def _resolve(self, failures: dict[str, str]) -> set[str]:
-        """The "ip:port" of all seeds. A seed without an answer this time keeps its last one."""
+        """Resolve all seeds to "ip:port". If the lookup of a name fails, its previous addresses are used."""
         ask = self._settings.peers
         if callable(ask):
             self._seeds = _answers({"peers()": lambda: parse_peers(ask())}, failures).get("peers()", self._seeds)
@@ -172,7 +176,7 @@ class PeerSource(Source):
         return {address for addresses in self._resolved.values() for address in addresses}
 
     def _try(self, search: _Search, groups: Iterable[Sequence[str]], *, ready: bool) -> None:
-        """Dial group after group, until a replica fits. `ready`: only one that has all entries does."""
+        """Dial the addresses group by group, until a replica can be followed. With `ready`, it must be a ready one."""
         tried: set[str] = set()
         for group in groups if not search.is_over else ():
             fresh = [address for address in dict.fromkeys(group) if address not in tried]
@@ -207,8 +211,8 @@ class PeerSource(Source):
             connection.settimeout(self._patience * tuning.dial_timeout_ms / 1_000)
             connection.connect(target)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            # The kernel accepts connections even for a stalled process. So the first one to connect gets only a short
-            # head start.
+            # Let the replica that connected first do its handshake alone, but wait only briefly for it: the kernel
+            # accepts connections even for a stalled process.
             first = search.handshaking.acquire(timeout=_HEAD_START_S)
             try:
                 stream: Any = _BlockingStream(connection, self._patience * tuning.silent_ms / 1_000)
@@ -320,7 +324,10 @@ def _look_up(seed: Address) -> list[str]:
 
 
 def _answers(questions: dict[str, Callable[[], T]], failures: dict[str, str]) -> dict[str, T]:
-    """The results of calls that may hang, by name. A call that fails or is late gets an entry in `failures`."""
+    """Run functions that may hang, such as DNS lookups, in parallel threads, and return their results by name.
+
+    A function that fails, or takes longer than `_RESOLVE_S`, gets an entry in `failures` instead.
+    """
     results: dict[str, T] = {}
     errors: dict[str, str] = {}
 

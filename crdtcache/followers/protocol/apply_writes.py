@@ -23,13 +23,15 @@ _SAFE_NS: Final = 10_000_000_000
 class WriteApplier:
     """Applies the writes of followers.
 
-    `stranded` has those that are stored but not logged, because earlier ones are missing, each with its time of
-    arrival.
+    `stranded` has the writes that are stored here but cannot be sent to peers yet, because earlier writes of their
+    origin are missing. Each comes with its follower and its time of arrival.
     """
 
     def __init__(self, replica: Replica, tracker: KeyTracker) -> None:
         self.stranded: deque[tuple[Record, FollowerState, int]] = deque()
-        self.withdrawn: list[tuple[Key, Version, int]] = []  # the adds to revert, each with its time of arrival
+        # The `add` calls whose entries are to be deleted, because their callers never learned that they succeeded. Each
+        # has its key, its version, and the time at which the follower asked for that.
+        self.withdrawn: list[tuple[Key, Version, int]] = []
         self._replica, self._relay, self._tracker = replica, replica.relay, tracker
 
     def view(self, follower: FollowerState, reading: Reading, key: Key) -> Entry:
@@ -58,7 +60,9 @@ class WriteApplier:
         else:
             self._touch(follower, request, reading)
         replica.take_events()
-        self._tracker.writing = None  # a call in the same frame may change this key, as a confirmed add does
+        # From here on, changes of this key must be sent to this follower again. A later call in the same frame, such as
+        # a confirmed `add`, may change it.
+        self._tracker.writing = None
         follower.applied += 1
         if follower.applied == follower.backlog:
             follower.backlog_touches.clear()
@@ -108,7 +112,10 @@ class WriteApplier:
         return any(writer is follower for _, writer, _ in self.stranded)
 
     def rescue(self, reading: Reading, *, ready: bool) -> None:
-        """N4: spread stranded writes once the writes before them are here, or will not come any more."""
+        """N4: send to peers the followers' writes that were waiting for earlier writes of their origins.
+
+        A write is released when the earlier ones have arrived, or are no longer expected.
+        """
         for _ in range(len(self.stranded)):
             record, follower, since_ns = self.stranded[0]
             if self._relay.is_contiguous(record):
@@ -123,9 +130,10 @@ class WriteApplier:
         self._replica.relay.finish(reading)
 
     def revert(self, reading: Reading) -> None:
-        """Delete the entries of the `withdrawn` adds. Call it once the replica has bootstrapped.
+        """Delete the entries of `add` calls that followers have withdrawn. Call it once the replica has bootstrapped.
 
-        An add that has lost to another one deletes nothing. One that is not here may still come from a peer.
+        Nothing is deleted if the key has another version. If the added version has not arrived yet, a peer may still
+        send it, so the request is kept for up to `_SAFE_NS`.
         """
         operations, withdrawn, self.withdrawn = self._replica.operations, self.withdrawn, []
         for key, version, since_ns in withdrawn:
@@ -139,7 +147,7 @@ class WriteApplier:
     def note_safe(self, follower: FollowerState, now_ns: int) -> None:
         """N4: mark a follower's writes as safe once a second replica has them, or after `_SAFE_NS`.
 
-        It then drops them.
+        The follower then removes them from its queue, where it has kept them in case this replica dies.
         """
         while follower.unsafe and not (self.stranded and self.is_stranded(follower)):
             applied, versions, at_ns = follower.unsafe[0]

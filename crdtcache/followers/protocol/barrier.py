@@ -23,8 +23,9 @@ from crdtcache.followers.protocol.served_followers import FollowerState
 class Barrier(NamedTuple):
     """A point in time that all followers must catch up with.
 
-    It is passed when each follower has acknowledged its report in `reports`, and either the wall clock is beyond
-    `wall_ms` or monotonic time has reached `at_ns`.
+    It is passed when each follower has acknowledged the update whose number is in `reports`, and a follower's next
+    write would get a later stamp. The latter holds once the wall clock is beyond `wall_ms`, or monotonic time has
+    reached `at_ns`.
     """
 
     reports: dict[FollowerState, int]
@@ -46,7 +47,10 @@ class Barriers:
         self._confirming: deque[tuple[Barrier, list[Owed]]] = deque()
 
     def expect(self, followers: Iterable[Identity], reading: Reading) -> None:
-        """The former replica of this host had these followers. Each may show its entries until its lease is over."""
+        """Include the followers of this host's former replica in all waits, until they attach or their leases end.
+
+        Until then, they may still serve entries that they cached from that replica.
+        """
         self._expected = {follower.number: follower for follower in followers}
         self._expected_ns = reading.mono_ns + self._replica.tuning.silent_ms * MS if self._expected else 0
         self.changed()
@@ -61,15 +65,21 @@ class Barriers:
         return reading.mono_ns < self._expected_ns and (behind or bool(self._expected))
 
     def changed(self) -> None:
-        """Call it when followers come or go. Members wait for this replica's confirmations only while it has any."""
+        """Tell the peers whether this replica has followers. Call it when followers come or go.
+
+        While it has any, a waiting writer needs its explicit ack, which says that the followers show the write too.
+        """
         self._replica.acks.set_followed(followed=bool(self._followers or self._expected))
 
     def is_ahead(self, reading: Reading) -> bool:
-        """Whether the replica has accepted a stamp that a follower's wall clock does not reach within a millisecond."""
+        """Whether the replica's latest stamp is ahead of the wall clock.
+
+        Followers must then be sent that stamp. Otherwise their next writes would get lower stamps, and could lose.
+        """
         return stamp_ms(self._replica.report.last_stamp) > reading.wall_ms
 
     def begin(self, reading: Reading, but: FollowerState | None = None) -> Barrier:
-        """A barrier for the entries as they are now.
+        """Start to wait until all followers show the current entries, and request acks from those that may not.
 
         The follower `but` is not awaited, because it gets the changes before the reply to its call.
         """
@@ -86,7 +96,7 @@ class Barriers:
         return Barrier(reports, stamp_ms(clock) if others and not ahead else 0, reading.mono_ns + MS)
 
     def has_aged(self, barrier: Barrier, reading: Reading) -> bool:
-        """Whether each stamp that a follower makes from now on is beyond `barrier`."""
+        """Whether enough time has passed that a follower's next write is stamped after all writes before `barrier`."""
         return reading.wall_ms > barrier.wall_ms or reading.mono_ns >= barrier.at_ns
 
     def lagging(self, barrier: Barrier, reading: Reading) -> list[Identity]:
@@ -95,7 +105,7 @@ class Barriers:
         return self._with_expected([follower for follower in behind if follower.link in self._followers], reading)
 
     def silent(self, reading: Reading) -> list[Identity]:
-        """The followers that have not acknowledged the last report that asked for it."""
+        """The followers that owe a requested ack, and those of the former replica that have yet to attach here."""
         return self._with_expected(
             [each for each in self._followers.values() if each.acknowledged < each.asked], reading
         )
@@ -114,7 +124,8 @@ class Barriers:
         if self._expected and reading.mono_ns >= self._expected_ns:
             self._expected.clear()
             self.changed()
-        # Begin a barrier only for writes whose large values have arrived. The others stay owed.
+        # Start to wait for the followers only if the writes to acknowledge are here with their large values. The other
+        # acks stay in `acks.owed` for a later call.
         if owed := [each for each in acks.owed.values() if self._replica.report.has_seen((each.upto, each.origin))]:
             for each in owed:
                 del acks.owed[each.origin]

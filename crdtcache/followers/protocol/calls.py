@@ -17,7 +17,8 @@ T_co = TypeVar("T_co", covariant=True)
 ASK_NS: Final = 30_000 * MS
 """The longest time for which a caller waits for an entry or a value."""
 
-_UNDO_NS: Final = 60_000 * MS  # how long a late reply to an `add` is still expected
+# How long an `add` stays open after its caller has given up, so that a late success can still be reverted.
+_UNDO_NS: Final = 60_000 * MS
 
 
 @dataclass(slots=True, eq=False)
@@ -81,7 +82,7 @@ class Calls:
     def expect(self, reading: Reading) -> None:
         """Start timing the upstream's silence, because a request needs an immediate answer.
 
-        A long one shows a stall.
+        If the silence lasts too long, the upstream counts as stalled, and lookups stop waiting for it.
         """
         self.since_ns = min(self.since_ns, reading.mono_ns)
 
@@ -96,9 +97,10 @@ class Calls:
         return requests
 
     def end(self, number: int, result: object = None, error: str = "") -> Call | None:
-        """Give a call its reply. Returns it, unless it has ended before.
+        """Finish the call `number` with a result or an error, and return it; None if it is no longer open.
 
-        A call is reverted if it may have succeeded without its caller knowing: a lock would have no holder.
+        If the call may have succeeded without its caller knowing, the call that reverts it is queued. Otherwise a lock
+        could stay taken although no caller believes that it holds it.
         """
         call = self.open.pop(number, None)
         if call is not None:
@@ -121,12 +123,18 @@ class Calls:
             self.end(call.number)
 
     def limit(self, most: int) -> None:
-        """Let no call wait for more than `most` writes, because the queue has dropped some."""
+        """Lower to `most` the number of writes that must be sent before each unsent call.
+
+        The write queue has dropped some writes, so a call would otherwise wait for a count that may never be reached.
+        """
         for call in self.unsent:
             call.after = min(call.after, most)
 
     def rewind(self, after: int) -> None:
-        """Queue the open calls again for the next connection, behind `after` writes. Sent `once` calls end instead."""
+        """Queue the open calls again for the next connection, to be sent after its first `after` writes.
+
+        A call with side effects (`once`) that was already sent ends without a reply, so that it cannot run twice.
+        """
         for call in list(self.open.values()):
             if call.once and call.sent:
                 self.end(call.number)
@@ -154,7 +162,7 @@ class Wait(Protocol[T_co]):
 
 
 def cancel(wait: Wait[Any]) -> None:
-    """End a wait whose caller will not get the result. A wait that must clean up then has a method `cancel`."""
+    """Tell `wait` that its caller will not take the result, by calling its `cancel` method if it has one."""
     getattr(wait, "cancel", lambda: None)()
 
 

@@ -15,8 +15,8 @@ from typing import Final
 from crdtcache.core.spread.topology import GROUPS, group_of
 
 _START_BITS: Final = 36
-# The greatest distance between a lent origin and its lender. An unrelated origin is mistaken for a lent one about once
-# in 60 million.
+# A replica gives its followers origins that differ from its own by less than this. An unrelated origin falls into that
+# range, and is mistaken for one of them, about once in 60 million.
 _NEAR: Final = 2 * GROUPS << _START_BITS
 
 
@@ -27,12 +27,18 @@ class LentOrigins:
         self._number = rng.getrandbits(_START_BITS)
 
     def new(self, lender: int) -> int:
-        """An unused origin in the group of `lender`, so its writes take the routes that the lender has links for."""
+        """An unused origin for a follower of the replica whose origin is `lender`.
+
+        It is in the same routing group as `lender`, so its writes take routes for which that replica has links.
+        """
         self._number += 1
         distance = self._number * GROUPS
         return lender - distance if lender >> 63 else lender + distance
 
 
 def is_lent_by(origin: int, lender: int) -> bool:
-    """Whether the replica `lender` has lent `origin`. Releases up to 0.4 lend origins that do not show this."""
+    """Whether the replica `lender` has given `origin` to a follower, judged by how close the two numbers are.
+
+    The origins that releases up to 0.4 give out cannot be recognized in this way.
+    """
     return 0 < abs(origin - lender) < _NEAR and group_of(origin) == group_of(lender)

@@ -36,7 +36,9 @@ USED: Final = 6  # keys that the follower has read lately, so that the upstream 
 CALL: Final = 7  # a remote call: its number, its name, the most ms to wait, its arguments
 LISTEN: Final = 8  # whether the follower wants all changes as events
 LEAVE: Final = 9  # the follower writes no more, so its origin can be lent to another one
-SUCCEED: Final = 10  # answers RETIRE: the follower becomes a replica if it finds no other, and then bootstraps
+# Answers RETIRE: this follower will become a replica if it finds no other upstream. The leaving upstream then waits, so
+# that it can hand its entries over.
+SUCCEED: Final = 10
 
 # The codes of an upstream's notices, each with its fields or its meaning.
 WELCOME: Final = 0  # answers ATTACH: a lent origin, its last stamp, the largest value in bytes, the region (H1)

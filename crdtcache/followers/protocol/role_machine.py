@@ -46,7 +46,8 @@ class RoleMachine:
         self.role = role
         #: F9: the address of the member that the node follows for want of memory; None if it does not.
         self.larger: str | None = None
-        #: F9: as a follower, the node sends its writes after this stamp again.
+        #: F9: the stamp up to which a peer had this replica's writes when it began to become a follower. The later
+        #: writes are sent again, to its upstream.
         self.confirmed = NEVER
         self._may_demote = may_demote
         self._settle_ns = _SETTLE_LEASES * tuning.silent_ms * MS
@@ -102,9 +103,10 @@ class _Phase(Enum):
 
 
 class Retirement:
-    """A replica leaves its followers.
+    """The steps by which a closing replica hands its followers over to another replica.
 
-    They stay until their next replica has bootstrapped, so none of their lookups misses.
+    It waits for a successor, lets that one bootstrap, and then tells the followers to hang up. It serves them until
+    then, so none of their lookups misses.
 
     Each phase gets a share of `budget_ns`, and the rest is for the handover to the other members.
     """

@@ -25,7 +25,11 @@ class Pending(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """The first `applied` writes of a follower are safe when a peer has `versions`. They were applied at `at_ns`."""
+    """A follower's writes that were applied here at `at_ns`, and that it still keeps in case this replica dies.
+
+    Once a peer has the writes up to `versions`, pairs of origin and stamp, the follower may discard its first `applied`
+    writes.
+    """
 
     applied: int
     versions: tuple[tuple[int, int], ...]
@@ -60,21 +64,32 @@ class FollowerState:
     stale: dict[Key, None] = field(default_factory=dict)  # cached keys that have changed since they were last sent
     flushes: dict[str | None, None] = field(default_factory=dict)  # the namespaces to clear; None for all keys
     gets: list[tuple[int, Key]] = field(default_factory=list)  # the lookups to answer, with their numbers
-    notices: list[Sequence[Any]] = field(default_factory=list)  # to be sent with the next report
+    # The messages, such as replies and events, that wait to be sent to the follower.
+    notices: list[Sequence[Any]] = field(default_factory=list)
     calls: dict[int, Pending] = field(default_factory=dict)  # the calls without a reply, by their numbers
-    versions: dict[int, int] = field(default_factory=dict)  # by origin, the last stamp that was written for it
-    unsafe: deque[Batch] = field(default_factory=deque)  # applied writes that it must keep for another upstream
+    # For each origin, the last stamp of the writes applied for this follower. Its increments and touches have the
+    # replica's origin. A peer that has reached these stamps has all its writes.
+    versions: dict[int, int] = field(default_factory=dict)
+    # The applied writes that no second replica is known to have. The follower keeps them, to send them to its next
+    # upstream if this one dies.
+    unsafe: deque[Batch] = field(default_factory=deque)
     backlog: int = 0  # the number of writes in its queue when it attached
-    # The keys that the writes of `backlog` have touched. Only the first touch of each is checked for being outdated.
+    # The keys for which a touch that was queued before this connection has been accepted. Further queued touches of
+    # these keys are applied in order, without another check for a later touch.
     backlog_touches: dict[Key, None] = field(default_factory=dict)
     applied: int = 0  # the number of its writes that were applied
     safe: int = 0  # the number of applied writes that the follower need no longer keep for resending
     unreported: int = 0  # the number of its lost writes that no `wait_replicated` has reported
-    number: int = 0  # the number of the last report that was sent to it
+    # Each batch of frames to the follower (a report) is numbered. This is the number of the last one sent.
+    number: int = 0
     acknowledged: int = 0  # the last report that it has acknowledged
-    news: int = 0  # the last report that changed its cache
-    asked: int = 0  # the oldest report whose requested ack may be outstanding
-    echo_ms: int = 0  # the follower's time in its last frame; it is echoed, so that it can time its lease
+    # The last report with changes of cached keys. The follower is up to date once it has acknowledged this one.
+    news: int = 0
+    # The oldest report that requested an ack and may still lack it. Until that ack comes, the follower counts as
+    # silent.
+    asked: int = 0
+    # The follower's own time in its last frame. It is sent back, and the follower counts its lease from that time.
+    echo_ms: int = 0
     reported: LastReport = _NO_REPORT  # the state that the last report told the follower
     requests_ack: bool = False  # the next report asks for an immediate ack
     listens: bool = False  # whether it wants all changes as events
@@ -87,7 +102,11 @@ class FollowerState:
         return self.news if self.news > self.acknowledged else 0
 
     def take(self, view: Callable[[Key], Entry]) -> list[list[Sequence[Any]]]:
-        """The notices of the next report, as one list per frame. Changes of keys come before the replies to waits."""
+        """Remove and return all messages that wait for this follower, as one list per frame.
+
+        `view` gives the current entry of a key. Changes of keys come before the replies to calls, so that a caller
+        whose wait has ended finds the changes in its cache.
+        """
         if self.stale or self.flushes:
             self.news = self.number + 1
         parts: list[list[Sequence[Any]]] = [[(messages.FLUSH, name) for name in self.flushes]]
@@ -158,7 +177,9 @@ class KeyTracker:
         bits = self.by_key.get(key, 0)
         # The keys are compared as sets, by hash first, because `python -bb` forbids comparing text with bytes.
         if bits and self.writing is not None and {self.writing[1]} == {key}:
-            bits &= ~self.writing[0].bit  # `WriteApplier.write` updates the writer, if it needs that
+            # Skip the follower that made this write. `WriteApplier.write` sends it the entry only if that differs from
+            # what it wrote.
+            bits &= ~self.writing[0].bit
         while bits:
             follower = self._by_bit[bits & -bits]
             follower.stale[key] = None

@@ -41,13 +41,15 @@ class Attachment:
         self.log_records: deque[tuple[int, str]] = deque(maxlen=1_000)  # the upstream's records, to be logged here
         self.has_news = False  # whether a notice about the upstream or the cluster has come; the driver resets it
         self.may_succeed = False  # F10: this process becomes a replica when its last upstream leaves
-        self.retired: set[int] = set()  # the origins of upstreams that were about to leave
+        # The origins of upstreams that have announced that they leave. The search for a new upstream skips them.
+        self.retired: set[int] = set()
         self.welcomed = self.ready = self.authoritative = self.was_ready = self.retiring = self.dismissed = False
         self._requests: list[Sequence[object]] | None = None  # the requests for the next frame; None while disconnected
         self._largest = self._number = 0
         self._answers = self._listens = self._leaves = False
         self._ping_ns = self._heard_ns = 0
-        # the lease and the cached values at the time when the connection ended
+        # The end of the lease and the cached values, saved when the connection ended. If this process becomes a replica
+        # before that lease is over, it starts with these values.
         self._last_cached: tuple[int, list[tuple[Key, Entry]]] = (0, [])
 
     def connected(self, reading: Reading) -> None:
@@ -57,7 +59,10 @@ class Attachment:
         self._answers = self._listens = self._leaves = self.retiring = self.dismissed = False
 
     def lost(self, reading: Reading, *, keeps: bool = False) -> None:
-        """The connection has ended. `keeps`: the node is closed, and goes on as a cache of its own process."""
+        """Reset the follower after its connection has ended: drop the cache, and queue writes and calls for resending.
+
+        With `keeps`, the node is being closed, and keeps its entries as a cache of its own process.
+        """
         follower = self.follower
         if self.welcomed:
             if not keeps:
@@ -77,7 +82,10 @@ class Attachment:
 
     @property
     def upstream_name(self) -> str:
-        """The name of the upstream; "" without one. It needs no lock: the peers arrive after the WELCOME."""
+        """The name of the upstream; "" without one.
+
+        It may be read without the lock, so it allows for a list of peers that has not arrived yet.
+        """
         peers = self.peers
         return peers[0].name if self.welcomed and peers else ""
 
@@ -107,7 +115,10 @@ class Attachment:
         return self.ready and not self.retiring and self._heard_ns >= pinged_ns
 
     def leave(self) -> None:
-        """N8: give the lent origin back with the next frame, if all writes are sent by then. Then call `lost`."""
+        """N8: return this follower's origin to the upstream with the next frame, so that another can reuse it.
+
+        The origin is returned only if all writes are sent by then. Call `lost` after sending that frame.
+        """
         self._leaves = True
 
     def deadline(self) -> int:
@@ -131,7 +142,11 @@ class Attachment:
         )
 
     def ask_at_once(self, key: Key, reading: Reading) -> tuple[Call, bytes] | None:
-        """`Follower.ask` and `poll` in one short step, for the usual lookup. None if anything else is to be sent."""
+        """The fast path of a lookup: register a GET of `key`, and return its call and the frame to send.
+
+        Returns None without a lease, if the key is already requested, or if anything else is to be sent. The caller
+        then uses `Follower.ask` and `poll`.
+        """
         follower, calls = self.follower, self.follower.calls
         current = reading.wall_ms < follower.lease_ms < NEVER and not self.dismissed
         if not current or key in calls.asked or not self.is_idle(reading):
@@ -148,7 +163,8 @@ class Attachment:
         if ping:
             self._ping_ns = reading.mono_ns + follower.tuning.keepalive_ms * MS
             follower.calls.expire(reading.mono_ns - _LATE_NS)
-        # After the lease, the upstream may have closed the stream. An increment that is sent into it would be lost.
+        # Send writes and calls only within the lease. After it, the upstream may have closed the connection, and an
+        # increment sent there would be lost, because increments are never sent twice.
         if self.is_current(reading):
             self._add_requests(requests, reading, ping=ping)
         if not (requests or ping or self._answers):
@@ -168,7 +184,9 @@ class Attachment:
         if follower.calls.unsent:
             requests += follower.calls.take(queue.sent, reading.mono_ns)
         if queue.unsent:
-            return  # hold back DROPs until all writes are sent, since a write makes the upstream track its key again
+            # Report evicted keys (DROP) only after all writes are sent. A write that followed the DROP of its key would
+            # make the upstream send updates for that key again.
+            return
         if near.dropped and (ping or len(near.dropped) >= _DROPS):
             keys = list(islice(near.dropped, _MOST_KEYS))
             for key in keys:
@@ -258,7 +276,9 @@ class Attachment:
     def _welcome(self, origin: int, last: int, largest: int, home: str = "") -> None:
         follower = self.follower
         follower.home = home
-        asked = dict(follower.calls.asked)  # these GETs are still unsent, so their answers will be fresh
+        # Keep the pending lookups across `forget`, so that their answers are cached. They have yet to be sent on this
+        # connection, so the answers will be current.
+        asked = dict(follower.calls.asked)
         follower.forget()
         follower.calls.asked.update(asked)
         follower.near.dropped = {write.key: None for write in follower.queue if write.key is not None}
@@ -280,15 +300,19 @@ class Attachment:
             call.result = self._cache(key, reported, reading, used=True)
         elif key not in follower.table.entries:
             follower.near.dropped[key] = None
-            if follower.lease_ms != NEVER:  # not cached, but valid as the answer to this one call
+            # The key was dropped from the cache while the GET was under way, so the answer is not cached. Within the
+            # lease, it is still a valid result for the waiting lookup.
+            if follower.lease_ms != NEVER:
                 call.result = self._shown(key, reported, reading)
-        follower.calls.end(number, call.result)  # last: the waiting thread polls the call without the lock
+        # Mark the call as done only now, because the waiting thread checks that flag without the lock.
+        follower.calls.end(number, call.result)
 
     def _cache(self, key: Key, reported: Entry, reading: Reading, *, used: bool) -> Entry:
         follower = self.follower
         if sum(reported[:-1]).__class__ is not int or len(reported) != VALUE + 1:
             raise Broken("an entry is malformed")
-        if reported[STATE] == LIVE and not follower.queue.bytes:  # nearly always: there is nothing to merge
+        # The usual case: a value, and no queued writes of this follower that would have to be applied on top of it.
+        if reported[STATE] == LIVE and not follower.queue.bytes:
             follower.cache(key, reported, used=used)
             return reported
         entry = self._shown(key, reported, reading)
@@ -328,10 +352,11 @@ class Attachment:
         return reading
 
     def _stamp_again(self, moved_ms: int, floor: int, limit: int, reading: Reading) -> None:
-        """Queue the writes once more, under a new origin and at their true time, but above `floor`.
+        """After the clock was corrected by `moved_ms`, give the queued writes a new origin and corrected stamps.
 
-        A write that was sent keeps its version, unless that is above `limit`. Others may have it, and have deleted
-        it since. With a later stamp it would return.
+        The new stamps are above `floor`. A write that was already sent keeps its version, unless its stamp is above
+        `limit`, the highest that replicas accept. Another node may have deleted that value since, and a later stamp
+        would bring it back.
         """
         follower, clock = self.follower, self.follower.clock
         follower.queue.rewind()
@@ -344,7 +369,8 @@ class Attachment:
         for write in writes[len(kept) :]:
             above = write.removed if write.removed <= limit else 0
             stamp = clock.issue(min(stamp_ms(write.stamp) + moved_ms, reading.wall_ms), above)
-            stamp = clock.last = stamp | write.stamp % STEP  # keep the offset that marks a pin or tags
+            # Keep the low bits of the old stamp, which say whether the value is pinned or has tags.
+            stamp = clock.last = stamp | write.stamp % STEP
             entry = write.moved(follower.origin, stamp, moved_ms)
             if entry is not None and write.code == messages.TOUCH:
                 entry = (*versions.get(entry[:2], entry[:2]), *entry[2:])

@@ -56,7 +56,8 @@ class Upstream:
         self.address = ""  # the "host:port" where the replica listens, for its followers' lists of peers
         self.changes = 0  # a count of the requests that may have given the replica something to send
         self.followers: dict[int, FollowerState] = {}
-        self.due: dict[FollowerState, None] = {}  # the followers that are due a report
+        # The followers for which `poll` has something to send.
+        self.due: dict[FollowerState, None] = {}
         self.barriers = Barriers(replica, self.followers, self._make_due)
         self._replica, self._relay, self._wake = replica, replica.relay, wake
         self._origins = LentOrigins(rng)
@@ -73,10 +74,11 @@ class Upstream:
         # The origins that followers have returned, to be lent again (N8). Each is paired with the replica's origin at
         # that time.
         self._lent: deque[tuple[int, int]] = deque(maxlen=_MOST_LENT)
-        #: The stamps of the latest confirmed adds, which the replica writes for its followers.
+        #: The stamp and the follower of each recent confirmed `add`. The replica writes these under its own origin, so
+        #: `writer_of` needs this list to name the follower.
         self.adds: deque[tuple[int, Identity]] = deque(maxlen=_MOST_LENT)
-        # The recent loans, as (origin, its last stamp before the loan, follower). `writer_of` uses them to name the
-        # writer of a version.
+        # The origins that were recently given to followers, as (origin, its last stamp until then, follower).
+        # `writer_of` uses them to name the writer of a version.
         self._loans: deque[tuple[int, int, Identity]] = deque(maxlen=_MOST_LENT)
         self._roster: list[Peer] = []
         self._retiring = False
@@ -122,10 +124,11 @@ class Upstream:
                 self.notify(follower, (messages.DISMISS if dismiss else messages.RETIRE,))
 
     def succession(self, successor: str) -> str:
-        """After `retire`: the state of the successor, "awaited", "bootstrapping" or "ready"; else "none".
+        """After `retire`: how far the replica that takes over the followers has got.
 
-        `successor` names the process that holds the host lock. Followers on other hosts hang up when they have found a
-        replica.
+        `successor` names the process that holds the host lock. If that is another process, the result is
+        "bootstrapping" or "ready". Otherwise it is "awaited" while followers are connected, and "none" after that.
+        Followers on other hosts hang up when they have found a replica.
         """
         if successor and successor != self._replica.name:
             return "ready" if self._replica.report.is_ready_member(successor) else "bootstrapping"
@@ -188,7 +191,10 @@ class Upstream:
     # ---- receiving ------------------------------------------------------------------------------------------------
 
     def answer(self, number: int, frame: bytes, reading: Reading) -> bytes | None:
-        """`receive` and `poll` in one short step, for a lone GET of a plain value. None: call `receive`."""
+        """The fast path for a frame with only one GET: return the frame that answers it.
+
+        Returns None for any other frame, or if more is to be sent to this follower. The caller then uses `receive`.
+        """
         follower, table = self.followers[number], self._replica.table
         if len(frame) > _SHORT or follower in self.due or follower.identity is None or follower.dismissed:
             return None
@@ -354,7 +360,7 @@ class Upstream:
                         self.notify(follower, (messages.MEMBER, *_member_notice(event)))
 
     def notify(self, follower: FollowerState, notice: Sequence[Any]) -> None:
-        """Send a notice with the next report."""
+        """Queue a message for `follower`, and wake the server to send it."""
         follower.notices.append(notice)
         self._make_due(follower)
 
@@ -374,9 +380,9 @@ class Upstream:
         )
 
     def advance(self, reading: Reading) -> list[int]:
-        """Advance the waiting calls, barriers and stranded writes. Returns the numbers of the connections to close.
+        """Continue the calls, acks and writes that are waiting, and return the numbers of the connections to close.
 
-        Their followers are silent, do not take their events, or have made a malformed call.
+        A connection is closed if its follower is silent, does not take its events, or has made a malformed call.
         """
         now, self._now = reading.mono_ns, reading
         if self.applier.stranded:
@@ -396,7 +402,9 @@ class Upstream:
         self._review_ns = now + tuning.keepalive_ms * MS // 4
         self._notify_peers(reading)
         self._replica.links.prune(reading)
-        since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * MS  # the lease, and some drift of clocks
+        # A follower that was last heard before this time is disconnected. Its lease is over, with a margin for the
+        # drift of clocks.
+        since_ns = now - (tuning.silent_ms + tuning.keepalive_ms // 10) * MS
         return [
             n
             for n, follower in self.followers.items()

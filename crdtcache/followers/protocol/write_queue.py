@@ -52,7 +52,7 @@ class QueuedWrite:
 
     @property
     def removed(self) -> int:
-        """The stamp of the version that this delete has seen; 0 for none."""
+        """If this write is a delete, the stamp of the version that it removed here; otherwise, or if unknown, 0."""
         value = self.entry[VALUE] if self.entry is not None and self.entry[STATE] == DEAD else None
         return value[0] if isinstance(value, tuple) else 0
 
@@ -84,7 +84,10 @@ class QueuedWrite:
             self.entry = dead_entry(*self.entry[:2], as_of=self.entry[AS_OF])
 
     def moved(self, origin: int, stamp: int, by_ms: int) -> Entry | None:
-        """The entry of this write at another time, after the clock was corrected. A load keeps its duration."""
+        """This write's entry with a new origin and stamp, after the clock was corrected by `by_ms`.
+
+        The expiry moves by as much. The `as_of` of a loaded value keeps its distance from the stamp.
+        """
         entry = self.entry
         if entry is None:
             return None
@@ -92,16 +95,18 @@ class QueuedWrite:
         if self.code == TOUCH:
             return (*entry[:2], stamp, origin, expires, *entry[AS_OF:])
         as_of = max(1, stamp - (entry[0] - entry[AS_OF]))
-        # A delete that now precedes the version that it removed must not name that version.
+        # A tombstone names the version that it removed. Omit that version if the new stamp is not later, because
+        # replicas refuse such a tombstone as malformed.
         value = None if self.removed >= stamp else entry[VALUE]
         return (*live_entry(stamp, origin, expires, None, as_of)[:STATE], entry[STATE], value)
 
 
 class Queue:
-    """The queued writes, of at most `most_bytes` (None: no limit). `lost` counts those that were buried or dropped.
+    """A follower's writes that no second replica has yet, in at most `most_bytes` (None: no limit).
 
-    `sent`, `applied` and `safe` count the writes on the current connection. `lost_keys` has the keys of lost writes.
-    `unreported` counts the lost writes that no `wait_replicated` has reported.
+    `sent`, `applied` and `safe` count the writes on the current connection; safe ones have left the queue. `lost`
+    counts the writes that were dropped or whose values were discarded, and `lost_keys` has their keys. `unreported`
+    counts the lost writes that no `wait_replicated` has reported.
     """
 
     __slots__ = (
@@ -164,7 +169,10 @@ class Queue:
         return any(write.code == ADD for write in self.of_key.get(key, ()))
 
     def take(self, largest: int, home: str) -> list[Sequence[object]]:
-        """The next writes for one frame. A value above `largest` bytes, which the upstream refuses, is buried."""
+        """Mark as sent the next writes that fit into one frame, and return their requests.
+
+        The upstream refuses a value above `largest` bytes, so such a write is sent as a tombstone.
+        """
         requests: list[Sequence[object]] = []
         room = FRAME_BYTES
         while self.unsent and room > 0:
@@ -174,13 +182,18 @@ class Queue:
                 self._bury(write)
             write.sent = True
             self._unapplied.append(write)
-            del self.unsent[0]  # last: if a signal handler raises, a write may be sent twice but is never lost
+            # Remove the write from `unsent` last. If a signal handler raises in between, it may be sent twice, but is
+            # never lost.
+            del self.unsent[0]
             requests.append(write.request(home))
             room -= write.size
         return requests
 
     def confirm(self, applied: int, safe: int) -> None:
-        """Note how many writes the upstream has applied, and how many are safe."""
+        """Note that the upstream has applied the first `applied` writes, and discard the first `safe` ones.
+
+        A write is safe when it need not be resent after a crash of the upstream, usually since a second replica has it.
+        """
         for _ in range(applied - self.applied):
             self._unsafe.append(self._unapplied.popleft())
             self._settle(self._unsafe[-1])
@@ -198,7 +211,10 @@ class Queue:
             del self.of_key[write.key]
 
     def rewind(self) -> None:
-        """The connection has ended. The next one gets all writes that are not safe, but no increment twice (N5)."""
+        """Mark all queued writes as unsent, for the next connection.
+
+        Increments that were already sent are dropped instead, because they might count twice (N5).
+        """
         again = [write for write in (*self._unsafe, *self._unapplied) if write.code != ADD]
         self.replace([*again, *self.unsent])
 
@@ -209,7 +225,10 @@ class Queue:
     def _assign(
         self, unsafe: deque[QueuedWrite], unapplied: deque[QueuedWrite], unsent: deque[QueuedWrite], safe: int
     ) -> None:
-        """Replace the three queues, their key index and their byte count, safely against signal handlers."""
+        """Replace the three queues, their key index and their byte count, safely against signal handlers.
+
+        Everything is computed before the first assignment, so an exception during that work changes nothing.
+        """
         of_key: dict[Key | None, list[QueuedWrite]] = {}
         for write in chain(unapplied, unsent):
             of_key.setdefault(write.key, []).append(write)
@@ -222,11 +241,13 @@ class Queue:
         return self.most_bytes is not None and self.bytes > self.most_bytes and len(self) > 1
 
     def shrink(self, is_cached: Callable[[Key], bool]) -> dict[int, int]:
-        """Make room: forget applied writes, bury values, and only then drop the oldest writes, deletes last.
+        """Make room in a full queue, and return what `_drop` does.
 
-        A buried value is a miss, but a dropped write leaves the value before it. Values that this process has evicted
-        are buried first. Small ones that it still has are not, because that would lose many to free little.
-        Returns what `_drop` does.
+        First forget the writes that the upstream has applied. Then replace values by tombstones, which makes their keys
+        miss. Only then drop the oldest writes, deletes last, because a dropped write leaves an outdated value in place.
+
+        Values that this process has evicted become tombstones first. Small ones that it still has are spared, because
+        that would lose many to free little.
         """
         assert self.most_bytes is not None
         goal = self.most_bytes * _SHRUNK_EIGHTHS // 8
@@ -248,8 +269,9 @@ class Queue:
     def _drop(self, dropped: Container[QueuedWrite]) -> dict[int, int]:
         """Remove the unsent writes in `dropped` from the queue, and count them as lost.
 
-        The next WRITE of an origin is chained to the last one before the dropped writes, or no frontier would ever pass
-        it. Returns the stamp to chain to, for each origin that has no further WRITE in the queue.
+        Each WRITE names the stamp of its origin's previous one (`lo`). If that one is dropped, it must name the one
+        before, or replicas would see a gap that never closes. Returns the stamp that the next WRITE must name, for each
+        origin whose last queued WRITE was dropped.
         """
         before: dict[int, int] = {}
         for write in self.unsent:
