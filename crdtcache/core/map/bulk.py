@@ -19,7 +19,10 @@ from crdtcache.core.wire.messages import ItemColumns, Slice
 def take_new(
     lwwmap: LWWMap, offered: Iterable[tuple[Key, Entry]], reading: Reading
 ) -> tuple[list[Key], list[tuple[Key, Entry]]]:
-    """Store the plain live entries of new keys (O4). Returns their keys, and the others, which are to be offered."""
+    """Store in one step the offered entries that are live, untouched and under keys that are new here (O4).
+
+    Returns the stored keys, and the remaining entries, which the caller must pass to `LWWMap.offer` one by one.
+    """
     context, here, registers, own = lwwmap.context, lwwmap.table.entries, lwwmap.counters.registers, lwwmap.origin
     mark, now_ms = max(context.clear_mark[0], lwwmap.clears.latest, lwwmap.horizon.latest), reading.wall_ms
     limit = lwwmap.clock.limit(now_ms)
@@ -44,7 +47,7 @@ def take_new(
 
 
 def take_slice(lwwmap: LWWMap, part: Slice, reading: Reading) -> list[Key] | None:
-    """Apply a contiguous slice whose items are all plain. Returns their keys, the new ones first.
+    """Apply a slice that follows no gap and has only ordinary `set` writes. Returns their keys, the new ones first.
 
     For any other slice it changes nothing, and returns None.
     """

@@ -54,11 +54,11 @@ class Context:
         return self._dots.get(origin, ())
 
     def has_room(self, stamp: int, origin: int) -> bool:
-        """Whether `leave_dot` stays within the cap of `origin`."""
+        """Whether this version is covered already, or its origin is still below the limit on the number of dots."""
         return self.covers(stamp, origin) or len(self._dots.get(origin, ())) < self.cap
 
     def leave_dot(self, stamp: int, origin: int) -> None:
-        """Cover one version. If it is beyond the frontier, this takes a dot."""
+        """Record one version as accounted for. A dot is added unless the context covers the version already."""
         if not self.covers(stamp, origin):
             self._dots.setdefault(origin, {})[stamp] = None
             self.know(origin)
@@ -71,13 +71,17 @@ class Context:
         return self.frontier.get(origin, self.prune_mark)
 
     def is_full(self, origin: int) -> bool:
-        """Whether `origin` is unknown and the limit of origins is reached. Only a write can add it then."""
+        """Whether `origin` is unknown and the limit on the number of origins is reached.
+
+        A peer's row for such an origin is ignored. Only an actual write of the origin adds it.
+        """
         return len(self.frontier) >= MOST_SENT and origin not in self.frontier
 
     def know(self, origin: int) -> None:
         """Give `origin` a row if it has none.
 
-        The row begins at the prune mark. The origin may have written until then; only other replicas know.
+        Both its frontier and its last write start at the prune mark. The origin's row may have been pruned earlier, so
+        this replica must assume that the origin wrote up to that stamp.
         """
         if origin not in self.frontier:
             self.frontier[origin] = self.prune_mark
@@ -110,10 +114,10 @@ class Context:
                 del self._dots[origin]
 
     def uncover(self, origin: int) -> None:
-        """Account for no write of `origin` any more. Others may offer them again.
+        """Remove all writes of `origin` from the context, so that they are accepted again when peers offer them.
 
-        The prune mark is reset, too. If peers have pruned the origin's row, this replica would soon do the same, and
-        the mark would cover the writes again. A peer's mark is adopted after the next session (C6).
+        The prune mark is reset too, because it would cover these writes again as soon as the origin's row is pruned.
+        The replica adopts a peer's prune mark after the next session (C6).
         """
         self.frontier[origin] = self.prune_mark = 0
         self.last.pop(origin, None)
@@ -121,7 +125,7 @@ class Context:
         self.uncovered = True
 
     def clear(self) -> None:
-        """Account for no write any more. The origins stay known, because the low watermark waits for them."""
+        """Empty the context. Each origin keeps a row at 0, so that the low watermark still waits for it."""
         for origin in self.frontier:
             self.frontier[origin] = 0
         self.last.clear()
@@ -140,7 +144,7 @@ class Context:
         A row says that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last` can
         move to `now`. The row's `last` is not recorded, because a partial member of 0.2.0 may have guessed it.
 
-        `limit` is the greatest stamp that the drift guard accepts. No frontier passes it.
+        No frontier is raised above `limit`, which is the local time plus the allowed clock drift.
         """
         origin, last, now = row
         if origin not in self.frontier:

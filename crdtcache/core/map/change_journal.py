@@ -1,4 +1,4 @@
-"""What has happened to the map, for those who watch it: handlers, followers, a disk, the exchange, and statistics."""
+"""Records the changes of the map for event handlers, followers, the disk, replication and statistics."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ class Journal:
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
         #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
-        self.notes: dict[Key, None] = {}  # key GC rounds and their answers that `gc.evicted_keys` has not read yet
+        # The keys of newly stored entries that start or answer a key GC round. `gc.evicted_keys` has yet to read them.
+        self.notes: dict[Key, None] = {}
         # The keys of writes that arrived without their values, which `refetch` will request (E9).
         self.lacking: dict[Key, None] = {}
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # keys from `lacking` whose values no member had

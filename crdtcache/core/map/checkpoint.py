@@ -50,10 +50,11 @@ def take(lwwmap: LWWMap) -> Checkpoint:
 def restore(
     lwwmap: LWWMap, entries: Collection[tuple[Key, Entry]], mark: tuple[int, int], stamp: int, now: Reading
 ) -> None:
-    """Offer saved entries. Call it for all of them, in steps.
+    """Merge one batch of entries from a disk into the map, by the same rules as entries from a peer.
 
-    `mark` and `stamp` are those of the checkpoint, or zero. The clock may have been set back since then. The entries
-    are accepted all the same, as a running replica would go on storing them. Peers then correct the clock (T5).
+    `mark` is the checkpoint's clear mark and `stamp` its greatest stamp; both may be zero. Entries up to `stamp` are
+    accepted even if the clock has been set back since, because a running replica would keep them too. Peers correct the
+    clock later (T5).
     """
     if mark > lwwmap.context.clear_mark:
         lwwmap.raise_clear_mark(mark)
@@ -67,12 +68,16 @@ def restore(
         for key, entry in take_new(lwwmap, entries, reading)[1]:
             lwwmap.offer(key, entry, reading, None)
         coming, lwwmap.large.news = lwwmap.large.news, []
-        for key in coming:  # no peer is about to send these evicted values, so `refetch` requests them
+        # The map now waits for the large values of restored ghosts, but no peer is about to send them. End each wait,
+        # and queue the key so that its value is requested later.
+        for key in coming:
             lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
             lwwmap.journal.note_missing_value(key)
     finally:
         journal.unsaved, journal.listening = unsaved, listening
-        if unsaved is not None:  # the disk may have had newer entries than those that were noted
+        # Update the changes that wait for the next checkpoint. A restored entry may have replaced a waiting one, and a
+        # key whose entry now differs from the disk's must be saved again.
+        if unsaved is not None:
             here = lwwmap.table.entries
             unsaved |= {key: here.get(key) for key, entry in entries if key in unsaved or here.get(key) != entry}
 
@@ -80,9 +85,10 @@ def restore(
 def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     """Adopt a saved context, after all its entries were offered. Returns whether it was adopted.
 
-    `whole`: every entry of the checkpoint was there, unchanged. Otherwise the context is dropped. It is also dropped if
-    some of these entries had to make room meanwhile (D2), and if this replica has accounted for writes of others,
-    because they may know of removals that the disk does not.
+    The context is not adopted if an entry of the checkpoint was missing or damaged (`whole` is False), or if restored
+    entries were dropped to free memory (D2). A covered entry that is absent would count as deleted. Nor is the context
+    adopted once this replica has accounted for writes of other nodes, which may know of removals that the disk does
+    not.
     """
     context = lwwmap.context
     others = any(now for origin, now in context.frontier.items() if origin != lwwmap.origin)

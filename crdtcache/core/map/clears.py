@@ -21,7 +21,7 @@ from crdtcache.core.table.table import Table
 _LISTED = 4_096  # the number of keys that move from the table's snapshot into `pending` at once
 # With more namespace clears than this at once, building the prefix index is cheaper than a scan for each.
 _MOST_SCANS = 4
-# The same limit for a large native table. It scans in short steps, and so can afford more scans.
+# Replaces `_MOST_SCANS` for a large native table, which scans in short steps and so can afford more scans.
 _MOST_STEPPED_SCANS = 64
 
 
@@ -35,7 +35,9 @@ class Clears:
         self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `marks`
         self.fresh: dict[str, None] = {}  # the namespaces that were just cleared, and whose keys `hide` has yet to hide
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
-        self._has_scanned = False  # a namespace of a large table was cleared, so more such clears are likely
+        # Whether a namespace was cleared while the table was large. More such clears are then likely, so the next one
+        # starts to build the prefix index.
+        self._has_scanned = False
         self._all = False  # after a clear of the whole map, True until `upcoming` begins to list all keys
         # The rest of the snapshot of all keys, from which `upcoming` refills `pending`.
         self._unlisted: Iterator[Key] | None = None
@@ -65,7 +67,11 @@ class Clears:
         return [space_key(name) for name in names if name in self.marks]
 
     def removers(self, key: Key) -> list[Key]:
-        """The keys of entries that may have removed an absent `key`: of its counter, and clears of its namespace."""
+        """The keys of the stored entries that may explain why `key` is absent.
+
+        These are the latest clear of its namespace and, for a register, its counter's own entry and the register that
+        holds the sum of the idle ones.
+        """
         counter, mark = counter_of(key), self.space_mark(key)
         relatives = () if counter is None else (counter, register_key(counter, FOLDED))
         found = [each for each in relatives if each in self._table.entries]
@@ -82,14 +88,15 @@ class Clears:
         self.marks[name] = entry[:2]
         self.latest = max(self.latest, entry[0])
         self.fresh[name] = None
-        # A pending key makes `forgetting.clear_step` run, which calls `hide` if no other caller has.
+        # Make `pending` non-empty, so that a timer runs `forgetting.clear_step`. That step hides the namespace's keys
+        # if nothing else has hidden them by then.
         self.pending.append(key)
 
     def hide(self, registers: Mapping[Key, Iterable[Key]]) -> list[Key]:
-        """Hide the keys that clears of namespaces since the last call remove. Returns the counters among them.
+        """Hide the keys of the namespaces that were cleared since the last call. Returns the counters among them.
 
-        Until the index is built, each clear scans all keys. A peer may send a thousand clears at once.
-        `registers` has the keys of the registers of each counter.
+        Without the prefix index, each clear scans all keys. A peer may send a thousand clears at once, so the index is
+        built first if there are many. `registers` has the keys of the registers of each counter.
         """
         table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
         is_large = len(table.entries) > table.scans_above
@@ -156,7 +163,10 @@ def _belongs(name: str, key: Key) -> bool:
 
 
 def _first_of(key: Key) -> str:
-    """The name in `(name, key)`, the form of namespace keys that are not text; "" for every other key."""
+    """The namespace of a key of the form `(name, key)`, or "" for any other key.
+
+    A namespace stores a key in this form if the key is not text.
+    """
     if key.__class__ is tuple and len(key) == 2 and key[0].__class__ is str and key[1].__class__ is not str:
         return key[0]
     return ""

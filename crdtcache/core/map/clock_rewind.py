@@ -7,10 +7,10 @@ This includes entries of other origins. A replica that followed a fast clock may
 `max_drift` more, and ghosts by another 2 `max_drift`. So the writer's own copy wins over others, and a copy with a
 value wins over one without. (No two corrections differ by `max_drift`.)
 
-Decision: the old context is dropped. It covers writes only because an entry from the future beat them here. Once that
-entry has moved, they would be answered GONE everywhere. Refused: to forget the future entries of other origins, because
-their writers stamp them again themselves. That loses a write if one of two replicas that store it forgets it, and then
-the other one crashes.
+Decision: the old context is dropped. It may cover writes that lost here only to an entry from the future. Once that
+entry has an earlier stamp, such a write may be the winner, but the old context would answer it with GONE and so remove
+it everywhere. Refused: to forget the future entries of other origins, because their writers stamp them again
+themselves. That loses a write if one of two replicas that store it forgets it, and then the other one crashes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ from crdtcache.core.events import Moved
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 
-_KINDS = (PIN, MARKED, GUARDING)  # the offsets that mark special writes; a restamped entry keeps its offset
+# The low bits of a stamp that identify a pin, a value with tags, or a guard. A new stamp must keep these bits.
+_KINDS = (PIN, MARKED, GUARDING)
 
 
 def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[Moved]:
@@ -45,7 +46,8 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
     future = []
     for key, entry in entries.items():
         at = max(entry[STAMP], entry[TOUCH])
-        # The wrong clock of this node let an entry die before its expiry. Other nodes still have the value.
+        # Collect the entries that are stamped in the future. Also collect tombstones whose expiry is still in the
+        # future: our fast clock expired them too early, and they must go because other nodes still have the value.
         if at > limit or (entry[STATE] == DEAD and entry[EXPIRES] > stamp_ms(limit)):
             yields = 0
             if entry[STAMP] > limit:
@@ -84,7 +86,8 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
         # `remote=True`, so that restamping does not count as a use of the value (V1).
         lwwmap.replace(key, again, entry, reading, remote=True, silent=True)
         if lwwmap.large.awaited.get(key) == entry[:2]:
-            lwwmap.large.expect(key, again, None, reading)  # its value is wanted under the new version
+            # The large value is still on its way, so keep waiting for it under the entry's new version.
+            lwwmap.large.expect(key, again, None, reading)
         log.append(origin, stamp, key, base if base is not None or as_of == stamp else order_of(again))
         moved.append(Moved(key, (entry[STAMP], entry[ORIGIN]), again))
     context.clear()
@@ -98,5 +101,5 @@ def rewind(lwwmap: LWWMap, origin: int, back_ms: int, reading: Reading) -> list[
 
 
 def earlier(at: int, now: int, above: int) -> int:
-    """The true time `at` of a stamp from a fast clock, but at most `now`, and always greater than `above`."""
+    """The new stamp for a write whose corrected time is `at`: capped at `now`, but always greater than `above`."""
     return max(min(at, now), above + 1)

@@ -9,9 +9,9 @@ The counter has the expiry of the number that was set, else the latest one of it
 expiry to its register. So the counter's parts (the number and the registers) expire at nearly the same time, unless
 both sides of a partition have begun to count.
 
-Register 0 holds the folded sum. It has the last stamp of the folded registers as its `as_of`, and stands for all
-registers that were last written until then. Two nodes that fold at once add up the same registers, or one of them adds
-up more, and its sum wins.
+Registers that have long been idle are "folded": they are added up into register 0, to save memory. The `as_of` of
+register 0 is the last stamp of the folded registers, and it replaces all registers that were last written until then.
+Two nodes that fold at once add up the same registers, or one of them adds up more, and its sum wins.
 """
 
 from __future__ import annotations
@@ -79,7 +79,9 @@ class Tally(NamedTuple):
             if entry[STATE] != COUNT or rests or 0 < entry[EXPIRES] <= now_ms:
                 continue
             mark = since
-            if not entry[EXPIRES]:  # such a register ends with the expiry of another part
+            # A register without an expiry stops counting once another entry of the counter expires after the register
+            # was begun. Its writer may have missed that the counter was given a TTL (K3).
+            if not entry[EXPIRES]:
                 mark = ended = ended or max(since, self.last_expiry(since, now_ms))
             if not cleared(entry, mark):
                 found[register] = entry
@@ -90,11 +92,13 @@ class Tally(NamedTuple):
         return self.mark if self.number is None else max(self.mark, (self.number[AS_OF], self.number[ORIGIN]))
 
     def last_expiry(self, since: tuple[int, int], now_ms: int) -> tuple[int, int]:
-        """The last expiry of a part. Registers that were begun before it, and have no expiry, do not count.
+        """The latest time at which an entry of this counter has expired, in the form of a clear mark.
 
-        A part has expired if it is dead, or if its expiry is at most `now_ms`. With `now_ms=0` only dead parts count,
-        so the result does not depend on this node's clock. Parts that were removed at `since` are ignored. While the
-        number that was set is valid, the result is (0, 0).
+        Registers without an expiry that were begun before that time no longer count.
+
+        An entry has expired if it is dead, or if its expiry is at most `now_ms`. With `now_ms=0` only dead entries
+        count, so the result does not depend on this node's clock. Registers that the reset at `since` removed are
+        ignored. While a number stored by `set` is still valid, the result is (0, 0).
         """
         number, found = self.number, [entry for entry in self.registers.values() if not cleared(entry, since)]
         if number is not None and number[STATE] != LOADING and not cleared(number, self.mark):
@@ -105,7 +109,10 @@ class Tally(NamedTuple):
         return (max(ended, default=0) << COUNTER_BITS, 0)
 
     def folded(self, since: tuple[int, int]) -> int:
-        """The stamp up to which registers are folded into register 0; 0 if there is none."""
+        """The stamp up to which idle registers were added up into register 0, so that they no longer count singly.
+
+        It is 0 if there is no register 0, or if the reset at `since` has removed it.
+        """
         entry = self.registers.get(register_key(self.key, FOLDED))
         return entry[AS_OF] if entry is not None and entry[STATE] == COUNT and not cleared(entry, since) else 0
 
@@ -121,10 +128,10 @@ def sum_of(parts: Collection[Entry]) -> Entry:
 
 
 def with_later_expiry(entry: Entry, other: Entry) -> Entry:
-    """`entry` with the later-stamped expiry of two versions of one register (K3).
+    """`entry` with the expiry of `other`, if both are the same register and that expiry was set later (K3).
 
-    Another node may touch a register while its writer adds. An increment keeps the expiry that its writer knew. So a
-    later one is a touch that the writer had not heard of.
+    One node may touch a register while its writer increments it. The increment is a newer version with the old expiry,
+    and would otherwise undo the touch.
     """
     same = entry[STATE] == other[STATE] == COUNT and entry[AS_OF] == other[AS_OF]
     later = same and entry[TOUCH:AS_OF] < other[TOUCH:AS_OF]
@@ -145,7 +152,7 @@ def number_of(value: Value) -> int | None:
 
 
 def amount(entry: Entry) -> int:
-    """The number in a part or in a sum. A sum may have more than 64 bits."""
+    """The integer that an entry of a counter holds, or 0. In the entry of a sum, it may exceed 64 bits."""
     value = entry[VALUE]
     return value if type(value) is int else number_of(value) or 0
 

@@ -1,4 +1,4 @@
-"""K1 and K5: the increments of this process, and the folding of idle registers.
+"""K1 and K5: the increments of this process, and "folding", which adds up a counter's idle registers into one.
 
 Registers that were idle for `fold_ms` are folded. That is exact if every write arrives within half of `fold_ms`. So a
 replica folds only when it has caught up and has run for `min_dead_age_ms`.
@@ -37,7 +37,9 @@ def add(lwwmap: LWWMap, key: Key, delta: int, expires_at: int, reading: Reading,
         if 0 < since < before[AS_OF]:
             counts = False
         if (whole[EXPIRES] and not before[EXPIRES]) or 0 < before[EXPIRES] <= reading.wall_ms:
-            counts = False  # the register has expired, or may have ended with another part of the counter (K3)
+            # Begin a new register. Ours has expired, or it has no expiry although the counter has one. In the second
+            # case, the expiry of another entry of the counter may already have ended our register (K3).
+            counts = False
         if counts and fits(value) and fits(total):
             _write(lwwmap, own, value, whole[TOUCH:AS_OF], before[AS_OF], reading)
             return total
@@ -84,8 +86,9 @@ def _write(
 ) -> None:
     """Write one register.
 
-    `expiry` is the counter's (touch, toucher, expiry), or (0, 0, expiry) for a new counter. `as_of` is 0 for a new
-    register. The register keeps its own expiry if that has a later stamp, as it does on all other nodes.
+    `expiry` is the counter's (expiry stamp, origin of that stamp, time of expiry). Zeros in its first two fields, as
+    for a new counter, are replaced by the version of this write. `as_of` is 0 for a new register. The register keeps
+    its own expiry if that has a later stamp, as it does on all other nodes.
     """
     touch, toucher, expires = expiry
     stamp, origin = lwwmap.clock.issue(reading.wall_ms), lwwmap.origin

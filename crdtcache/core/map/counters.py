@@ -1,8 +1,8 @@
 """Counters: many processes add to them at once, and no increment is lost. `counter_value` defines their value.
 
 Lookups find each sum in `Table.sums`. That is a cache of `Tally.value`, and `check` compares the two. Registers are
-not shown, so they are not evicted (F7). The number that was set may be. Its ghost keeps it, because other nodes go on
-adding to it.
+hidden from lookups and are never evicted (F7). A starting number that was stored by `set` may be evicted, but its ghost
+keeps the number, because other nodes go on adding to it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Counters:
         self.registers: dict[Key, dict[Key, Entry]] = {}
         self.counting: dict[Key, Key] = {}  # the register of each counter to which this process adds
         self.hidden_sums: dict[Key, Entry] = {}  # sums that a clear has hidden, until their registers are checked
-        self._sampled = 0  # the group of the digest at which `sample` continues
+        # The hash bucket of the digest at which the next `sample` starts, so that each call sees other counters.
+        self._sampled = 0
 
     def tally(self, key: Key) -> Tally:
         """Collect the entries and the clear mark from which the value of the counter `key` is computed."""
@@ -57,7 +58,7 @@ class Counters:
         return whole if not 0 < whole[EXPIRES] <= now_ms else None
 
     def removed(self, register: Key, entry: Entry) -> bool:
-        """Whether a register does not count any more, on all nodes: its counter was removed, or it was folded."""
+        """Whether a register is obsolete on all nodes: its counter was reset, or it was added into register 0."""
         key = counter_of(register)
         if key is None:
             return False
@@ -66,8 +67,8 @@ class Counters:
         if cleared(entry, since) or (entry[STAMP] <= tally.folded(since) and register[2] != FOLDED):  # type: ignore[index]
             return True
         if entry[EXPIRES] or (whole is not None and not whole[EXPIRES] and whole[AS_OF] <= entry[AS_OF]):
-            # A register with an expiry ends by itself. One without still counts if an older register does, since no
-            # expiry has ended that one.
+            # The expiry of another entry cannot have ended this register, so skip that check. Either the register has
+            # its own expiry, or the sum still includes a register without one that is at least as old.
             return False
         return cleared(entry, tally.last_expiry(since, 0))
 
@@ -80,10 +81,10 @@ class Counters:
         return any(entry[STATE] == COUNT and cleared(entry, mark) for entry in self.registers.get(key, {}).values())
 
     def ends_others(self, key: Key, entry: Entry) -> bool:
-        """Whether this expired part of a counter got its expiry from a later touch.
+        """Whether this expired entry of a counter got its expiry from a touch after the entry was created.
 
-        Nodes that missed the touch may still add to the counter. The entry is needed to end their registers, so it is
-        kept as long as a deleted one.
+        Nodes that missed the touch may still add to registers without an expiry. Only this tombstone shows that those
+        registers have expired too, so it is kept as long as the tombstone of a delete.
         """
         return entry[TOUCH] > entry[AS_OF] and named(key) in self.registers
 
@@ -149,10 +150,11 @@ class Counters:
     def refresh(
         self, key: Key, before: Entry | None, reading: Reading, *, remote: bool = False, clears: bool = False
     ) -> bool:
-        """Show the sum of a counter as it is now. `before`: the entry that was shown, if it was no sum.
+        """Recompute the cached sum of the counter `key`, and emit an event if lookups now find something else.
 
-        `clears`: also let `clear_step` forget the registers that do not count any more. Returns False if there
-        was no counter before, and is none now.
+        `before` is the plain entry that lookups found until now, if any; the event reports it as the previous one. With
+        `clears`, registers that no longer count are queued for `clear_step` to forget. Returns False if `key` was no
+        counter before and is none now.
         """
         table, tally = self._table, self.tally(key)
         found = tally.parts(reading.wall_ms)

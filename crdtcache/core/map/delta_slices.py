@@ -8,8 +8,9 @@ The receiver applies a slice up to the first item that must wait: one that is pa
 dot. The frontier moves exactly as far. If there is a gap before the slice, its items are plain offers, and no frontier
 moves.
 
-A slice begins at the last write before its first item, not at the cursor of the sender. Members learn at different
-times that an origin has written nothing. Otherwise a member that has not heard it yet would see a gap.
+A slice begins at the last write before its first item, not at the cursor of the sender. The frontier of an idle origin
+rises at different times on different members. A member whose frontier is still below the cursor would otherwise see a
+gap, although it lacks no write.
 
 Decision: an item that must wait ends the slice. Refused: to skip it, because the frontier would pass a write that is
 not here. If an item stands for several writes, the slice ends before the first of them. Otherwise the receiver would
@@ -75,7 +76,8 @@ class _Stretch:
     hi: int  # the stamp of the last record
     size: int  # the estimated bytes of the items
     cut: bool  # whether the size limit ended the stretch before the end of the log
-    since: int  # the stamp of the earliest write that a record stands for
+    # The stamp of the earliest write in these records. One record may stand for several overwrites of its key.
+    since: int
 
 
 def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None = None) -> Slice | None:
@@ -106,7 +108,8 @@ def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
         if seam != part.hi:
             part = _collect(lwwmap, origin, lo, None, seam, overtaken)
             if part.size > max(budget, 2 * lwwmap.tuning.frame_bytes):
-                # These writes came as one slice, which must not be split. It no longer fits a frame.
+                # These writes arrived as one slice and cannot be split, but their current entries no longer fit a
+                # frame. Drop them from the log, so that the peer is answered TOO_OLD and gets them in a session.
                 lwwmap.log.cut(origin, seam)
                 return None
     hi = part.hi if part.cut else max(part.hi, context.frontier.get(origin, 0))
@@ -135,7 +138,8 @@ def _collect(  # noqa: C901, PLR0915 one pass over the log, which is the hot loo
     keys: list[Key] = []
     entries: list[Entry] = []
     odd: dict[int, tuple[int, int, Order | None]] = {}
-    # The position of each key that has an item in `odd`. Further records of the key are merged into that item.
+    # The position in `keys` of each item that is more than one plain write, such as a key that was overwritten or
+    # touched. Further log records of the key are merged into that item, so that the key is sent once.
     indexes: dict[Key, int] = {}
     part = _Stretch(ItemColumns(keys, entries, odd), [], lo, 0, False, 1 << 64)
     stamps, logged, bases, sinces = lwwmap.log.records(origin)
@@ -191,8 +195,9 @@ def _collect(  # noqa: C901, PLR0915 one pass over the log, which is the hot loo
     for index, (first, latest, base) in list(odd.items()):
         order = base if base is not None else (latest, latest, origin)
         if order_of(entries[index]) < order:
-            # The entry was removed here since, so it is sent as a tombstone. The same holds if an older write is stored
-            # now. It came after the removal was forgotten, and does not show which version was removed.
+            # The logged write has since been removed here, so send a tombstone with its version. Do so even if the key
+            # now has an older write, which arrived after the removal was forgotten. Sending that older write would not
+            # tell the peer that the logged version is gone.
             entries[index] = dead_entry(*order[1:], as_of=order[0])
         if (first, latest, base) == span_of(entries[index]):
             del odd[index]
@@ -204,7 +209,8 @@ def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: R
 
     That is so if `record` is only a touch (X2), or if another origin has overwritten a write in the backlog (X4).
 
-    The write of the value must be in some log. Otherwise this record is the only way for it to spread (N4).
+    The value is left out only if its own write is covered by a frontier here, and so travels in that origin's log. A
+    follower's write after a gap is in no log, and spreads only with the touch that this record stands for (N4).
     """
     stamp, _, base, since = record
     is_touch = base == order_of(entry) and entry[STAMP] < since
@@ -214,7 +220,10 @@ def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: R
 
 
 def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | None) -> Applied:
-    """C2: apply a slice up to the first item that must wait. After a gap, its items are plain offers."""
+    """C2: store the entries of a slice, and raise the frontier up to its first parked or rejected item.
+
+    If writes are missing before the slice, its entries are still offered to the map, but the frontier stays.
+    """
     context, origin = lwwmap.context, part.origin
     items = ItemColumns.of(part.items)
     frontier = context.reach(origin)
@@ -233,15 +242,17 @@ def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | 
     firsts = {items.keys[index]: first for index, (first, _, _) in items.odd.items()}
     for key, entry in others:
         within = firsts.get(key, entry[STAMP]) <= hi
-        # The cap on dots applies only to items after a gap. Applied to other items, it could block the frontier for
-        # ever, because the dots of an origin whose rows no node has adopted never go away.
+        # Enforce the limit on dots only for items that the new frontier will not cover. Refusing any other item could
+        # block the frontier for ever: it may need a dot of another origin, whose dots never go away if no node has
+        # adopted that origin's rows.
         verdict = lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto if within else (0, 0), capped=not within)
         if verdict is Verdict.TAKEN:
             taken.append(key)
         elif verdict is Verdict.GONE:
             gone.append((key, entry[STAMP], entry[ORIGIN]))
         elif verdict in (Verdict.MERGED, Verdict.BEATEN) and entry[STATE] != DEAD:
-            # For a counter, the stored entry may be a later version of the same register.
+            # Note an entry that the sender has touched but that is already dead here, so that the sender is told (D3).
+            # Match by `as_of` and not by version, because each increment gives a register a new version.
             mine = lwwmap.table.entries.get(key, _ABSENT)
             if mine[STATE] == DEAD and mine[AS_OF] == entry[AS_OF] and mine[TOUCH] < entry[TOUCH]:
                 ended.append(key)
@@ -296,7 +307,8 @@ def _usable(
             if judged is Guard.PARK and (not parked_ms or due < parked_ms):
                 parked_ms = due
     if hi < part.hi:
-        # A slice must not end between the first and latest stamps of an item. One record cannot stand for both parts.
+        # An item may stand for several writes of its key, from `first` to `latest`. If the new frontier falls between
+        # them, move it back before `first`, because the item cannot be logged in part.
         for item in sorted(items, key=lambda item: item.first, reverse=True):
             if item.first <= hi < item.latest:
                 hi = item.first - 1

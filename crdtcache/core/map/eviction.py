@@ -1,7 +1,7 @@
 """D4 and E2: evicts values to keep the limits, and takes them back from a disk. The table's policy gives the order.
 
-Decision: the ghost decides whether a value is taken back: it must still have that version. So the disk need not be
-notified of deletes and new writes, and a value that it should have forgotten does no harm.
+Decision: a value from the disk is accepted only if the key's ghost still has the same version. So the disk need not be
+notified of deletes and new writes, and an outdated value on it does no harm.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from crdtcache.core.table.budget import weight
 
 
 def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
-    """Evict until the limits hold, at most `count`. Entries that may be nowhere else go last (E2).
+    """Evict up to `count` values, until the memory limits hold.
 
-    These are own ones above the stamp `sent`, and large values that no other node has fetched yet.
+    Values that may exist on no other node are evicted last (E2). These are our own writes after the stamp `sent`, and
+    large values that no other node has fetched yet.
     """
     table, spill = lwwmap.table, lwwmap.journal.spill
     spared = 0
@@ -26,8 +27,8 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
         key = table.oldest()
         entry = table.entries[key]
         unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
-        # A spared value becomes the most recently used one. Sparing many would push the hot values out of a small
-        # cache.
+        # Skip a value that no other node has yet, by making it the most recently used one. Do so for only a few,
+        # because many would push the hot values out of a small cache.
         if spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
             spared += 1
             table.promote(key)
@@ -69,9 +70,10 @@ def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
 
 
 def only_here(lwwmap: LWWMap, entry: Entry) -> bool:
-    """Whether only this process can have `entry`, if it has met no peer: written here since the last fork.
+    """Whether no other process can have a copy of `entry`, provided that this replica has never met a peer.
 
-    In a map that was always isolated, entries of earlier processes count, too.
+    This holds for our own writes since the last fork. It also holds for entries restored from a disk, if none of the
+    processes that used the disk had a network.
     """
     return entry[STAMP] > lwwmap.shared if entry[ORIGIN] == lwwmap.origin else lwwmap.isolated
 
@@ -84,13 +86,16 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
     """
     for register in list(lwwmap.counters.registers.get(key, ())):
         part = lwwmap.table.entries[register]
-        if lwwmap.removes(register, part):  # without `entry`, a register that it had reset would count again
+        # If `entry` has reset a counter, remove the registers from before the reset too. They would count again once
+        # `entry` is gone.
+        if lwwmap.removes(register, part):
             lwwmap.context.leave_dot(*part[:2])
             lwwmap.replace(register, None, part, reading, remote=False, silent=True)
     own = [stamp for stamp, writer in (entry[:TOUCH], entry[TOUCH:EXPIRES]) if writer == lwwmap.origin]
     if own:
         lwwmap.log.cut(lwwmap.origin, max(own))
-    lwwmap.loads.forgot(key, entry[AS_OF])  # a load that began before it must not be stored
+    # Remember the time of the dropped write, so that a load which began before that write is not stored.
+    lwwmap.loads.forgot(key, entry[AS_OF])
     shown = lwwmap.table.shown(key) is not None
     lwwmap.replace(key, None, entry, reading, remote=False, silent=True)
     if shown:

@@ -4,9 +4,9 @@ A signal handler may raise at any call of the user's thread (Ctrl-C in a noteboo
 change may stop between two of its steps. The next operation then begins here. It computes the generations, byte sums,
 expiry times, tombstone queues, digest, and the end of the own log.
 
-Decision: `LWWMap` and `Table` need no order of steps that survives an exception anywhere, and pay nothing for one. Only
-the order of use is lost. Refused: to hold signals back. Only the main thread can do that, and not for the handlers of
-other libraries.
+Decision: repair afterwards, so that `LWWMap` and `Table` need not keep their state consistent after every single step,
+which would slow each write. A repair loses only the order of use. Refused: to hold signals back. Only the main thread
+can do that, and not for the handlers of other libraries.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     """Rebuild the map's indexes, sums and queues from its entries.
 
-    Unqueued tombstones count as dead since `mono_ns`.
+    A tombstone that the interrupted change had not yet queued for collection is treated as created at `mono_ns`.
     """
     _log(lwwmap)
     table, journal, mark_of, overdue = (

@@ -1,6 +1,7 @@
 """D2: expiry by TTL. An entry is hidden when the own clock says so, and dies when no member can have touched it.
 
-So a fast clock or a partition hides entries on one node only. They are shown again with the right time, or the touch.
+So a fast clock or a partition hides an entry on one node only. Lookups find the entry again once the clock is
+corrected, or once a touch arrives that has extended its life.
 """
 
 from __future__ import annotations
@@ -28,13 +29,15 @@ from crdtcache.core.map.internal_keys import named
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.removal_queues import Cutoff
 
-_MOST_WAITING: Final = 8  # a write or sweep gives up after checking this many expired entries that must still wait
+# A write or a sweep stops after checking this many expired entries that cannot be removed yet, to bound its cost.
+_MOST_WAITING: Final = 8
 
 
 def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> tuple[list[Key], bool]:
-    """Hide the entries that are due by the own clock, and let those die that `cutoff` allows.
+    """Hide the entries that have expired by our clock, and turn those that `cutoff` allows into tombstones.
 
-    At most about `count` of each. Returns the keys that were hidden, and whether more may be due.
+    Each of the two steps handles about `count` entries. Returns the keys that were hidden, and whether more work may be
+    due.
     """
     table, entries, expired_entries, overdue = (
         lwwmap.table,
@@ -50,14 +53,16 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
         expired_entries.recent.move_to_end(key)
         whole = named(key)
         if whole in lwwmap.counters.registers and lwwmap.counters.refresh(whole, None, reading):
-            # Followers cache only the sum, so they cannot see that a part has expired.
+            # Notify the followers. They cache only the counter's sum, so they cannot see that a register has expired.
             if lwwmap.journal.on_change is not None:
                 lwwmap.journal.on_change(whole)
-            if table.shown(whole) is None:  # the whole counter expires with one of its parts
+            # If no sum is left after this entry's expiry, report the whole counter as expired.
+            if table.shown(whole) is None:
                 hidden.append(whole)
                 lwwmap.journal.expired += 1
             continue
-        # A clear may have hidden the key a moment ago, and has emitted no event yet.
+        # Hide the key and emit "expired". Also emit it for a live entry that is hidden already but was not reported as
+        # expired: a clear may have hidden it a moment ago, without an event so far.
         if table.hide(key) or (entries[key][STATE] == LIVE and entries[key][TOUCH] != reported):
             hidden.append(key)
             lwwmap.journal.expired += 1
@@ -74,7 +79,10 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
 
 
 def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:
-    """Let recently expired entries die, oldest first, up to the usual cutoff. Returns whether more are due."""
+    """Turn recently expired entries into tombstones, oldest first. Returns whether more are due.
+
+    The loop stops at the first entry that expired after `cutoff.usual_ms`, because all later ones must wait too.
+    """
     overdue, recent = lwwmap.expired_entries.overdue, lwwmap.expired_entries.recent
     usual_ms = cutoff.usual_ms if cutoff is not None else reading.wall_ms
     for _ in range(min(count, len(recent))):
@@ -122,9 +130,10 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
 def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    They may not die (D2), so they are forgotten instead. If others may store them too, their origin is not accounted
-    for any more. That is impossible for own entries that a fork shares, so these go on waiting. The step ends after a
-    few such entries, because every write runs it while the memory is full.
+    These entries may not become tombstones yet (D2), so they are forgotten instead. If peers may store one too, its
+    origin is removed from the context, so that their copies are not taken for deleted. Our own origin cannot be
+    removed, so own entries that a fork shares must stay. The loop ends after a few of those, because every write runs
+    it while the memory is full.
 
     Refused: to record them in the horizon. It would then reject valid entries with nearby key hashes when peers offer
     them again. And G4 allows an older write to follow an expired one anyway.
@@ -148,10 +157,13 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
 
 
 def _uncover(lwwmap: LWWMap, origin: int) -> None:
-    """Account for no write of `origin`, and drop the context that came from the disk.
+    """Remove `origin` from the context, together with all origins whose frontiers came from the disk.
 
-    That context may cover a delete of such a write. A delete is covered only together with what it had seen (C3).
-    The horizon takes over from O3: it refuses these writes if a later change of their keys was forgotten here.
+    The other origins must go too, because one of them may have deleted a write of `origin`. The context may cover a
+    delete only together with the writes that the delete had seen (C3).
+
+    O3 can no longer refuse the removed writes of these origins. The horizon does so instead, if a later change of their
+    keys was forgotten here.
     """
     context, born, once_covered = lwwmap.context, lwwmap.horizon.born, lwwmap.horizon.once_covered
     context.know(origin)

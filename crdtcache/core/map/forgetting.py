@@ -51,7 +51,10 @@ def room_of(budget: Budget) -> int:
 
 
 def names_of(keys: Iterable[Key], seed: int) -> list[int]:
-    """A hash of 32 bits for each key. A collision only keeps a key for one more round, on all nodes alike."""
+    """A 32-bit hash of each key. In a key GC round, members list the keys to keep by these hashes.
+
+    A collision is harmless: it makes all nodes keep an unused key for one more round.
+    """
     return [hash64(content, seed) & _NAME_MASK for content in contents_of(keys)]
 
 
@@ -63,9 +66,10 @@ def forget_unnamed(
     seed: int,
     reading: Reading,
 ) -> int:
-    """F3: of `keys`, forget those last touched in `span`, unless they are named, pinned or part of a counter.
+    """F3: forget those of `keys` that were last written or touched within `span`, a range of stamps.
 
-    Returns the bytes of the ghosts that stay although they were not touched after `span`.
+    A key stays if it is pinned or part of a counter, or if its hash is in `names`, which means that a member has its
+    value in memory. Returns the bytes of the ghosts that stay although they are not newer than `span`.
     """
     entries, (low, high) = lwwmap.table.entries, span
     old = [key for key in keys if (entry := entries.get(key)) and entry[TOUCH] <= high and entry[STATE] < DEAD]
@@ -109,13 +113,18 @@ def _forget_ghosts(lwwmap: LWWMap, keys: list[Key]) -> None:
     """Forget many plain ghosts early (F5), in a third of the time that `forget_early` would take."""
     lwwmap.journal.note_all(dict.fromkeys(keys).items())
     lwwmap.journal.shed += len(keys)
-    lwwmap.horizon.allocate()  # first, because without `max_bytes` its size depends on the table's current bytes
+    # Allocate the horizon before dropping the keys. Without `max_bytes`, its size is taken from that of the table.
+    lwwmap.horizon.allocate()
     lwwmap.horizon.note(*lwwmap.table.drop(keys))
 
 
 def forget_early(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:
-    """Forget an entry although an older write of its key may still arrive (F5). False if its dots have no room."""
-    # Record the change even if no load has run yet. The entry may be so recent that a first load would lose to it (A1).
+    """Forget an entry, and record its time in the horizon, because an older write of its key may still arrive (F5).
+
+    Returns False, and keeps the entry, if covering its version would exceed the limit on dots.
+    """
+    # Start recording the times of forgotten changes even if no load has run yet. This entry may be so recent that a
+    # first load, unaware of it, would be ordered before it and lose to it (A1).
     lwwmap.loads.needed = True
     if not lwwmap.forget(key, entry, reading, silent=True):
         return False
@@ -154,7 +163,8 @@ def has_many_counters(budget: Budget) -> bool:
 def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """F7: delete up to about `count` counters on all nodes, while the limit cannot be kept otherwise.
 
-    The least recently written quarter of each sample goes. Counters without a TTL go only if none in it has one.
+    Each pass samples some counters and deletes the least recently written quarter. Counters without a TTL are deleted
+    only if no counter in the sample has a TTL.
     """
     table = lwwmap.table
     while count > 0 and has_many_counters(table.budget) and not table.budget.evicts():
@@ -172,7 +182,7 @@ def drop_counters(lwwmap: LWWMap, reading: Reading, count: int) -> None:
 def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
     """Forget the next `step_entries` entries that a clear covers, and show those that survive it.
 
-    Until then they are only hidden (`clears`).
+    A clear only hides entries at first (`clears`). This function removes them in steps, to hold the lock briefly.
 
     A lookup may have missed a surviving entry while it was hidden, so it gets another "set" event.
     """
@@ -187,7 +197,8 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         if lwwmap.removes(key, entry):
             lwwmap.context.leave_dot(*entry[:2])  # keep the version covered, so that a peer cannot bring it back
             theirs = mark[1] != lwwmap.origin
-            begun = key in lwwmap.table.sums  # the counter was incremented since the clear, which made an event
+            # A counter that was incremented since the clear has already emitted "set", so it gets no "deleted".
+            begun = key in lwwmap.table.sums
             notifies = (
                 entry[STATE] not in (DEAD, LOADING, COUNT) and key not in lwwmap.counters.hidden_sums and not begun
             )
@@ -199,7 +210,8 @@ def clear_step(lwwmap: LWWMap, reading: Reading) -> None:
         elif _is_hidden(lwwmap, key, entry, reading):
             lwwmap.table.show(key, entry)
             lwwmap.journal.emit("set", key, entry, remote=entry[ORIGIN] != lwwmap.origin)
-    lwwmap.clears.checked(count)  # last, so that a step which an exception interrupts is repeated
+    # Take the keys off the queue only now, so that the step is repeated if an exception interrupts it.
+    lwwmap.clears.checked(count)
 
 
 def _is_hidden(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> bool:

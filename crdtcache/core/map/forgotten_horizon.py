@@ -4,10 +4,12 @@ A full cache cannot wait for a member that is cut off. So it notes, for each sha
 the time of the latest entry that it has forgotten. The keys of a share cannot be told apart, so some writes from beyond
 a partition are refused without need. That is a miss.
 
-Decision: an array. Refused: one time for all keys, which drops every key that the other side of a partition has
-written. Writes from before the start of this process are not refused: it may have started without a network, and would
-empty the cluster that it joins. Once it has all that its peers have, `since` moves back to the start of a running
-partition.
+Decision: an array of times. Refused: one time for all keys, which drops every key that the other side of a partition
+has written.
+
+Writes from before the start of this process are not refused. The process may have started without a network, and would
+otherwise empty the cluster that it joins. Once it has all writes of its peers, that limit (`since`) moves back to the
+start of any ongoing partition.
 
 A joiner inherits the times after the last offer of the session that bootstraps it, and a restarted process after the
 entries of its disk. Before that, it would refuse some of these entries.
@@ -39,8 +41,10 @@ class Piece(NamedTuple):
 
     size: int  # the number of equal ranges ("shares") into which the key hashes are divided
     base: int  # the least of the times, as Unix time in units of 64 ms
-    gaps: Sequence[int]  # the first share, and then the distance from each share to the next
-    offsets: Sequence[int]  # the time of each share, minus `base`
+    # The index of the first hash range in this piece, and then the distance from each index to the next.
+    gaps: Sequence[int]
+    # The time of each of these hash ranges, minus `base`.
+    offsets: Sequence[int]
 
 
 class Horizon:
@@ -56,9 +60,10 @@ class Horizon:
         self.once_covered: dict[int, int] = {}
         self.latest = 0  # the `as_of` of the newest forgotten entry; later writes are never refused
         self.refused = 0  # the number of refused writes
-        self.unsaved: list[int] | None = None  # the shares noted since the last checkpoint; None without a disk
-        # The time of each share, in ticks of 64 ms. A share is a range of key hashes, so arrays of different sizes can
-        # be merged.
+        # The hash ranges whose times were updated since the last checkpoint. It is None without a disk.
+        self.unsaved: list[int] | None = None
+        # The time for each range of key hashes (a "share"), in ticks of 64 ms. The ranges are contiguous, so the array
+        # of a peer can be merged into this one even if its size differs.
         self._ticks = array("I")
         self._zero = 0  # the Unix time of tick 0, in units of 64 ms
 
@@ -75,7 +80,10 @@ class Horizon:
         self._zero, self.latest = (self.born >> _TICK_BITS) - _EARLIER, 0
 
     def allocate(self) -> None:
-        """Allocate the array if it does not exist. A node without `max_bytes` needs one too, as it joins in rounds."""
+        """Allocate the array of times, if it does not exist yet.
+
+        A node without `max_bytes` needs the array too, because it forgets keys in rounds that other members start.
+        """
         if not self._ticks:
             most = self._table.budget.max_bytes or 2 * self._table.budget.bytes
             self._ticks = array("I", [0]) * max(1, most // _SHARE // self._ticks.itemsize)
@@ -115,14 +123,17 @@ class Horizon:
         return _pieces(self._ticks, self._zero, range(len(self._ticks) * (self.latest > watermark)), watermark, most)
 
     def take_unsaved(self, watermark: int, most: int) -> Iterator[Piece]:
-        """As `export`, for the shares whose times have risen since the last call."""
+        """Like `export`, but only for the hash ranges that were updated since the last call, for a checkpoint."""
         shares, self.unsaved = self.unsaved or [], []
         return _pieces(self._ticks, self._zero, shares if self.latest > watermark else [], watermark, most)
 
     def merge(self, piece: Piece, limit: int, first: int = 0) -> int:
-        """Take over the times of a peer or a disk, after all its entries. None may pass the stamp `limit`.
+        """Raise our times to those in a piece from a peer or a disk, capped at the stamp `limit`.
 
-        Shares below `first` are ignored, which bounds the work that a peer can cause. Returns the next `first`.
+        Call this after taking the entries of that peer or disk, because these times would refuse some of them.
+
+        A piece that starts before the hash range `first` is ignored, so that a peer cannot make us process a range
+        twice. Returns the `first` to pass with the next piece.
         """
         size, base, gaps, offsets = piece
         theirs = list(accumulate(gaps))

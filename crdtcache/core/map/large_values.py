@@ -52,10 +52,12 @@ class LargeValues:
         # For each awaited key, its earlier versions that were overwritten before their values arrived. Each has its
         # ghost, and the time until which its value may be shown if it still comes.
         self._skipped: dict[Key, dict[tuple[int, int], tuple[Entry, int]]] = {}
-        self._missed: dict[Key, int] = {}  # of awaited keys: the stamp of the first write whose value has not come
+        # For each awaited key, the stamp of the earliest write whose value has not arrived. It is used to report lag.
+        self._missed: dict[Key, int] = {}
         self._sizes: dict[Key, int] = {}  # the size of each awaited value
         self._coming = 0  # the total bytes of awaited values, for which `is_wanted` leaves room
-        self.news: list[Key] = []  # awaited keys that were just announced, for `Fetches` to take
+        # The keys whose large values have just become awaited. `Fetches` empties this list and requests the values.
+        self.news: list[Key] = []
         # The large values whose versions were sent, but which no peer has fetched yet. Eviction spares them.
         self._announced: dict[Key, tuple[int, int]] = {}
         self._followers: dict[int, None] = {}  # the latest origins that have written through this replica
@@ -64,11 +66,12 @@ class LargeValues:
         self._hashes: dict[tuple[int, int], tuple[int, int]] = {}  # version -> size and hash
 
     def as_sent(self, key: Key, entry: Entry) -> Entry:
-        """`entry` as other nodes get it: a large value is only announced."""
+        """`entry` as it is sent to peers. A large value is replaced by its size and hash, and travels separately."""
         if entry[STATE] != LIVE or not self._is_large(entry[VALUE]):
             return entry
         self.last_sent = max(self.last_sent, entry[STAMP])
-        if entry[:2] not in self._hashes:  # it is sent for the first time
+        # If this version is sent for the first time, no peer has its value yet, so eviction should spare it.
+        if entry[:2] not in self._hashes:
             self._announced[key] = entry[:2]
             if len(self._announced) > self._most:
                 self._forget_removed()
@@ -122,7 +125,8 @@ class LargeValues:
     def remember(self, ghost: Entry) -> None:
         """Cache the size and hash in `ghost`, if its value is large, so that they are not computed again.
 
-        `as_sent` takes a version in this cache for one that other nodes already know.
+        As a side effect, `as_sent` assumes that peers already know a cached version, and does not protect its value
+        from eviction.
         """
         if ghost[VALUE].__class__ is tuple:
             if len(self._hashes) >= _REMEMBERED:
@@ -147,7 +151,7 @@ class LargeValues:
     def expect(
         self, key: Key, entry: Entry, former: Entry | None, reading: Reading, skipped: Entry | None = None
     ) -> None:
-        """The value of `entry`, which is stored now, is on its way. Go on showing `former` until it is here.
+        """Start waiting for the large value of the ghost `entry`. Meanwhile, lookups briefly go on finding `former`.
 
         `skipped`: the ghost that `entry` has replaced, if its value was still awaited.
         """
@@ -178,12 +182,15 @@ class LargeValues:
         heappush(self._shown, (until_ns, self._showings, key, former[:2]))
 
     def skipped(self, key: Key, version: tuple[int, int], now_ns: int) -> Entry | None:
-        """The ghost of a replaced version whose value may still be shown as the former one, or None."""
+        """The ghost of `version`, if it was overwritten before its value arrived and may still be shown; else None."""
         ghost, until_ns = self._skipped.get(key, {}).get(version, (None, 0))
         return ghost if now_ns < until_ns and self.is_awaited(key) else None
 
     def show_skipped(self, key: Key, entry: Entry) -> None:
-        """Show `entry`, which is a `skipped` ghost with its value. No earlier version is shown after it."""
+        """Let lookups find `entry`, whose value arrived after its key was overwritten, while the newer one is awaited.
+
+        Versions older than `entry` are given up, so that reads never go back in time.
+        """
         chain = self._skipped[key]
         self._show_until(chain[entry[:2]][1], key, entry)
         later = self._skipped[key] = {version: each for version, each in chain.items() if beats(each[0], entry)}
@@ -213,10 +220,10 @@ class LargeValues:
         return list(keys)
 
     def undelivered(self, context: Context, now_ns: int, target: Callable[[int], int]) -> list[tuple[Key, Early]]:
-        """Take the next early versions whose values no slice will deliver any more, so that they can be fetched.
+        """Remove and return the versions that overtook their values, if no slice will deliver those values any more.
 
-        `target` gives the stamp up to which slices of an origin are still expected. A version beyond it waits for
-        `context_ms`.
+        The caller then fetches the values. `target` returns the stamp up to which slices of an origin are still
+        expected. A version beyond that stamp is given up after `context_ms`.
         """
         found, tuning = [], self._tuning
         self._early_ns = now_ns

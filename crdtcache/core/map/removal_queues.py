@@ -15,19 +15,20 @@ from crdtcache.tuning import Tuning
 class Cutoff(NamedTuple):
     """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""
 
-    #: The current time minus the usual lag of frontiers. No entry that expired later dies yet, so that all replicas let
-    #: it die at the same moment.
+    #: The current time minus the usual delay with which members report their frontiers. An entry that expired later
+    #: does not become a tombstone yet. This common delay makes all replicas turn it into one at the same moment.
     usual_ms: int
     #: Every touch that any process has made until this time is known here.
     proven_ms: int
-    #: Like `proven_ms`, but ignoring absent members. It applies to entries that they cannot have seen.
+    #: Every touch that the reachable members have made until this time is known here. This limit is enough for an entry
+    #: that no absent member can have seen.
     present_ms: int
     #: No absent member has seen a write above this stamp, so none can have touched it.
     unseen: int
 
     @property
     def all_ms(self) -> int:
-        """Any entry that expired until this time may die."""
+        """The latest expiry at which any entry may become a tombstone now, even one that an absent member has seen."""
         return min(self.usual_ms, self.proven_ms)
 
     def of(self, entry: Entry) -> int:
@@ -51,9 +52,10 @@ class ExpiredEntries:
         self._begun_ns: int | None = None  # when the first member was met or the disk was read; see `doubted_until_ms`
 
     def begin(self, now_ns: int, *, met: bool) -> None:
-        """Start the grace period of `doubted_until_ms`, after meeting a member (`met`) or reading a disk.
+        """Start the grace period in which entries that have already expired do not become tombstones.
 
-        Calls after the first meeting do not restart it.
+        It starts when a disk is read, and again when the first member is met (`met`). Later calls do not restart it.
+        See `doubted_until_ms` for the reason.
         """
         self.restored |= not met
         if not self._met:
@@ -66,11 +68,12 @@ class ExpiredEntries:
         return is_expired and expires > self.doubted_until_ms(reading)
 
     def doubted_until_ms(self, reading: Reading) -> int:
-        """Entries that expired until this time, in Unix ms, may not die yet. 0 if none has to wait.
+        """The time in Unix ms up to which expired entries may not become tombstones yet; 0 after the grace period.
 
-        They had expired before this replica met a member, as those of an old disk have. Other members may have touched
-        them in time. The members that are met first may not know that, because they have started beside this one.
-        A replica without peers of its own waits as long for the first member to call it.
+        Entries from an old disk may look expired although another member has extended them. The first members that this
+        replica meets may have just started too, and not know of that touch. So entries that expired before the first
+        meeting wait for `min_dead_age` after it. A replica without seeds waits equally long after reading its disk, in
+        case a member dials it.
         """
         if self._begun_ns is None:
             return 0

@@ -40,7 +40,8 @@ class Column:
     __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
 
     def __init__(self) -> None:
-        # Not a list: with the native table, each stamp would need an int object of its own.
+        # An array saves memory. The native table holds no int objects that a list could share, so a list would need a
+        # new object for each stamp.
         self.stamps = array("Q")
         self.keys: list[Key | None] = []
         self.bases: dict[int, Order] = {}
@@ -59,7 +60,7 @@ class Column:
 
 
 class Log:
-    """The logs of all origins, with at most `cap` records in total, besides a `backlog`."""
+    """The logs of all origins. Together they keep `cap` records, and more while another region still lacks them."""
 
     __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least", "on_logged")
 
@@ -74,7 +75,10 @@ class Log:
         self.least = 0  # the prune mark, which is where the log of a newly seen origin begins
 
     def column(self, origin: int, floor: int | None = None) -> Column:
-        """The records of `origin`, always in the same lists. The log of a new origin begins at `floor` or `least`."""
+        """The log of `origin`, which is created on first use.
+
+        A new log starts at the prune mark, or at `floor` if that is lower.
+        """
         column = self._columns.get(origin)
         if column is None:
             column = self._columns[origin] = Column()
@@ -120,7 +124,11 @@ class Log:
     def records(
         self, origin: int
     ) -> tuple[Sequence[int], Sequence[Key | None], Mapping[int, Order], Mapping[int, int]]:
-        """All records of `origin` as columns: stamps, keys, and the bases and sinces of those that have one."""
+        """All records of `origin` as columns: a list of stamps, a list of keys, and two mappings by stamp.
+
+        The first mapping identifies the entry of each record that is a touch or a loaded value. The second has the
+        stamp of the first write of each record that stands for several overwrites.
+        """
         column = self._columns.get(origin)
         return (column.stamps, column.keys, column.bases, column.sinces) if column is not None else ((), (), {}, {})
 
@@ -143,9 +151,11 @@ class Log:
         return column.stamps[index - 1] if index else min(lo, column.floor)
 
     def seam(self, origin: int, lo: int, hi: int) -> int:
-        """The stamp at which a slice after `lo` may end without splitting a record from the writes that it stands for.
+        """A stamp near `hi` at which a slice that starts after `lo` may end.
 
-        This is the greatest such stamp up to `hi`. If there is none, it is the least one above `hi`.
+        One record can stand for several overwrites of a key. A slice must not end between the first and the last of
+        them, or the peer's frontier would pass a write that it has not received. The result is the greatest allowed
+        stamp up to `hi`, or else the least one above `hi`.
         """
         column = self._columns.get(origin)
         if column is None or not column.sinces:
@@ -218,7 +228,10 @@ class Log:
         self._trim_at = max(self.cap, min(most, self.count + self.cap // 16))
 
     def _drop_oldest(self, cap: int, kept: Mapping[int, int]) -> None:
-        """Drop all but the newest records, a little fewer than `cap`, and those after the stamps in `kept`."""
+        """Drop the oldest records until a little fewer than `cap` remain.
+
+        `kept` maps origins to stamps. An origin's records after its stamp are never dropped.
+        """
         excess = max(1, self.count - cap + self.cap // 16)
         columns = [column for column in self._columns.values() if column.stamps]
         first, end = min(column.stamps[0] for column in columns), max(column.stamps[-1] for column in columns)
@@ -226,7 +239,8 @@ class Log:
         def until(stamp: int) -> int:
             return sum([bisect_right(column.stamps, stamp) for column in columns])
 
-        # Find the cut by bisection. A walk over the records held the lock for 0.7 s when two nodes wrote in turn.
+        # Find by bisection the stamp up to which `excess` records lie. Walking over the records instead would hold the
+        # lock for 0.7 s if two nodes write in turn.
         last = first + bisect_left(range(first, end), excess, key=until)
         for origin, column in self._columns.items():
             count = bisect_right(column.stamps, min(last, kept.get(origin, last)))

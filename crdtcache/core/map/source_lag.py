@@ -26,10 +26,10 @@ class SourceLag(NamedTuple):
         1 s   a far region misses, and reads the old row from its replica     with source_lag=3, it is kept until 3 s
         3 s   the next miss reads the new row                                 it is kept for its whole time to live
 
-    Decision: the load counts as begun `lag_ms` earlier, because that is the state which the source shows. So a change
-    that is still on its way beats the result, and a result within the lag is as of the change itself. The time of the
-    change thus survives any number of reloads without a field of its own, and no load looks like a change to the next
-    one.
+    Decision: the load counts as begun `lag_ms` earlier, because the source shows the state of that time. So an
+    invalidation that is still on its way beats the result. The `as_of` never moves back before the key's latest known
+    change, so a result that was loaded within the lag carries the time of that change. Later loads read the time from
+    there. It needs no field of its own, and a reload is never mistaken for a new change.
     """
 
     #: How long after a change the source may still show the former state.

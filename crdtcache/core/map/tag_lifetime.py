@@ -35,7 +35,8 @@ def ends_before(expires_at: int, other: int, by_ms: int = 0) -> bool:
 def is_cut_short(key: Key, kept: Entry, lost: Entry) -> bool:
     """Whether a merge has shortened the life of a tag: `kept` expires well before `lost`, on which values rely.
 
-    They are the same version, or concurrent creations of the tag: the values of both stay valid (`tags.accepts`).
+    This applies only if the two entries are the same version, or concurrent creations of the tag. In both cases, the
+    values that depend on `lost` stay valid under `kept` (`tags.accepts`).
     """
     if not ends_before(kept[EXPIRES], lost[EXPIRES], SLACK_MS) or not {kept[STATE], lost[STATE]} <= {LIVE, GHOST}:
         return False
