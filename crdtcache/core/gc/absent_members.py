@@ -14,9 +14,8 @@ from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.members.member_list import Member, Members
 from crdtcache.core.spread.catch_up import Gaps
 
-_MEMBERS_PER_KEEPALIVE: Final = (
-    8  # with more members than this, an idle one sends its frontier less often than every `keepalive_ms`
-)
+# In a cluster with more members than this, an idle member sends its frontier less often than every `keepalive_ms`.
+_MEMBERS_PER_KEEPALIVE: Final = 8
 
 
 class _RelayedFrontier(NamedTuple):
@@ -38,15 +37,15 @@ class Absences:
 
     @property
     def unmet(self) -> bool:
-        """Whether peers were configured and no member is known. Then anything may still arrive."""
+        """Whether peers are configured but no member is known yet, so that writes of any age may still arrive."""
         return self._seeded and not self._members.known
 
     def members(self, now_ns: int) -> list[Member]:
         """The members that expiry and GC wait for.
 
-        These are the members in use. One that turns out to have ended behind a partition stays for `session_idle_ms`.
-
-        The news of such an end can arrive before the news of the member's last writes, or of its successors.
+        These are the members in use. A member that turns out to have ended behind a partition is included for another
+        `session_idle_ms`. We may hear of its end before we hear of its last writes, or of the processes that replaced
+        it.
         """
         tuning, members, awaited, ended = self._tuning, self._members, [], {}
         since, grace_ns = now_ns - tuning.gc_hold_ms * MS, tuning.session_idle_ms * MS
@@ -64,8 +63,9 @@ class Absences:
     def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
         """G1: the frontiers of unlinked `members` as they were at least `session_idle_ms` ago.
 
-        The delay is needed because these rows are relayed. A relaying member passes on a member's row at once, but the
-        rows of its followers and predecessors only after it has pulled their writes.
+        Other members relay these frontiers. They pass on a member's row at once, but the rows of that member's
+        followers and earlier processes only after pulling their writes. The delay keeps tombstones until those rows
+        have arrived too.
         """
         before, self._relayed = self._relayed, {}
         for member in members:
@@ -87,10 +87,13 @@ class Absences:
         now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach
         awaited = self.members(now)
         alone = all(member.link is None for member in awaited)
-        if alone:  # without any link, this replica may be the one that is cut off, so it waits without a time limit
+        # A replica without any link may itself be the one that is cut off. So it waits for every member that may
+        # return, however long that member has been away.
+        if alone:
             awaited += filter(members.may_return, members.known.values())
-        # Frontiers move in steps, at different moments on each replica. With a delay that they have usually passed,
-        # all replicas let an entry die at the same time, and their digests stay equal.
+        # Each replica hears of the members' frontiers at different moments. So delay the cutoff by the time within
+        # which these reports usually arrive. All replicas then turn an expired entry into a tombstone at the same time,
+        # and their digests stay equal.
         steps_ms = 2 * tuning.keepalive_ms * max(1, len(awaited) // _MEMBERS_PER_KEEPALIVE)
         usual_ms = reading.wall_ms - (min(tuning.max_drift_ms + steps_ms, tuning.load_ms()) if awaited else 0)
         present, absent, departed_ms = [], [], 0
@@ -106,10 +109,12 @@ class Absences:
                 present.append(reach(origin))
                 if not present[-1]:
                     break  # a frontier of 0 already stops all expiry, so skip the other gaps; a joiner has thousands
-            else:  # no connected peer has its writes
+            else:
+                # No connected peer has the missing writes of this origin, so treat it like an absent member.
                 absent.append(reach(origin))
                 departed_ms = max(departed_ms, stamp_ms(reach(origin)))
-        # A stamp can be `max_drift` ahead of the clock by which its writer still finds an entry alive.
+        # Subtract `max_drift`, because a member's frontier can be that far ahead of its wall clock. By that clock, the
+        # member may still find an entry unexpired and extend it.
         present_ms = stamp_ms(min(present)) - tuning.max_drift_ms if present else reading.wall_ms
         proven_ms = min(present_ms, stamp_ms(min(absent)) - tuning.max_drift_ms) if absent else present_ms
         unseen = departed_ms + tuning.silent_ms + tuning.max_drift_ms << COUNTER_BITS

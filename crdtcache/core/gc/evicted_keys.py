@@ -8,9 +8,9 @@ Rounds and names are entries under reserved keys, with a short ttl. So they reac
 follows all earlier writes of its member. They have the state LOADING, which no release shows to lookups or handlers.
 Of two rounds that begin at once, the later one wins, as with any key.
 
-Decision: a replica that knows a member to be done may forget, whatever the others do. One that misses a round learns
-of the forgotten keys from the next one, or by GONE. Refused: to renew the keys in use by a touch. That undoes the
-touches of users, and sends each value again.
+Decision: a replica forgets keys as soon as it has the answers of all members, whatever the others do. A replica that
+misses a round learns of the forgotten keys from the next round, or by GONE. Refused: to renew the keys in use by a
+touch. That undoes the touches of users, and sends each value again.
 """
 
 from __future__ import annotations
@@ -33,13 +33,16 @@ from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.merkle_digest import GROUPS
 
 _ROUND: Final = (b"crdtcache round",)
-_NAMES: Final = b"crdtcache names"  # the key of a batch of names is (this, the writer's origin, the batch's number)
+# A member answers a round with NAMES entries, which list the hashes ("names") of the keys that it wants to keep. The
+# key of such an entry is (this prefix, the member's origin, the number of the batch).
+_NAMES: Final = b"crdtcache names"
 # The value of a ROUND entry: the low and high stamps of the keys that may be forgotten.
 _SPAN: Final = struct.Struct(">QQ")
 # The header of a NAMES entry: the version of its round, and whether it is the writer's last batch. Key hashes of four
 # bytes each follow.
 _HEAD: Final = struct.Struct(">QQ?")
-# A special low end of a span. It says that members are absent, but that their old keys can no longer be kept for them.
+# A round keeps the keys up to its `low` stamp for absent members. This special value of `low` says that members are
+# absent, but for so long that their keys are no longer kept.
 _UNSPARED: Final = 1
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # the typical size of a ghost, without its share of the index
@@ -85,27 +88,32 @@ class _Round:
     low: int
     high: int
     named: _Names = field(default_factory=_Names)
-    # The members that have sent all their names, each with the stamp of its last batch.
+    # The members that have sent all hashes of the keys that they keep, each with the stamp of its last batch.
     done: dict[int, int] = field(default_factory=dict)
-    # The batches of newly joined members. They are read only after ours are written (see `_is_newcomer`).
+    # The keys of the answers from members that have just joined. We read them only after writing our own answer, so
+    # that ours omits no hash on their account. Other members may not wait for a newcomer (`_is_newcomer`).
     postponed: dict[Key, None] = field(default_factory=dict)
-    # The keys of the values in memory that are still to be checked against the span, the most used first.
+    # The keys of our values in memory, the most used first. Each is yet to be checked for whether the round could
+    # forget it.
     keys: Iterator[Key] | None = None
     # The keys of the current step. They are kept here so that an exception does not lose them.
     checking: list[Key] = field(default_factory=list)
-    # The names of our values that lie in the span, the most used first.
+    # The hashes of the keys that the round could forget and whose values we have in memory, the most used first.
     own: array[int] = field(default_factory=lambda: array("I"))
-    # The names that we must write: those of `own[:filtered]` that no other member has written.
+    # The hashes that our answer must list: those of `own[:filtered]` that no other member has listed.
     new: array[int] = field(default_factory=lambda: array("I"))
-    filtered: int = 0  # how many of `own` were compared with `named`
+    # How many hashes in `own` were checked against those that other members have listed.
+    filtered: int = 0
     written: int = 0  # how many of `new` were written
-    speak_ns: int = 0  # when to write `new`; a random delay keeps members from all writing the same names
+    # When to write our answer. A random delay lets us omit the hashes that other members list first.
+    speak_ns: int = 0
     blocked: bool = False  # whether the round must not be carried out, because an absent member may use its keys
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that `_forget` has yet to check
     passed: int = 0  # how many keys `_forget` has checked
     listed: int = 0  # how many keys the table had when the forgetting began
     shed: int = 0  # the count of forgotten keys before this round, to tell whether the round freed any
-    group: int = 0  # the next group of the digest to be tidied, after the forgetting
+    # The next hash bucket of the digest from which the forgotten keys are to be purged, at the end of the round.
+    group: int = 0
     kept: int = 0  # the bytes of the ghosts that the round has checked and kept
 
 
@@ -118,16 +126,18 @@ class Rounds:
         self._patience_ms = state.tuning.session_idle_ms
         self._round: _Round | None = None
         self._latest = (0, 0)  # the version of the last round that was heard of
-        # The keys of batches of names that arrived before their round. They are read again when it arrives.
+        # The keys of answers that arrived before the entry that starts their round. They are read when it arrives.
         self._early: dict[Key, None] = {}
         # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
         # After `_patience_ms` it counts as absent.
         self._unanswered: dict[int, tuple[int, int]] = {}
-        self._spared = 0  # keys up to this stamp are kept for absent members; it becomes the low end of our spans
-        # The low end of the last round, and the bytes of ghosts that it could not free. They predict whether another
-        # round with that low end is worthwhile.
+        # The rounds that we start forget no key up to this stamp, because absent members may still use those keys.
+        self._spared = 0
+        # The stamp up to which the last round kept keys for absent members, and the bytes of ghosts that it could not
+        # free. They predict whether another round with the same lower bound would free enough.
         self._kept = (0, 0)
-        self._own_low: int | None = None  # the low end that a round of this replica would have
+        # The stamp up to which we would keep keys for absent members, as computed when we last tried to start a round.
+        self._own_low: int | None = None
         self._check_ns = 0
         self._odd = False
         # False while a member with much more memory is present, because a round would make it forget keys too (F8).
@@ -162,7 +172,8 @@ class Rounds:
         if current is not None and lwwmap.horizon.forgetting:
             self._forget(current, reading)
         elif lwwmap.journal.notes:
-            return  # read the remaining names first, or F3 could forget a key that a member uses
+            # Some answers of members are unread. Read them first, or F3 could forget a key that a member uses.
+            return
         elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
@@ -176,7 +187,10 @@ class Rounds:
     # ---- F1 and F4: the span ----------------------------------------------------------------------------------------
 
     def _is_full(self) -> bool:
-        """Whether the ghosts have filled their room. Each replica has a threshold of its own, so few begin at once."""
+        """Whether the ghosts take so much memory that this replica should start a round.
+
+        The threshold varies a little with the origin, so that few replicas start a round at the same moment.
+        """
         budget = self._map.table.budget
         if budget.max_bytes is None or not self.may_begin or 10 * budget.sizes[GHOST] < budget.max_bytes:
             return False
@@ -199,22 +213,26 @@ class Rounds:
         self._write(_ROUND, _SPAN.pack(low, stamps[max(older, len(stamps) - 1 - left)]), reading)
 
     def _low(self, stamps: list[int], each: int, room: int, reading: Reading) -> int:
-        """The low end of the next span: keys up to this stamp are kept for absent members.
+        """The lower bound of the next round: keys up to this stamp are kept, because absent members may use them.
 
         `stamps` are the touch stamps of a sample of ghosts. Each sampled ghost represents `each` bytes.
 
-        The low end moves up to the latest departure of a member only as long as the older ghosts fit. Otherwise members
-        that come and go would let the index grow without end.
+        The bound moves up to the time when the latest member was lost, but only while the ghosts before that time fit
+        in memory. Otherwise members that come and go would let the index grow without end.
         """
         lwwmap = self._map
         departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
         unheard = self._state.seeded or reading.wall_ms - stamp_ms(lwwmap.horizon.born) < lwwmap.tuning.min_dead_age_ms
         if not self._state.members.known and not lwwmap.isolated and unheard:
-            departures.append(lwwmap.horizon.born)  # members that it has not met may store the entries of its disk
+            # No member is known yet, but unknown members may use the entries that we restored from a disk. So keep all
+            # keys from before the start of this process.
+            departures.append(lwwmap.horizon.born)
         if not departures:
             return 0
         left = max(departures)
-        moved = stamp_ms(left) - stamp_ms(self._spared) > 1  # the two clocks are rounded to ms
+        # Check whether a member was lost after the current bound. Ignore a difference of 1 ms, because the time of a
+        # loss is computed from two clocks that are both rounded to ms.
+        moved = stamp_ms(left) - stamp_ms(self._spared) > 1
         if not self._spared or (moved and 4 * each * bisect_right(stamps, left) <= 5 * room):
             self._spared = left
         elif reading.wall_ms - stamp_ms(self._spared) > lwwmap.tuning.gc_hold_ms and (
@@ -224,7 +242,11 @@ class Rounds:
         return self._spared
 
     def _members(self, reading: Reading) -> list[Member]:
-        """The members whose keys a round must respect. Without any link, that is all that may ever return."""
+        """The members whose keys a round must not forget without their answer.
+
+        These are the members in use. A replica without any link may itself be cut off, so it counts every member that
+        may ever return.
+        """
         members = self._state.members
         if self._state.links:
             return full_members(members.in_use(reading.mono_ns))
@@ -235,7 +257,8 @@ class Rounds:
         origin, now = member.row.origin, reading.mono_ns
         if member.link is None:
             lost_ms = max(1, reading.wall_ms - (now - member.down_ns) // MS)
-            heard = self._map.context.frontier.get(origin, 0)  # others may forward its writes
+            # A member without a link is not absent if its frontier still advances, because others forward its writes.
+            heard = self._map.context.frontier.get(origin, 0)
             if member.claim.gone or stamp_ms(heard) <= lost_ms + self._map.tuning.max_drift_ms:
                 return max(lost_ms << COUNTER_BITS, heard)
         stamp, asked_ns = self._unanswered.get(origin, (0, now))
@@ -259,7 +282,8 @@ class Rounds:
         lwwmap = self._map
         fresh, lwwmap.journal.notes = lwwmap.journal.notes, {}
         self._read_names(fresh)
-        # Names are still unread. Put off the new round, so that the current one is decided with all its names.
+        # If a new round has arrived while answers are still unread, put it back for a later step. The current round
+        # must first be decided with all its answers.
         if lwwmap.journal.notes and _ROUND in fresh:
             lwwmap.journal.notes[_ROUND] = None
             return
@@ -267,18 +291,24 @@ class Rounds:
         if len(content) < _SPAN.size or (version := lwwmap.table.entries[_ROUND][:2]) == self._latest:
             return
         if self._round is not None and lwwmap.origin in self._round.done and not self._state.bootstrapping:
-            self._judge(self._round, reading)  # the last member to be done may have begun the next round at once
+            # Decide the current round before the new one replaces it. The last member to answer may have started the
+            # next round at once, so that its answer and the new round arrive together.
+            self._judge(self._round, reading)
         if lwwmap.horizon.forgetting:
             lwwmap.journal.notes[_ROUND] = None
             return
         low, high = _SPAN.unpack_from(content)
-        late = reading.wall_ms - stamp_ms(version[0]) > self._patience_ms  # no member waits for the answer any more
+        # Ignore a round that is so old that no member waits for our answer any more.
+        late = reading.wall_ms - stamp_ms(version[0]) > self._patience_ms
         self._latest, self._round = version, None if late else _Round(version, low, min(high, version[0]))
         early, self._early = self._early, {}
         self._read_names(early)
 
     def _read_names(self, fresh: dict[Key, None]) -> None:
-        """Read these batches of names. Those beyond the work of one step go back to the journal."""
+        """Read the members' answers under the keys `fresh`, and collect the hashes of the keys that must be kept.
+
+        After about `_NAMES_PER_STEP` hashes, the remaining answers are queued again for the next step.
+        """
         lwwmap, left = self._map, _NAMES_PER_STEP
         for key in fresh:
             content = self._content(key)
@@ -304,9 +334,9 @@ class Rounds:
                 self._early[key] = None
 
     def _is_newcomer(self, origin: int, stamp: int) -> bool:
-        """Whether `origin` joined so recently that other members may finish the round of `stamp` without its names.
+        """Whether `origin` joined so recently that other members may finish the round of `stamp` without its answer.
 
-        This replica must then write its own names even if the newcomer has written the same ones.
+        Our answer must then list the keys that we use even if the newcomer has listed the same ones.
         """
         member, own = self._state.members.known.get(origin), self._state.detector.own.generation
         if member is None:
@@ -335,12 +365,15 @@ class Rounds:
             part = current.new[start : start + size]
             head = _HEAD.pack(*current.version, start + size >= len(current.new))
             key = (_NAMES, self._map.origin, 2 * (start // size) + self._odd)
-            # This write lands in `journal.notes`, which makes the next step due.
+            # Our own answer is queued for reading like any other (`journal.notes`), so the next step needs no timer.
             self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
             current.written = start + size
 
     def _choose_names(self, current: _Round, reading: Reading) -> bool:
-        """Find the next own names that no other member has written. Returns whether it is time to write all of them."""
+        """Do one step of choosing the key hashes for our answer, omitting those that other members have listed.
+
+        Returns True once the choice is complete and the answer should be written.
+        """
         budget, tuning, now, new = self._map.table.budget, self._map.tuning, reading.mono_ns, current.new
         some = current.own[current.filtered : current.filtered + _NAMES_PER_STEP]
         new.extend(filterfalse(current.named.__contains__, some))
@@ -351,22 +384,26 @@ class Rounds:
         count = len(self._members(reading)) + 1
         most = room_of(budget) // (2 * (budget.index_bytes + _KEY_BYTES)) if budget.max_bytes is not None else 1 << 63
         if not current.speak_ns and count * len(new) > most and current.version[1] != self._map.origin:
-            # Members that use the same keys would all write the same names. After a random delay, each can omit those
-            # that others have written.
+            # Members that use the same keys would all list the same hashes. After a random delay, each can omit the
+            # hashes that others have listed meanwhile.
             longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
         if now < current.speak_ns and count * len(new) > most:
             current.filtered, current.new, self._check_ns = 0, array("I"), current.speak_ns
             return False
-        if current.named.count - (len(current.own) - len(new)) > most:  # the values of others fill half of the room
+        # If the keys that only other members keep would fill half of the memory for ghosts, list only our most used
+        # keys. The round would otherwise free too little.
+        if current.named.count - (len(current.own) - len(new)) > most:
             del new[max(1, most // (2 * count)) :]
-        self._odd = not self._odd  # two rounds in a row use different keys, so that one slice can carry both answers
+        # Alternate between two sets of keys for our answers. A slice carries only the latest entry of a key, so this
+        # answer would otherwise replace that of the previous round before a slow peer has received it.
+        self._odd = not self._odd
         return True
 
     def _is_at_stake(self, current: _Round, key: Key) -> bool:
         """Whether some member could forget `key` in this round.
 
-        A touch after the round began may not have reached it.
+        A key that was touched after the round began counts too, because some member may not have received that touch.
         """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STAMP] > current.high:
@@ -376,7 +413,7 @@ class Rounds:
     # ---- F3: forgetting ---------------------------------------------------------------------------------------------
 
     def _judge(self, current: _Round, reading: Reading) -> None:
-        """Begin to forget keys once every member has sent its names, except absent members whose keys are spared."""
+        """Begin to forget keys once every member has answered, except absent members whose keys the round keeps."""
         lwwmap, unanswered = self._map, {}
         waits = current.blocked = False
         for member in self._members(reading):
@@ -395,10 +432,11 @@ class Rounds:
             current.listed, current.shed = len(lwwmap.table.entries), lwwmap.journal.shed
 
     def _forget(self, current: _Round, reading: Reading) -> None:
-        """Forget the next batch of old keys that no member has named, in the order of their arrival.
+        """Forget the next batch of old keys that no member has listed as in use.
 
-        Decision: a snapshot of all keys, which takes less time than one resize of their dict. Refused: the groups of
-        the digest, which need no copy. In their random order, each entry misses the CPU's caches several times.
+        Decision: walk a snapshot of all keys in their order of insertion. Making it takes less time than one resize of
+        their dict. Refused: to walk the hash buckets of the digest, which needs no copy. In that random order, each
+        entry misses the CPU's caches several times.
         """
         lwwmap, count = self._map, 2 * self._map.tuning.step_entries
         keys, span = list(islice(current.waiting, count)), (current.low, current.high)
@@ -413,11 +451,12 @@ class Rounds:
         if self._own_low in (None, current.low):
             self._kept = current.low, current.kept
         else:
-            # The round had another member's low end. Keep ours, or members that lost an absent one at different times
-            # would start rounds in turn for ever.
+            # Another member started this round, and kept keys for absent members up to a different stamp than we would.
+            # Keep the estimate of what a round with our own bound cannot free. Otherwise two members with different
+            # bounds would erase each other's estimates, and start useless rounds in turn for ever.
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
-        # A round frees nothing while the context has no room for more dots. In that case keep the low end, and do not
-        # start the next round at once.
+        # A round frees nothing while the context is at its limit on dots. After such a round, do not start the next one
+        # at once, and do not reset the stamp up to which keys are kept for members that are still absent.
         has_freed = lwwmap.journal.shed > current.shed
         if not current.low or (current.low == _UNSPARED and has_freed):
             self._spared = 0

@@ -25,10 +25,10 @@ class MemoryLimits:
             self.free(reading)
 
     def free(self, reading: Reading) -> None:
-        """Free a bounded amount of memory. A limit is exceeded."""
+        """Free a bounded amount of memory. Call it only when a limit is exceeded."""
         lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
         crowded = table.budget.crowded()
-        # More entries than one frame can bring, so that eviction keeps up.
+        # One call may remove more entries than one frame can bring, so that eviction keeps up with incoming writes.
         most = max(step, lwwmap.tuning.frame_bytes // 32)
         if lwwmap.expired_entries.overdue and crowded:
             expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
@@ -41,7 +41,8 @@ class MemoryLimits:
         if crowded and sheds:
             forgetting.drop_counters(lwwmap, reading, most)
         if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
-            self._rounds.step(reading)  # writers must not outrun a key GC round
+            # Let each write advance the key GC round, so that writes cannot add ghosts faster than rounds remove them.
+            self._rounds.step(reading)
 
     def is_alone(self) -> bool:
         """Whether this replica has no seeds and knows no member, so that no entry was ever sent."""
@@ -53,7 +54,7 @@ class MemoryLimits:
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 
     def compare_limits(self, reading: Reading) -> None:
-        """F8: check whether a much larger member is still there. Without one, this replica makes room again."""
+        """F8: allow key GC rounds again once no member with much more memory is connected or was lost recently."""
         now, tuning = reading.mono_ns, self._map.tuning
         since = now - 10 * tuning.silent_ms * MS
         near = [member for member in self._members.in_use(now) if member.link is not None or member.down_ns > since]
@@ -85,7 +86,8 @@ class MemoryLimits:
         if self._rounds.may_begin or lwwmap.clears.pending:
             return False
         passing = len(lwwmap.expired_entries.overdue) + len(lwwmap.tombstones)
-        # Expired entries will soon free their memory, so the table is not stuck while there are any.
+        # The table is stuck if it is over `max_bytes` and has no value left that may be evicted. It is not stuck while
+        # it has expired entries, because they will soon free their memory.
         stuck = table.budget.crowded() and not table.budget.evicts() and not lwwmap.expired_entries.overdue
         return stuck or eviction.has_many_ghosts(lwwmap, passing)
 
@@ -93,8 +95,9 @@ class MemoryLimits:
 def is_larger(member: Member, table: Table) -> bool:
     """Whether a member has more than twice the memory of `table`, and could be followed.
 
-    One of release 0.2.0 reports no limit. One without an address cannot be called. Both count as equal: beside them the
-    index would grow without end.
+    A member of release 0.2.0 reports no limit, and a member without an address cannot be dialled. Neither counts as
+    larger. Otherwise this replica would stop its key GC rounds without being able to become a follower, and its index
+    would grow without end.
     """
     most = table.budget.max_bytes
     return most is not None and (member.max_bytes or 0) > 2 * most and bool(member.row.advertise)

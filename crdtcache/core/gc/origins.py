@@ -15,13 +15,15 @@ def to_prune(
 ) -> list[int]:
     """The origins with rows that may go: their processes ended long ago, and all connected peers agree on the rows.
 
-    They are older than `forget_ms`. If there are more than `origins`, those that ended first may go earlier. A replica
-    without peers prunes nothing, because no peer could restore the rows. Nor does a replica prune before it has adopted
-    a greater mark of a peer. It may lack writes of processes without a row, and would answer them with GONE.
-    For the same reason, it sets its first mark only after a comparison with each region (D7, S1 and T5 drop rows).
+    A row may go once it is older than `forget_ms`. If there are more rows than `tuning.origins`, the oldest may go
+    earlier. A replica without peers prunes nothing, because no peer could restore the rows.
 
-    `only`: all other replicas that it knows have left. Then it needs no peer that agrees. Otherwise the rows of a
-    service on one host would grow with each worker that ends.
+    Nothing is pruned while a peer has a greater prune mark. This replica may lack writes whose rows that peer has
+    pruned, and raising our mark over them would make them count as deleted (GONE). For the same reason, the first mark
+    is set only after a session with each region (D7, S1 and T5 drop rows).
+
+    `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
+    service on one host would gain a row for each worker that ends.
     """
     frontier, ends, tuning = lwwmap.context.frontier, lwwmap.context.ends, lwwmap.tuning
     least, mark = youngest(lwwmap, wall_ms), lwwmap.context.prune_mark
@@ -55,9 +57,10 @@ def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
 
 
 def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
-    """A hash of the last writes that are too recent to be pruned at `wall_ms`. Both sides of a session use one time.
+    """A hash of each origin's last write, by which two replicas check that neither has missed a write.
 
-    Other rows may be gone on one side only. Two equal replicas would compare their whole maps until both had pruned.
+    Writes that are old enough to be pruned at `wall_ms` are left out, and both sides pass the same time. Otherwise a
+    row that only one side has pruned would make two equal replicas compare their whole maps again and again.
     """
     return lwwmap.context.lasts(youngest(lwwmap, wall_ms))
 
@@ -71,8 +74,8 @@ def adopt(lwwmap: LWWMap, mark: int, reading: Reading) -> None:
 def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     """Whether the peer's frontier for `origin` equals ours, `now`. Only then may the row be pruned.
 
-    A peer without a row agrees too if the own mark covers the row. Otherwise the row would stay for as long as a peer
-    lives that joined after the others had pruned it.
+    A peer without a row for `origin` also agrees if our prune mark covers the row already (`pruned`). A peer that
+    joined after the others had pruned the row never gets it, and would otherwise block the pruning for good.
     """
     reported = link.rows.get(origin, 0)
     # A peer that has sent no rows yet agrees with nothing: on a new link, it may still lack these writes.
@@ -97,4 +100,6 @@ def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]
             for origin in origins:
                 of_origin.pop(origin, None)
         for origin in origins:
-            link.feed.asks.pop(origin, None)  # otherwise the link would wait for a frame for ever
+            # Drop any request for an ack. No slice of the pruned origin will carry it, so the link would for ever seem
+            # to have something to send.
+            link.feed.asks.pop(origin, None)

@@ -31,20 +31,22 @@ class Directory:
     def learn(self, row: MemberRow, now_ns: int) -> Member | None:
         """Learn of a member that a peer has met. Returns it, or None if it is this replica.
 
-        It is dialled soon. The greater origin waits for `silent_ms`, so that the two do not dial each other at once.
-        If the sender still waits for a member that is down, this replica does so too, even if it never met the member.
+        A new member is dialled soon. Of the two nodes, the one with the greater origin first waits for `silent_ms`, so
+        that they do not dial each other at once. A member that the peer reports as down is recorded too, so that our
+        tombstones wait for it even if we never met it.
         """
         member = self.members.known.get(row.origin)
         # Cap the absence at `forget_ms`, after which a member is forgotten anyway.
         down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS
-        # A report gets older while it travels, by less than `max_frame_age`. So a difference within that is ignored.
-        # Otherwise two members that send each other reports of a third one would wait for it for ever.
+        # The peer says how long the member has been down. Transit makes that loss look more recent, by up to
+        # `max_frame_age`, so ignore a smaller difference. Otherwise two peers that exchange such reports would keep
+        # moving the time of the loss forward, and wait for the member for ever.
         slack = self._tuning.max_frame_age_ms * MS if row.down_ms else 0
         if member is not None and member.link is None and down_ns > member.down_ns + slack:
             member.down_ns = down_ns
         if member is not None and row.advertise and not row.down_ms and row.advertise not in self.book.addresses:
-            # The address was dropped because a stranger answered there. But a peer still has a link to the member, so
-            # try it again later.
+            # We dropped this address because an unrelated node answered there. But a peer still has a link to the
+            # member, so try the address again later.
             again = Contact(now_ns + self._tuning.redial_slow_ms * MS, origin=row.origin)
             self.book.note_due(self.book.addresses.setdefault(row.advertise, again))
         if member is not None or row.origin == self.members.origin:
@@ -99,7 +101,10 @@ class Directory:
         return member
 
     def introduce(self, hello: Hello, calling: str | None) -> Hello:
-        """The own HELLO, with what the other side needs to recognize a stranger. `calling`: the dialled address."""
+        """Add to our HELLO the name of the member that we expect at `calling`, the dialled address, and one seed.
+
+        From these, the other side can tell whether we reached it only because it has reused a member's address.
+        """
         entry = self.book.addresses.get(calling or "")
         member = self.members.known.get(entry.origin) if entry is not None and not entry.seed else None
         on_one_machine = is_localhost(hello.advertise)
@@ -113,7 +118,10 @@ class Directory:
         )
 
     def is_stranger(self, hello: Hello, dialed: str | None) -> bool:
-        """Whether this connection has only come about because an address was reused. Forgets the dialled one if so."""
+        """Whether the other side is an unrelated node, connected only because a member's address was reused (M3).
+
+        If so, and we dialled, the address is removed from the address book.
+        """
         common = self.book.addresses.get(hello.seed)
         if hello.origin in self.members.known or (common is not None and common.seed):
             return False
@@ -127,7 +135,7 @@ class Directory:
         return True
 
     def probed(self, hello: Hello, address: str, now_ns: int) -> None:
-        """A member has answered a probe. If it has no link, dial it at once."""
+        """Handle the answer to a dial that only tested who is at `address`. An unlinked member is dialled at once."""
         entry = self.book.addresses.get(address)
         if entry is None:
             return

@@ -9,14 +9,16 @@ last heard from here. So the round trip is known, and a late message does not lo
     2 clocks                     the younger generation takes over the time of the older one, as it was when they met
     they agree within half of it the correction ends
 
-Decision: the median is of plain clocks, not of corrected ones. With corrected clocks, a wrong time that all have agreed
-on would stay for ever. A new node with a correct clock would adopt it. The own clock counts if there are three clocks
+Decision: the median is taken of the uncorrected clocks. With corrected clocks, a wrong time that all have agreed on
+would stay for ever, and a new node with a correct clock would adopt it. The own clock counts if there are three clocks
 or more. Otherwise two wrong peers that agree would mislead the oldest of three replicas.
 
-Decision: a correction ends at half of the difference that begins it, or if it does not help. With one threshold, a
-clock near it was corrected and trusted in turns. Each time the replica had to take back stamps from the future.
-Of two replicas, the older one follows no other clock, but may still have a correction from a peer that is gone. If the
-two are nearer without that correction, it ends. Otherwise they would stay apart.
+Decision: a correction ends only when the clock's error has fallen to half of the threshold that starts one, or if the
+correction does not help. With a single threshold, a clock near it would be corrected and trusted in turns, and each
+time the replica would have to stamp its latest writes again.
+
+Of two replicas, the older one follows no other clock, but may still have a correction from a peer that is gone. It
+drops that correction if this brings the two clocks closer. Otherwise they would stay apart.
 
 Source: the error of an offset is half the round trip, as in Cristian (1989).
 """
@@ -38,7 +40,7 @@ def offset_of(wall_ms: int, mono_ns: int) -> int:
 
 
 def plausible(wall_ms: int) -> bool:
-    """Whether a clock can be right at all. It must be after 2020 and not absurd; some machines have no battery."""
+    """Whether a wall time is after 2020 and not absurdly far ahead. A machine without a battery may boot in 1970."""
     return _EARLIEST_MS < wall_ms < _LATEST_MS
 
 
@@ -60,7 +62,7 @@ class ClockOffset(NamedTuple):
         return self.error_ms + (now_ns - self.since_ns) // (1_000 * MS)
 
     def followed_by(self, later: ClockOffset) -> ClockOffset:
-        """The better of two readings. If they contradict each other, the clock has moved, and the later one wins."""
+        """The more precise of this measurement and `later`. If they disagree, the clock has moved, and `later` wins."""
         error = self.error_at(later.since_ns)
         moved = abs(later.plain - self.plain) > later.error_ms + error
         better = moved or abs(later.used - self.used) > later.error_ms + error or later.error_ms <= error
@@ -90,7 +92,10 @@ class Correction:
         return self.state[1]
 
     def now(self, reading: Reading) -> Reading:
-        """The corrected reading. After a jump, the time continues by monotonic time if there are peers to ask."""
+        """Return `reading` with the correction added to its wall time.
+
+        While there are peers to compare with, a jump of the wall clock is cancelled out until they confirm it (T4).
+        """
         wall_ms, mono_ns = reading
         before, ms = self.state
         offset = wall_ms - mono_ns // MS
@@ -125,8 +130,8 @@ class Correction:
             order = "ahead of" if own > plain else "behind"
             others = f"the median of {len(peers) + 1} clocks" if len(peers) > 1 else "the clock of the only peer"
             self.reason = f"this node is {abs(own - plain) / 1_000:.1f} s {order} {others}"
-            # Follow the peer only if the difference is above twice the error. Otherwise that could move our time
-            # further from the peer's.
+            # Adopt the peer's time only if ours differs from it by more than twice the error of the measurement. A
+            # smaller correction could move our time further from the peer's.
             if follows and abs(own + before - used) > max(self._half, error) + error:
                 ms = used - own
             elif not follows and 2 * abs(own - plain) < corrected_off:

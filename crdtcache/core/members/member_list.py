@@ -16,7 +16,7 @@ from crdtcache.tuning import Tuning
 MOST = 1 << 60
 """The greatest valid generation or incarnation. A greater one is invented, and no later claim could beat it."""
 
-# The margin on top of two round trips that a member gets to answer. After that, the caller turns to another.
+# A member has two round trips plus this margin to answer a request. After that, another member is asked.
 _HEDGE_NS = 5 * MS
 _LAST_NS = 1_000 * MS  # how long to wait for an answer if no other member can be asked
 _MOST_MEMBERS = 4_096  # the most members that are remembered, including gone ones; a cluster has up to 1,000
@@ -24,7 +24,7 @@ _MOST_LEFT = 64  # the most members that are remembered after they left so long 
 
 
 class Standing(IntEnum):
-    """The standing of a member. With the same incarnation, a later one beats an earlier one."""
+    """The state of a member, as a claim gives it. If two claims are otherwise equal, the greater state wins."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -45,8 +45,10 @@ class Claim(NamedTuple):
     stalls. Source: Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2018 (Lifeguard).
     """
 
-    generation: int  # the start of the process: a later one of the same name replaces an earlier one
-    incarnation: int  # raised by the accused member, to refute a claim
+    # The start time of the process. A later process with the same name replaces an earlier one.
+    generation: int
+    # A counter that only the member itself raises, so that its "alive" beats a claim that it is suspect or down.
+    incarnation: int
     standing: int
 
     @property
@@ -60,9 +62,11 @@ _SPAN = 6  # a suspect with only one accuser gets this many times the minimum ti
 
 
 class Suspicion:
-    """The time that a suspect has left to refute: `least_ms` with enough accusers, six times that with one.
+    """The countdown after which a suspect is declared down, unless it shows that it is alive.
 
-    `linked`: how many others surely have a link to the suspect, if not all members should have one.
+    The time is six times as long with one accuser as with enough of them. Its minimum is `least_ms`, and more in a
+    large cluster. If only a few members are linked to the suspect, `linked` is the number of further accusers that can
+    be expected.
     """
 
     __slots__ = ("_accusers", "_expected", "_least_ns", "_start_ns")
@@ -76,7 +80,7 @@ class Suspicion:
         self._accusers: dict[int, None] = {}
 
     def confirm(self, accuser: int) -> bool:
-        """Add an accuser. Returns whether it is new and counts."""
+        """Record that the member `accuser` cannot hear the suspect. Returns False if it is known or not needed."""
         if accuser in self._accusers or len(self._accusers) > self._expected:
             return False
         self._accusers[accuser] = None
@@ -112,7 +116,9 @@ class Member:
     vouched_ns: int = 0  # when another member last heard it
     doubt_ns: int = 0  # the failure detector skips this member until then, because it was heard lately
     asked_ns: int = 0  # when others were asked whether they hear it; 0: not asked
-    witness: bool = False  # this replica has asked others, and none of them hears it
+    # Whether this replica has itself found the member silent, and no peer that it asked hears the member. Only such a
+    # first-hand suspicion shortens the countdown to "down".
+    witness: bool = False
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
@@ -135,7 +141,8 @@ class Members:
     latest: dict[str, int] = field(default_factory=dict)  # the greatest generation of each name
     mesh: dict[int, None] | None = None  # the origins with which a link is useful; None: all
     met: int = 0  # how many members were ever met
-    # The members that `up` visits: all that are up, and those that have gone since its last call.
+    # The members that are up, and those that have gone since `up` was last called. `up` reads only these, so that it
+    # need not scan all members that ended long ago.
     _recent: dict[int, Member] = field(default_factory=dict)
 
     def meet(self, row: MemberRow) -> Member:
@@ -150,7 +157,7 @@ class Members:
         self._recent[member.row.origin] = member
 
     def up(self) -> list[Member]:
-        """The members that are connected, alive or suspect. Those that are long gone cost nothing here."""
+        """The members that are connected, alive or suspect. The call does not scan members that are long gone."""
         self._recent = {o: m for o, m in self._recent.items() if m.link is not None or not self.has_ended(o)}
         return list(self._recent.values())
 
@@ -165,7 +172,7 @@ class Members:
             member.offset = offset if member.offset is None else member.offset.followed_by(offset)
 
     def raised(self, member: Member, generation: int) -> None:
-        """A member has raised its generation above that of an earlier process of its name."""
+        """Record a member's new generation, which it has raised to outrank an earlier process with its name."""
         member.row = member.row._replace(generation=generation)
         self.note_generation(member.row)
 
@@ -189,7 +196,7 @@ class Members:
         return member is None or (member.link is None and (member.claim.gone or self.succeeded(member)))
 
     def may_return(self, member: Member) -> bool:
-        """Whether this member has neither left nor been succeeded, however long it has been away."""
+        """Whether this member may come back: it has not left, and no later process has taken its name."""
         return member.claim.standing != Standing.LEFT and not self.succeeded(member)
 
     def in_use(self, now_ns: int) -> list[Member]:
@@ -217,7 +224,7 @@ class Members:
         return any(self.is_in_use(member, since) for member in self.known.values())
 
     def is_in_use(self, member: Member, since_ns: int) -> bool:
-        """Whether it is connected, or was after `since_ns` and has neither left nor been succeeded."""
+        """Whether `member` is connected, or lost its link after `since_ns` and may still come back."""
         return member.link is not None or (member.down_ns > since_ns and self.may_return(member))
 
     def alive(self, now_ns: int, down_for_ms: int = 0) -> list[Member]:
@@ -233,16 +240,16 @@ class Members:
     def forget(self, now_ns: int) -> None:
         """Forget members that are gone for longer than `forget_ms`.
 
-        If there are too many members, the ones that were lost first go as well. Of those that have left, only the last
-        ones are kept. A service that replaces its workers has thousands of them, and this replica scans all members
-        many times a second.
+        If the list is full, the members that were lost first are forgotten too. Of the members that left long ago, only
+        the latest `_MOST_LEFT` are kept. A service that replaces its workers would otherwise collect thousands, and
+        this replica scans all members many times a second.
         """
         gone = sorted((m.down_ns, o) for o, m in self.known.items() if m.link is None)
         most = max(0, len(self.known) - _MOST_MEMBERS * 9 // 10) if len(self.known) >= _MOST_MEMBERS else 0
         limit, named = now_ns - self.tuning.forget_ms * MS, now_ns - self.tuning.least_prune_ms() * MS
         members = [self.known[origin] for down_ns, origin in gone if down_ns < named]
-        # Succeeded processes are forgotten like those that have left, the earliest first. An old one that stayed would
-        # keep its name in `latest`.
+        # A process whose name a later one has taken is forgotten like a member that has left, the earliest first.
+        # Otherwise the old process would keep that name in `latest` after its successors are forgotten.
         left = [m.row.origin for m in members if not self.may_return(m)]
         former = dict.fromkeys(left[:-_MOST_LEFT])
         for number, (down_ns, origin) in enumerate(gone):

@@ -1,6 +1,6 @@
 """P1, P2: a replica that was paused is behind until a peer has answered it, and it has that peer's writes.
 
-Decision: only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
+Decision: catching up uses only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Pauses:
         self._links = links
         self._send_after_rows = send_after_rows
         self._missing = missing
-        self._ran_ns = NEVER  # the time of the last `advance`; NEVER: there is no peer to fall behind
+        # When `advance` last ran. It is NEVER while there is no link or seed, because a pause then misses no writes.
+        self._ran_ns = NEVER
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # when the last pause began and ended
         self._probed: dict[int, None] = {}  # the links that were probed since that pause
@@ -51,7 +52,8 @@ class Pauses:
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the replica was paused, and may still lack the writes of that time. Needs no lock."""
-        # `advance` sets `_behind` before `_ran_ns`. Reading them in the opposite order is safe without the lock.
+        # `advance` sets `_behind` before it updates `_ran_ns`. This line reads them in the opposite order, so a thread
+        # without the lock sees the pause in at least one of the two.
         return now_ns - self._ran_ns >= PAUSE_NS or self._behind
 
     def paused_ms(self, now_ns: int) -> int:

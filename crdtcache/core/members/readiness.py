@@ -40,8 +40,8 @@ class Joining:
         self.pauses = Pauses(directory, links, send_after_rows, missing)
         self.stage = JoinStage.READY
         self.due_ns = NEVER  # when `advance` must next check whether the replica has become ready
-        # True once the seeds can lead to no further member. Only the reasons given to `doubt` then keep the replica
-        # searching (R2).
+        # True once the seeds can lead to no further member. The replica then keeps searching only for the reasons that
+        # the driver has passed to `doubt`, such as a seed whose name does not resolve (R2).
         self.only_doubts = False
         self._members, self._book = directory.members, directory.book
         self._links = links
@@ -73,7 +73,7 @@ class Joining:
         self.pauses.reset()
 
     def begin_again(self, former: str) -> None:
-        """This replica succeeds `former`, a member that was killed, and must be bootstrapped."""
+        """Become unready and bootstrap again, because this replica takes over from `former`, which was killed."""
         was_ready = self.ready
         self.begin()
         self._former = former if was_ready else None
@@ -136,7 +136,8 @@ class Joining:
         if self._began_ns is None:
             return JoinStage.SEARCHING
         theirs = [link.peer.stage for link in self._links.values()]
-        # Partial members of 0.2.0 show that this is the right cluster. Only its replicas are left to find.
+        # We know that we are in the right cluster if we take over from a killed member, or if a ready peer is linked.
+        # Here that peer can only be a partial member of 0.2.0. A seed that refuses us is then no reason to wait.
         belongs = self._former is not None or JoinStage.READY in theirs
         if not belongs and any(seed.was_refused(now) for seed in self._seeds()):
             return JoinStage.REFUSED
@@ -158,17 +159,18 @@ class Joining:
         }
 
     def _has_searched(self, now_ns: int) -> bool:
-        """Whether no seed can lead to a ready member any more, and none will call."""
+        """Whether the search is over: no seed can lead to a ready member, and members have had time to dial us."""
         seeds = {address: entry for address, entry in self._book.addresses.items() if entry.seed}
         tuning = self._members.tuning
-        # Give members time to dial this address. On localhost that wait is skipped, because the driver can look for
-        # other processes, and reports them by `doubt`.
+        # Give existing members time to dial this replica before it founds a cluster. Skip the wait if all seeds are on
+        # localhost: there the driver can look for other processes, and delays the founding through `doubt`.
         call_ms = 0 if all(map(is_localhost, seeds)) else tuning.redial_ms + 2 * tuning.dial_timeout_ms
         if now_ns - self._lacks_ns < call_ms * MS:
             return False
         own_hosts = [host_of(address) for address, entry in seeds.items() if entry.own]
-        # A link to a seed on another host shows that hosts are starting together. A seed where nothing listens is then
-        # just late, and is not awaited. Processes of the own host show no such thing.
+        # If we are linked to a seed on another host and it is not ready either, the hosts are starting together. A seed
+        # at which nothing listens has then just not started yet, so we do not wait for it. A link within our own host
+        # says nothing about the other hosts.
         together = any(
             self._is_linked(entry) and not is_localhost(address) and host_of(address) not in own_hosts
             for address, entry in seeds.items()

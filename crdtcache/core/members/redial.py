@@ -6,11 +6,12 @@
     a link that ended               dial again after a short random time
     an answer at a shared seed      dial again: at once while the replica is not ready, then ever more seldom
 
-A seed is shared if it stands for many nodes, as a virtual IP or a load balancer does. It shows by an answer from a node
-that is at another address. One answer does not say which other nodes are behind it.
+A seed is "shared" if it stands for many nodes, as a virtual IP or a load balancer does. It is recognized when the node
+that answers there has another address. One answer does not say which other nodes are behind the seed.
 
-A dial may be a probe: both sides complete the handshake and hang up. A second link to a member would replace the first
-one, and a stranger at a former member's address must not learn of this replica.
+A dial may be a "probe", which only finds out which node answers: both sides complete the handshake and hang up. A full
+dial could do harm. A second link to a member would replace the first one, and an unrelated node at a former member's
+address must not learn of this replica.
 
 `Tuning` has the numbers. To reconnect faster, lower `redial_ms`.
 """
@@ -38,8 +39,10 @@ PATIENT = 4
 TCP repeats its SYN meanwhile, so a long dial does not delay noticing a healed network.
 """
 
-_BURST = 64  # dials that may begin within `redial_ms`; peers can invent thousands of addresses
-# After this many failed dials, which take about `redial_ms`, an address shares its dials with other dead ones.
+# The most dials that may begin within `redial_ms`. A faulty peer could report thousands of invented addresses.
+_BURST = 64
+# After this many failed dials, which take about `redial_ms`, the address of a dead member is dialled less often. All
+# such addresses then share the few dials for each `redial_ms` that are given below.
 _QUICK_DIALS = 5
 _VACANT_DIALS = 1  # the dials per `redial_ms` that are shared by all members at whose address nothing listens
 _SILENT_DIALS = 4  # the dials per `redial_ms` that are shared by all other members that are down
@@ -70,15 +73,18 @@ class Contact:
     own: bool = False  # the address is that of this replica
     shared: bool = False  # the last node to answer has another address, as behind a load balancer
     answers: int = 0  # answers at this address since the driver started
-    seed_answers: int = 0  # answers of a load-balanced seed since readiness; the more, the rarer its dials
+    # How often this load-balanced seed has answered since the replica became ready. The wait between its dials grows
+    # with this count.
+    seed_answers: int = 0
     vacant: bool = False  # at the last dial, no process listened there
     refusing: bool = False  # at the last dial, a node of another cluster answered
     refused_ns: int | None = None  # when such a node last answered
     vouched: bool = False  # a peer has reported a link to this member, but this replica has never had one
-    probed: bool = False  # the last dial was a probe, and the member answered
+    # Whether the last dial only tested who is at this address, and the member answered. The next dial opens a link.
+    probed: bool = False
 
     def was_refused(self, now_ns: int) -> bool:
-        """Whether a node of another cluster is there, or has lately been one of the nodes behind it."""
+        """Whether a node of another cluster answered at this address, at the last dial or within `IN_VAIN_MS`."""
         return self.refusing or (self.refused_ns is not None and now_ns - self.refused_ns < IN_VAIN_MS * MS)
 
 
@@ -113,27 +119,34 @@ class AddressBook:
                 entry.failures, entry.due_ns = 0, now_ns
             self.note_due(entry)
         for unused in [text for text, entry in self.addresses.items() if not (entry.seed or entry.origin)]:
-            del self.addresses[unused]  # no member was ever there, and any node may get the address
+            # Drop a former seed at which no member ever answered, because an unrelated node may get its address.
+            del self.addresses[unused]
 
     def seeds(self) -> list[str]:
         """The seeds that are not this replica itself."""
         return [address for address, entry in self.addresses.items() if entry.seed and not entry.own]
 
     def all_answered(self) -> bool:
-        """Whether each seed is this replica itself, or a member that was met. Otherwise another host may be cut off."""
+        """Whether each seed is this replica itself, or a member that was met.
+
+        If a seed has never answered, there may be replicas behind a partition that this one does not know.
+        """
         seeds = [entry for entry in self.addresses.values() if entry.seed]
         return bool(seeds) and all(entry.own or entry.origin for entry in seeds)
 
     def failed(self, address: str, now_ns: int, *, own: bool = False, vacant: bool = False) -> None:
-        """A dial failed. Wait up to `redial_ms`, and after `redial_patience_ms` up to `redial_slow_ms`.
+        """Record a failed dial of `address`, and schedule the next one.
 
-        Each seed is dialled after that wait. The other members that are gone for so long, or have left, take turns.
-        `own`: this replica itself answered. `vacant`: the host said that no process listens there.
+        The wait grows up to `redial_ms`. After failures for `redial_patience_ms`, a seed is dialled about every
+        `redial_slow_ms`. Other addresses that have failed for so long, or whose members have left, are dialled one at a
+        time at that interval.
+
+        `own` says that this replica itself answered. `vacant` says that no process listens there.
         """
         entry = self.addresses.get(address)
         if entry is None:
             return
-        # `refused` is called before this method, so its time shows whether this very dial was refused.
+        # If a node refused this dial, `refused` has already set `refused_ns` to a time after the dial began.
         entry.refusing = entry.refused_ns is not None and entry.refused_ns >= entry.calling_ns > 0
         entry.tried_ns = entry.calling_ns
         entry.calling_ns, entry.own, entry.vacant, entry.probed = 0, own, vacant, False
@@ -143,9 +156,11 @@ class AddressBook:
             self.redial_seed(entry, now_ns)
 
     def timeout_ms(self, address: str) -> int:
-        """How long a dial of `address` may take: two known round trips, and the longest time after a failure.
+        """The timeout for the next dial of `address`: `dial_timeout_ms`, or two round trips if that is longer.
 
-        A member that was near is most likely down if it does not answer. Only every fourth dial waits longer for it.
+        After a failed dial, the timeout is `PATIENT` times `dial_timeout_ms`, which is also its maximum. A member with
+        a short round trip gets that long timeout only at every fourth dial, because it is most likely down and not
+        slow.
         """
         usual_ms, entry = self._tuning.dial_timeout_ms, self.addresses.get(address)
         if entry is None:
@@ -193,7 +208,8 @@ class AddressBook:
     def may_be_reused(self, address: str) -> bool:
         """Whether a foreign node at `address` may just have inherited it from a former member, as pods do.
 
-        Otherwise the configuration is wrong. That is so at a seed, and at a member that one of our peers is linked to.
+        If not, a foreign node there means that the configuration is wrong. This is the case for a seed, and for the
+        address of a living member that a peer is linked to and that this replica has never reached.
         """
         entry = self.addresses.get(address)
         member = self._members.known.get(entry.origin) if entry is not None else None
@@ -201,9 +217,10 @@ class AddressBook:
         return entry is not None and not entry.seed and not (entry.vouched and alive)
 
     def refused(self, address: str, now_ns: int, *, foreign: bool = False) -> None:
-        """The node at `address` and this replica do not accept each other. Forget the address if it was reused.
+        """Record that the handshake at `address` was refused, and forget the address if another node has reused it.
 
-        `foreign`: it has another cluster or secret, so it is not the member. A certificate may just have expired.
+        `foreign` says that the node has another cluster name or secret, and so cannot be our member. Other refusals do
+        not prove that: the member's certificate may just have expired.
         """
         entry = self.addresses.get(address)
         if entry is None:
@@ -236,11 +253,11 @@ class AddressBook:
         self.note_due(entry)
 
     def _turn_ms(self, entry: Contact) -> int:
-        """The wait at which all addresses that seem as dead as this one share a few dials per `redial_ms`.
+        """The wait between dials of a dead member. It grows with their number, so that the total rate stays low.
 
-        Dead processes and those behind a partition look alike. But one answer ends a partition: the members behind it
-        then refute the claims about them, and each is dialled at once (`back`). Killed workers, whose host answers that
-        nothing listens, are counted apart, so that they do not delay that first answer.
+        Members behind a partition look dead too, but one successful dial is enough to notice the heal. The other
+        members then announce that they are alive, and each is dialled at once (`back`). Addresses at which nothing
+        listens, such as those of killed workers, have a separate budget, so that they do not delay that one dial.
         """
         if not self._seems_dead(entry):
             return 0
@@ -254,10 +271,11 @@ class AddressBook:
         return member.claim.standing == Standing.DOWN or (entry.vacant and member.claim.standing == Standing.SUSPECT)
 
     def stopped(self, now_ns: int) -> None:
-        """The driver has stopped, so no dial is under way. A new driver begins without waiting."""
+        """Reset all dials and back-offs after the driver has stopped, so that a new driver dials at once."""
         for entry in self.addresses.values():
             entry.calling_ns, entry.failures, entry.due_ns = 0, 0, now_ns
-            entry.own = entry.vacant = entry.refusing = False  # another process may have this address by then
+            # Forget who answered here, because another process may have the address when the driver starts again.
+            entry.own = entry.vacant = entry.refusing = False
             entry.answers, entry.seed_answers, entry.refused_ns = 0, 0, None
             self.note_due(entry)
         self.resolved = False
@@ -279,7 +297,7 @@ class AddressBook:
         wanted = {text: entry for text, entry in self.addresses.items() if self._wanted(entry)}
         calls = {text: entry for text, entry in wanted.items() if self._is_useful(entry)}
         alone = not any(member.link is not None for member in self._members.known.values())
-        # If all useful dials have failed, try other members as well, a few at a time.
+        # If we have no link, and every address that our routes need has failed, also dial a few other members.
         others = _OTHERS if alone and all(entry.failures for entry in calls.values()) else 0
         for text, entry in wanted.items():
             if text not in calls:
@@ -302,7 +320,7 @@ class AddressBook:
         return [text for text, _ in due]
 
     def hopeful(self, now_ns: int) -> bool:
-        """Whether a member may still answer soon: at least one useful address has not failed for `redial_ms`."""
+        """Whether a dial may still succeed soon: some address is untried, or began to fail within `redial_ms`."""
         since = now_ns - self._tuning.redial_ms * MS
         return any(
             (entry.first_failure_ns if entry.failures else entry.calling_ns or now_ns) >= since
@@ -340,7 +358,10 @@ class AddressBook:
         return True
 
     def _is_useful(self, entry: Contact) -> bool:
-        """Whether a dial leads to a useful link, as far as is known. Behind a seed there may be a later process."""
+        """Whether dialling this address may give a link that our routes need.
+
+        A seed is worth a dial even if its last member is not needed, provided that another process may answer there.
+        """
         member = self._members.known.get(entry.origin)
         if member is None or self._members.worth(entry.origin):
             return True
