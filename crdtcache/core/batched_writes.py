@@ -36,7 +36,8 @@ class Permit(NamedTuple):
     shift: int
     #: The keys of counters. The fast path neither writes nor evicts them, because their sums would need updating.
     counters: Mapping[Key, object]
-    #: Keys of which a follower must be notified are neither written nor evicted.
+    #: The keys that followers cache. The fast path neither writes nor evicts them, because it cannot notify a follower
+    #: of the change.
     watched: Mapping[Key, object]
     #: The most values that the fast path may evict. It leaves entries whose expiry was changed by a touch to Python.
     evictions: int
@@ -46,15 +47,17 @@ class Permit(NamedTuple):
     newest_victim: int
     #: The size of the largest value that may be evicted. Peers may still have to fetch a larger one from here.
     largest_victim: int
-    #: Evictions end when ghosts take this many bytes.
+    #: The fast path stops evicting once the ghosts in the table take this many bytes.
     most_ghost_bytes: int
-    #: Whether an eviction leaves no ghost. Only own values may go then.
+    #: Whether an eviction removes the whole entry instead of leaving a ghost. If so, the fast path may evict only
+    #: values that this process wrote.
     forgets: bool
     #: Whether the fast path may evict to stay within `max_bytes`, and not only within `maxsize`.
     frees_bytes: bool
     #: Whether evicted values are returned in the batch, so that they can be written to the disk.
     keeps_values: bool
-    #: A loaded value may be stored for a key without an entry if its `as_of` is at least this.
+    #: The fast path stores a loaded value for an absent key only if the value's `as_of` is at least this stamp. An
+    #: earlier load may have been invalidated by a clear, or by a change that is now forgotten.
     least_as_of: int
     #: The greatest difference between the stamp and the `as_of` of a loaded value.
     longest_load: int
@@ -66,7 +69,9 @@ class Batch(NamedTuple):
     stamps: list[int]  # the stamp of each write
     keys: list[Key]  # the key of each write
     replaced_keys: list[Key]  # the key of each entry in `replaced`, in the same order
-    replaced: list[Entry]  # the overwritten entries without their values, except own live ones
+    # The overwritten entries, without their values. Live entries that this process wrote are left out, because
+    # replacing them needs no bookkeeping.
+    replaced: list[Entry]
     evicted_keys: list[Key]  # the key of each entry in `evicted`, in the same order
     evicted: list[Entry]  # the entries whose values were evicted
     loads: Sequence[tuple[int, int]] = ()  # the stamp and the `as_of` of each write that was a loaded value
@@ -86,9 +91,9 @@ class Batches:
         lwwmap, journal, budget = self._map, self._map.journal, self._map.table.budget
         alone = self._forgets = self._memory.is_alone()
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
-        others_go_first = (
-            lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
-        )  # `MemoryLimits` frees expired entries, tombstones and counters in these cases
+        # `MemoryLimits` frees expired entries, and an excess of tombstones or counters. While there are any, the fast
+        # path must leave it to Python to stay within `max_bytes`.
+        others_go_first = lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
         return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,
@@ -115,8 +120,11 @@ class Batches:
 
         This shortcut works for a key without an entry, if nothing was cleared or forgotten lately.
 
-        It needs no lock, so the permit stays valid. If it overlooks a change, that change beats the load.
-        `least_as_of`: that of the permit, raised by the entries that the pending batch has forgotten.
+        The call does not take the node's lock, which would end the permit. Missing a concurrent change of the key is
+        harmless, because that change beats the loaded value.
+
+        `least_as_of` is the time of the latest clear or forgotten change that the C code knows. It includes the entries
+        that were forgotten in the batch that is not flushed yet.
         """
         lwwmap = self._map
         as_of = (wall_ms - lwwmap.tuning.max_drift_ms) << COUNTER_BITS | (STEP - 1)
@@ -134,7 +142,10 @@ class Batches:
         self._memory.enforce(reading)
 
     def flush(self, batch: Batch) -> None:
-        """Account for `batch`. If a signal handler interrupts this, call it again with the same batch."""
+        """Record the writes and evictions of `batch` in the log, the context and the journal.
+
+        If a signal handler interrupts this method, call it again with the same batch.
+        """
         lwwmap, journal = self._map, self._map.journal
         again, self._is_interrupted = self._is_interrupted, True
         frontier = lwwmap.context.frontier
@@ -150,7 +161,8 @@ class Batches:
         lwwmap.clock.last = frontier[lwwmap.origin] = lwwmap.context.last[lwwmap.origin] = batch.stamps[-1]
         for key, old in zip(batch.replaced_keys, batch.replaced, strict=True):
             if old[ORIGIN] != lwwmap.origin:
-                lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])  # O5
+                # O5: keep the overwritten version in the context, so that a peer cannot bring it back later.
+                lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])
             if old[STATE] == DEAD:
                 lwwmap.tombstones.on_replace(key, None, _UNREAD)
             elif old[STATE] == GHOST and journal.on_ghost_change is not None:

@@ -52,25 +52,32 @@ def closes_gaps(link: Link, origin: int) -> bool:
 def offered(link: Link, origin: int) -> int:
     """The stamp up to which a partial peer has sent the entries of `origin` that it still stores, or 0.
 
-    No frontier rises by such offers. The next pull on this link begins behind them.
+    These entries raise no frontier, because the peer may have dropped other writes between them. The next pull on this
+    link starts at the returned stamp, so that they are not sent twice.
     """
     return link.too_old.get(origin, 0) if link.hello.partial else 0
 
 
 def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
-    """Advance `offered` if this slice continues a partial peer's offers. `whole`: all its items were accepted."""
+    """Record how far a partial peer has sent its remaining entries, so that the next pull continues there.
+
+    `whole` says that every item of the slice was accepted.
+    """
     upto = offered(link, part.origin)
     if upto and part.lo <= upto < part.hi:
         if whole:
             link.too_old[part.origin] = part.hi
-        else:  # the next pull begins at the own frontier again, so the peer offers all that it stores
+        else:
+            # Some items were not accepted, so forget the progress. The next pull starts at our frontier, and the peer
+            # sends all its entries of this origin again.
             del link.too_old[part.origin]
 
 
 def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
     """Guess an order of use for the values from a partial peer, which sends none (V3). `keys` are oldest first.
 
-    Its memory is full, so a value that is old and still there is in use. The latest writes are evicted first.
+    A partial peer has a full memory, so an old value that it still stores is probably read often. This replica
+    therefore evicts the most recently written of these values first.
     """
     if link.hello.partial:
         entries, born = lwwmap.table.entries, lwwmap.horizon.born
@@ -80,7 +87,8 @@ def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
 def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
     """Whether a joiner delays its pull from a partial peer, to bootstrap from a replica linked after `since_ns`.
 
-    A replica sends its values in their order of use only to a joiner that stores nearly nothing.
+    A full replica tells a joiner which values are used most, but only while the joiner is nearly empty. Pulling from
+    the partial peer first would lose that eviction order.
     """
     return link.hello.partial and any(
         not each.repairs.compared and each.start_ns > since_ns for each in full_links(links)
@@ -115,7 +123,8 @@ class PartialMembers:
     def asked(self, link: Link, question: Question, reading: Reading) -> None:
         """Queue a partial member's question about a key that it does not store. `answer` replies later."""
         behind = self._answer(question, reading).behind
-        # The question is queued without `forgotten`, which may have thousands of rows.
+        # Empty the list of writes that the asker has forgotten before queuing the question. The list may have thousands
+        # of rows, and was needed only to compute `behind`.
         link.compat.questions.append((question._replace(forgotten=[]), behind))
         self._ready[link.number] = None
 
@@ -135,7 +144,8 @@ class PartialMembers:
             if each in lwwmap.table.entries:
                 entries[each] = lwwmap.table.entries[each]
         found = {each: entry for each, entry in entries.items() if not lwwmap.removes(each, entry)}
-        # Of the entries that the asker has forgotten, only those matter that may beat the one that is stored here.
+        # The asker lists the writes that it has heard of and forgotten. Our answer may be outdated (`behind`) if we
+        # have not received one of them, and that write is newer than our entry.
         order, reach = order_of(found[key]) if key in found else (0, 0, 0), lwwmap.context.reach
         behind = any(reach(origin) < stamp and (stamp, stamp, origin) > order for origin, stamp in forgotten)
         return Answer(key, number, behind, list(found.items()))
@@ -158,7 +168,10 @@ class PartialMembers:
                 unlogged[origin] = stamp
 
     def notify_gaps(self, link: Link) -> None:
-        """Notify a partial peer, once, that writes of ended processes are in no log. It then drops its entries."""
+        """Send TOO_OLD to a partial peer, once, for writes of ended processes that it cannot pull from any log.
+
+        The peer then drops its entries, because those writes may have replaced some of them.
+        """
         reach = self._map.context.reach
         self._unlogged = {origin: last for origin, last in self._unlogged.items() if reach(origin) < last}
         for origin, last in self._unlogged.items() if link.hello.partial else ():
@@ -174,8 +187,9 @@ class PartialMembers:
 class TopologyWithPartial(Topology):
     """A topology that also sends writes to partial members. They never forward, and compute the same routes.
 
-    Each one gets all writes from one replica of its region, and sends its own to the gateway. If its region has no
-    replica, it is alone: it gets every write as a region does, and sends its own to all regions.
+    A partial member gets all writes from one replica of its region, and sends its own writes to the gateway. If its
+    region has no replica, the member is treated as a region of its own: it gets a copy of every write, and sends its
+    writes to all other regions.
     """
 
     def see(self, members: Iterable[Receiver]) -> None:

@@ -131,7 +131,8 @@ def dead_entry(stamp: int, origin: int, removed: tuple[int, int] | None = None, 
 def expired_entry(entry: Entry) -> Entry:
     """`entry` after its expiry.
 
-    An announced load may have replaced a delete. So it leaves a tombstone with the same `as_of` and no expiry.
+    The announcement of a load may have replaced the tombstone of a delete. An expired announcement therefore becomes a
+    tombstone without an expiry, which is kept as long as that of a delete.
     """
     expires = entry[EXPIRES] if entry[STATE] != LOADING else 0
     return (*entry[:EXPIRES], expires, entry[AS_OF], DEAD, None)
@@ -162,10 +163,14 @@ def is_tagged(value: object) -> TypeGuard[Packed]:
 
 
 def kind_of(value: Value) -> int:
-    """The offset that marks the stamp of an unpinned write of `value`: `MARKED`, `GUARDING` or 0."""
+    """The number to add to the stamp of an unpinned write, so that its ghost still shows the kind of `value`.
+
+    It is `GUARDING` for the guard of regional values, `MARKED` for any other value with tags, and otherwise 0.
+    """
     if not is_tagged(value):
         return 0
-    return GUARDING if len(value) < 24 and value.endswith(GUARD[3:]) else MARKED  # a guard may hold a few bytes
+    # A guard may hold a few bytes of content, so it is recognized by its short length and its ending.
+    return GUARDING if len(value) < 24 and value.endswith(GUARD[3:]) else MARKED
 
 
 def is_guard(entry: Entry | None) -> bool:
@@ -219,7 +224,8 @@ def merge(a: Entry, b: Entry) -> Entry:
         content = a
     elif _rank(a[STATE]) != _rank(b[STATE]):
         content = a if _rank(a[STATE]) > _rank(b[STATE]) else b
-    else:  # only now are the values hashed: they may be large
+    else:
+        # The states tie, so the hashes of the values decide. This comes last, because hashing a large value is slow.
         content = max(a, b, key=_content)
     latest = max(a, b, key=_ending if content[STATE] == DEAD else _expiry_order)
     if latest is content or latest[TOUCH:STATE] == content[TOUCH:STATE]:
@@ -239,7 +245,8 @@ def _expiry_order(entry: Entry) -> tuple[int, int, int, int]:
 def _ending(entry: Entry) -> tuple[int, int, int, int]:
     """The sort key for copies of one dead version. The earliest expiry wins, since a touch cannot revive an entry."""
     _, _, touch, toucher, expires, _, state, _ = entry
-    # A dead copy with an expiry ranks highest. One without was removed at an unknown time.
+    # Prefer a tombstone that records its expiry to one that does not, because only the first says when the entry ended.
+    # A copy that is not dead ranks lowest.
     known = 0 if state != DEAD else 1 if not expires else 2
     return known, -expires, touch, toucher
 

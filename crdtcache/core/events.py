@@ -20,8 +20,9 @@ class Change(NamedTuple):
     "overwritten": `previous` lost against `entry`, a concurrent write that had not seen it. Each conflict is reported
     once, by the replica that knows it for certain.
 
-    "outdated" is for near caches only, and no event of `Node.on`: the value of the key is not shown any more, because
-    `entry` has replaced it. The "set" follows when the value of `entry` has come (L2, X4).
+    "outdated": lookups no longer find the key's old value, because the version of `entry` has arrived ahead of its
+    value. A "set" follows when that value arrives (L2, X4). This kind only tells Redis clients with a local copy to
+    drop it; handlers of `Node.on` never get it.
     """
 
     kind: str

@@ -47,10 +47,11 @@ _MOST_TOUCHES = 2_048
 
 
 def ceiling(limit: int, last: int) -> int:
-    """The greatest stamp of a follower that a replica takes. `limit` is that of its drift guard, `last` its clock.
+    """The greatest stamp that a replica accepts in a follower's write.
 
-    A replica without peers is not corrected if its wall clock is set back. Its stamps stay ahead, and those of its
-    followers must be beyond them.
+    This is normally `limit`, the wall time plus the allowed drift. But if the wall clock of a replica without peers is
+    set back, its latest stamp, `last`, stays beyond that limit. Its followers must stamp their writes above `last`, so
+    the bound is then a little above `last`.
     """
     return limit if last <= limit else last + _AHEAD
 
@@ -102,7 +103,8 @@ class FollowerRelay:
 
         These are the writes that no member was sent, and those after the stamp `confirmed`.
 
-        A replica that has met no member has only its own entries, and those of the processes that it was forked from.
+        If the replica has met no member, the writes that it inherited by a fork are included, unless it has also
+        restored entries of other nodes from a disk.
         """
         lwwmap, has_members = self._map, bool(self._state.members.known)
         since, (clear_stamp, clearer) = min(lwwmap.sent, confirmed) if has_members else 0, lwwmap.context.clear_mark
@@ -140,7 +142,10 @@ class FollowerRelay:
         return self._map.context.reach(record.origin) >= record.lo
 
     def write(self, record: Record, reading: Reading) -> bool:
-        """N2: apply a write. After a gap it is only stored, and the result is False. Call `finish` after the last."""
+        """N2: store and log one write of a follower. Call `finish` after the last write of a batch.
+
+        Returns False if earlier writes of that follower are missing. The write is then stored but not logged.
+        """
         self._map.large.note_follower(record.origin)
         lwwmap, context = self._map, self._map.context
         origin, _, stamp, key, entry = record
@@ -163,11 +168,14 @@ class FollowerRelay:
     def _guarded(self, key: Key, entry: Entry, reading: Reading) -> Entry:
         """N3: return a tombstone instead of `entry` if a forgotten change may have beaten it."""
         lwwmap, late = self._map, self._is_late(entry[AS_OF], reading)
-        # A replica without members evicts whole entries, so a later write of the key may have left no ghost.
+        # A replica without members evicts whole entries and leaves no ghost. So also treat the write as late if a newer
+        # write of the key may have been evicted without a trace.
         if not (self._state.members.known or is_pinned(entry)):
             late = late or entry[AS_OF] < lwwmap.loads.changed(key)
         known = lwwmap.table.entries.get(key)
-        # A load announcement, or its tombstone, counts as no entry: it may be older than a collected delete.
+        # A late value might undo a delete whose tombstone was collected, so store a tombstone unless the key has a
+        # value to compare it with. A stored tombstone or load announcement does not help, because it may be older than
+        # the collected delete.
         if late and entry[STATE] != DEAD and (known is None or known[STATE] in (DEAD, LOADING)):
             if self._is_late(entry[STAMP], reading) and not lwwmap.context.covers(*entry[:2]):
                 self._note_dropped(reading)
@@ -175,7 +183,11 @@ class FollowerRelay:
         return entry
 
     def admits_increment(self, key: Key, stamp: int, reading: Reading) -> bool:
-        """N3: a late increment counts only if its counter is older, which shows that no delete came in between."""
+        """N3: whether to apply an increment that a follower made at `stamp`. A dropped one is counted.
+
+        An increment may arrive so late that a later delete of the counter is already forgotten. It is then applied only
+        if the counter has existed since before `stamp`, which rules out such a delete.
+        """
         if not self._is_late(stamp, reading):
             return True
         if any(part[AS_OF] <= stamp for part in self._map.counters.tally(key).parts(reading.wall_ms).values()):
@@ -198,7 +210,9 @@ class FollowerRelay:
         cutoff_ms = self._state.cutoff_ms(reading) if 0 < entry[EXPIRES] <= reading.wall_ms else None
         # The stamp may be ahead of the wall clock (see `ceiling`). Advance the reading, so that it is not parked.
         reading = Reading(max(reading.wall_ms, lwwmap.clock.due_ms(entry[TOUCH])), reading.mono_ns)
-        sent, lwwmap.sent = lwwmap.sent, NEVER  # a follower can see the writes here, so replacing one is no conflict
+        # Treat all our writes as sent during this offer. Replacing an unsent write is reported as a conflict, but a
+        # follower reads from this replica and may well have seen that write.
+        sent, lwwmap.sent = lwwmap.sent, NEVER
         try:
             if lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto) is Verdict.TAKEN:
                 self._sessions.brought([key])
@@ -227,7 +241,8 @@ class FollowerRelay:
         if key in lwwmap.table.sums:
             lwwmap.touch(key, expires_at, reading)
             return
-        # The entry may have expired while the touch was on its way. For `max_drift`, no peer lets it die (D2).
+        # The entry may have expired while the touch was on its way, so look it up at the time of the touch. Go back by
+        # at most `max_drift`: for that long after an expiry, no peer makes the entry a tombstone (D2).
         seen_ms = min(reading.wall_ms, max(stamp_ms(stamp), reading.wall_ms - lwwmap.tuning.max_drift_ms))
         entry = lwwmap.visible(key, Reading(seen_ms, reading.mono_ns))
         if entry is None:
@@ -266,9 +281,10 @@ class FollowerRelay:
         self._memory.enforce(reading)
 
     def view(self, key: Key, reading: Reading, *, loading: bool) -> Entry:
-        """The entry of `key` for a follower. The sum of a counter has the state COUNT.
+        """The entry to send to a follower that asks for `key`. A counter is sent as its sum, with the state COUNT.
 
-        Without a visible entry it is a tombstone, as of the latest change. `loading`: another process loads the key.
+        An absent key is sent as a tombstone with the `as_of` of its latest known change, by which the follower orders
+        its loads. With `loading`, another process is loading the key, and its announcement is sent instead.
         """
         lwwmap, table = self._map, self._map.table
         if key in lwwmap.counters.registers and (total := lwwmap.counters.value(key, reading.wall_ms)) is not None:

@@ -23,10 +23,12 @@ def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:
 
 
 def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
-    """The next cursor, and about `count` keys with a value that begin with `prefix`. 0 begins, and 0 is the end.
+    """The next cursor, and about `count` keys that begin with `prefix` and have a value, as for Redis's SCAN.
 
-    The cursor is a group of keys in the digest. A key never leaves its group. So a key that is here all the time is
-    returned, whatever is written or deleted meanwhile.
+    Pass the cursor 0 to start. A returned cursor of 0 means that the scan is complete.
+
+    The cursor is the number of a hash bucket of the digest. A key never changes its bucket, so a key that exists during
+    the whole scan is returned, whatever else is written or deleted meanwhile.
     """
     lwwmap, most = replica.map, _EXAMINED + 10 * count
     entries, registers = lwwmap.table.entries, lwwmap.counters.registers

@@ -35,7 +35,9 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.wire.regional import home_of, is_foreign
 
 _new_version = tuple.__new__  # builds a `Version` in a third of the time that its constructor takes
-_FOLDS = 64  # an increment folds idle registers only if the sum is a multiple of this, to save time
+# An increment merges the counter's idle registers into one only if the new sum is a multiple of this number. Looking
+# for idle registers at each increment would be too slow.
+_FOLDS = 64
 
 
 class OverflowLookup(Protocol):
@@ -51,7 +53,7 @@ class OverflowLookup(Protocol):
 
 
 class Operations:
-    """The operations that users call on one replica. `seed` is that of the digest.
+    """The operations that users call on one replica. `seed` is the hash seed of the digest.
 
     It implements `cache.backend.Backend`, as a follower does, and so has one method for each call of a user.
     """
@@ -145,7 +147,8 @@ class Operations:
     def add(self, key: Key, delta: int, expires_at: int, reading: Reading, *, since: int = 0) -> int:
         """Add `delta` to a counter, and return the sum that is known here. A new one expires at `expires_at`.
 
-        `since`: when a follower made it. Raises `CounterError` if `key` holds no whole number, and beyond 64 bits.
+        `since` is the stamp at which a follower made the increment, or 0. Raises `CounterError` if `key` holds no whole
+        number, or if the sum does not fit 64 bits.
         """
         total = counter_writes.add(self._map, key, delta, expires_at, reading, since)
         old_enough = reading.wall_ms - self._state.detector.own.generation > self.tuning.min_dead_age_ms
@@ -258,8 +261,9 @@ class Operations:
     def announce(self, key: Key, expires_at: int, reading: Reading, *, by: int = 0) -> bool:
         """Announce to the connected members that this node loads `key`, which has no value here, until `expires_at`.
 
-        A time that is not in the future ends what was announced before. Returns whether anything was written.
-        `by`: the bit of the loading follower, or 0 for the replica. The first process to announce a key loads it.
+        An `expires_at` that is not in the future withdraws the announcement. `by` identifies the follower that loads
+        the key, and is 0 for the replica itself. The first process to announce a key loads it. Returns whether an entry
+        was written.
         """
         entry, loaders, starts = self.table.entries.get(key), self._loaders, expires_at > reading.wall_ms
         is_loader = loaders.get(key, 0) == by
@@ -284,7 +288,8 @@ class Operations:
     def is_announced(self, key: Key, *, near: bool = False) -> bool:
         """Whether every connected member has answered since this node announced that it loads `key`.
 
-        Then an earlier announcement of theirs is here, too. `near`: only the members of this region count.
+        If a member had announced the same load earlier, its announcement has arrived by then, so the caller can tell
+        which node should load. With `near`, only the members of this region count.
         """
         entry = self.table.entries.get(key)
         stamp = entry[STAMP] if entry is not None else 0
@@ -293,7 +298,7 @@ class Operations:
         return all(link.rows.get(self.origin, 0) >= stamp for link in links if link.feed.carries is not None)
 
     def announces(self, key: Key) -> bool:
-        """Whether a load of `key` is announced, so that its end may have to be announced. Needs no lock."""
+        """Whether `key` has a load announcement, which the caller may have to withdraw. Needs no lock."""
         entry = self.table.entries.get(key)
         return entry is not None and entry[STATE] == LOADING
 
@@ -302,7 +307,9 @@ class Operations:
         entry = self.table.entries.get(key)
         if entry is None or entry[STATE] != LOADING or entry[EXPIRES] <= reading.wall_ms:
             return False
-        loader = entry[TOUCHER]  # not ORIGIN: a node that goes on under a new origin touches its latest entries
+        # The loading node is the origin that last set the entry's expiry. The entry's ORIGIN may be outdated: a node
+        # that takes a new origin touches its latest entries under the new one.
+        loader = entry[TOUCHER]
         if loader == self.origin:
             return self._loaders.get(key, 0) != by
         member = self._members.known.get(loader)
@@ -310,8 +317,8 @@ class Operations:
             return member is not None
         if self._members.worth(loader) or member.claim.standing != Standing.ALIVE or self._members.succeeded(member):
             return False
-        # News of the death of an unlinked member is slow. So a loader whose link was lost during the load counts as
-        # dead.
+        # It takes long to learn that a member without a link here has died. So if we lost our link to the loading
+        # member after it announced the load, assume that it is dead, and do not wait for its result.
         lost_ms = reading.wall_ms - (reading.mono_ns - member.down_ns) // MS
         return not member.up_ns or lost_ms < stamp_ms(entry[TOUCH])
 
@@ -341,10 +348,10 @@ class Operations:
             self.evict(key, reading)
 
     def keys_below(self, begin: str) -> list[Key]:
-        """The keys that begin with `begin`. A tuple begins with its first item and a colon.
+        """The keys that begin with `begin`. A tuple key such as `("user", 7)` is matched as the text "user:".
 
-        Their entries may be dead or without a value. If `begin` has a colon, the cost is that of these keys, once
-        `index_step` has returned False.
+        The result includes the keys of tombstones and ghosts. If `begin` contains a colon and `index_step` has finished
+        the prefix index, the call visits only the matching keys and not the whole table.
         """
         self._state.rebuild()
         return list(dict.fromkeys(map(named, self._map.table.prefixes.below(begin))))
@@ -364,5 +371,6 @@ class Operations:
         After the last step, the table counts no value that has expired or was cleared.
         """
         keys, more = expiry.expire(self._map, reading, self._state.absences.cutoff(reading), self.tuning.step_entries)
-        self._memory.enforce(reading)  # expiry can also show keys again, as after the clock was set back
+        # Expiry can also make hidden keys visible again, as after the clock was set back, and so exceed a limit.
+        self._memory.enforce(reading)
         return keys, self._map.clears.scan() or more

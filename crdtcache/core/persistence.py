@@ -43,7 +43,8 @@ class Persistence:
     def track(self) -> bool:
         """Begin to record changes for `checkpoint`. Returns whether the first checkpoint will have all entries.
 
-        It does unless they are too many to copy in one critical section. The disk must then be written anew.
+        Returns False if the existing entries are too many to copy while the lock is held. The caller must then write
+        the whole map to the disk anew.
         """
         entries = self._map.table.entries
         are_few = len(entries) <= _MOST_COPIED
@@ -82,9 +83,10 @@ class Persistence:
         *,
         used: bool = False,
     ) -> None:
-        """Take entries from a disk, in steps of about `step_entries`. Links may be up.
+        """Store a batch of about `step_entries` entries that were read from a disk. Peers may already be connected.
 
-        `used`: the earlier process had them in use. They come in its order of use, the most recent first (V3).
+        `used` says that the earlier process had used these values. They must then come with the most recently used
+        first, and this replica takes over that order for eviction (V3).
         """
         checkpoint.restore(self._map, entries, mark, stamp, reading)
         keys = [key for key, _ in entries]
@@ -97,7 +99,10 @@ class Persistence:
 
     @recovering
     def restore_horizon(self, piece: Piece, stamp: int) -> None:
-        """Take times of the horizon from a disk, after all its entries. `stamp` is that of the checkpoint."""
+        """Merge a saved piece of the horizon. Its times are capped at `stamp`, the stamp of the checkpoint.
+
+        Call this after all entries are restored, because the horizon would refuse some of them as too old.
+        """
         horizon = self._map.horizon
         unsaved, horizon.unsaved = horizon.unsaved, None
         horizon.merge(piece, stamp)
@@ -114,10 +119,14 @@ class Persistence:
         ask: Callable[[Key, bool], object] | None = None,
         changed: Callable[[Key, tuple[int, int]], None] | None = None,
     ) -> None:
-        """Call `spill` with each value that is evicted for lack of memory. It returns whether a disk will keep it.
+        """Register the callbacks by which a disk or an overflow store keeps evicted values.
 
-        `ask` is called with the key of such a value when it is wanted, and with True if this replica wants it rather
-        than a peer. Call `disk_answered` when the disk has answered. `changed` is `Journal.on_ghost_change`.
+        `spill` gets each value that is evicted for lack of memory, and returns whether it will be kept.
+
+        `ask` gets the key of an evicted value that is needed, with True if this replica needs it and False if a peer
+        does. Call `disk_answered` when that read has ended.
+
+        `changed` gets the key and version of each ghost that is touched, replaced or forgotten.
         """
         self._map.journal.spill, self._map.journal.on_ghost_change = spill, changed
         self._state.disk_reads.ask = ask
@@ -144,7 +153,10 @@ class Persistence:
 
     @recovering
     def drop_ghosts(self, keys: Collection[Key], reading: Reading) -> int:
-        """The disk has dropped the evicted values of `keys`. Returns how many keys were forgotten for that."""
+        """Forget the ghosts of `keys`, whose values the disk has dropped. Returns how many were forgotten.
+
+        A replica with peers keeps the ghosts, because forgetting a key would remove it from the peers too.
+        """
         return eviction.drop_ghosts(self._map, keys, reading) if self._memory.is_alone() else 0
 
     def has_evicted(self) -> bool:

@@ -121,7 +121,10 @@ class ReplicaState:
         return any(link.session is not None and link.session.bootstrapping for link in self.links.values())
 
     def cutoff_ms(self, reading: Reading) -> int | None:
-        """D2: entries that expired until this time may die, in Unix ms. None: no member was heard yet."""
+        """D2: the latest expiry, in Unix ms, at which an entry may become a tombstone now.
+
+        None means that no entry may, because peers are configured and none was heard yet.
+        """
         cutoff = self.absences.cutoff(reading)
         return cutoff.all_ms if cutoff is not None else None
 
@@ -152,7 +155,7 @@ def recovering(turn: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, 
         except (CounterError, KeyTypeError):
             raise
         except BaseException:
-            # Mark the map first: after a MemoryError, the next line may fail too.
+            # Flag the map for a rebuild before computing the time, because after a MemoryError that may fail too.
             state.dirty_ns = 0
             state.dirty_ns = max((each.mono_ns for each in args if isinstance(each, Reading)), default=0)
             state.rebuild()

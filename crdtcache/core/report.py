@@ -99,7 +99,10 @@ class Report:
         return bool(self._map.clears.pending)
 
     def observe(self, logged: Callable[[Sequence[Key | None]], None], evicted: Callable[[Sequence[Key]], None]) -> None:
-        """Pass on the keys of all logged writes and of all evictions from now on. A clear has the key None."""
+        """Register callbacks that get the keys of all logged writes and of all evictions, for usage statistics.
+
+        A clear is reported with the key None.
+        """
         self._map.log.on_logged, self._map.journal.on_evicted = logged, evicted
 
     def is_latest(self, key: Key, version: Version) -> bool:
@@ -126,8 +129,8 @@ class Report:
     def peers(self, now_ns: int = 0) -> list[Peer]:
         """The members that this replica has met, connected or not. Their lag is measured by their own clocks.
 
-        Those that are down for longer than `gc_hold_ms` before `now_ns` have left for good. Without `now_ns`, the
-        lags count only the versions that a member has written itself, which is cheaper.
+        A member that has been down for longer than `gc_hold_ms` at `now_ns` is reported as "left". If `now_ns` is 0,
+        the lag covers only the versions that the member wrote itself, which is cheaper to compute.
         """
         in_use = {member.row.origin for member in self._members.in_use(now_ns)}
         frontier, missed = self._map.context.frontier, self._map.large.missed() if now_ns else {}
@@ -136,7 +139,7 @@ class Report:
             row, known = member.row, frontier.get(member.row.origin)
             link = self._links.get(member.link or 0)
             lag = send_lag = None
-            # With a frontier of 0, only the existence of the member is known. Its lag is not the time since 1970.
+            # Report no lag while the member's frontier is still 0. The subtraction would give the time since 1970.
             if link is not None and known and member.clock_ms:
                 own_lag = member.clock_ms - stamp_ms(min(known, missed.get(row.origin, known)))
                 lag = max(0, own_lag, self._relayed_lag_ms(link, member.clock_ms, missed, now_ns))

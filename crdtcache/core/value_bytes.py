@@ -26,7 +26,10 @@ _OTHERS: Final = frozenset((str, int, float, bool, type(None)))
 
 
 def _content(value: Value) -> tuple[int, str | bytes]:
-    """The kind of `value`, and an object that has one byte or one ASCII character for each byte of it."""
+    """A code for the type of `value`, and its content in a form that can be sliced by byte offsets.
+
+    ASCII text stays a `str`, so that cutting one chunk does not encode the whole value.
+    """
     kind = value.__class__
     if kind is Packed:
         return _PACKED, value  # type: ignore[return-value]
@@ -45,7 +48,7 @@ def announced(value: Value) -> tuple[int, int]:
 
 
 def part_of(value: Value, offset: int, length: int) -> tuple[int, int, bytes]:
-    """(kind, size of the whole in bytes, the bytes from `offset` on, at most `length`)."""
+    """Cut a chunk of at most `length` bytes from `value`. Returns (type code, size of the whole value, chunk)."""
     kind, content = _content(value)
     part = content[offset : offset + length]
     return kind, len(content), part.encode() if isinstance(part, str) else part
