@@ -19,7 +19,8 @@ from crdtcache.tuning import Tuning
 
 _SHARE_SHIFT = 52
 _MOST_LOADED = 1_024
-_LAST = STEP - 1  # the low bits that make an `as_of` later than one stamp, yet earlier than the next
+# Stamps are `STEP` apart. Setting these low bits in a stamp gives an `as_of` after it and before the next stamp.
+_LAST = STEP - 1
 
 
 class LoadOrder:
@@ -68,8 +69,9 @@ class LoadOrder:
     def announcement(self, key: Key, reading: Reading) -> int:
         """A4: the `as_of` of an announcement, which is that of the latest change that is known here.
 
-        So it never hides a value that another node stores, and the result of the load replaces it. Of two nodes that
-        announce a load at once, the earlier one gets the greater `as_of`, unless the cycle of 62 ms wraps between them.
+        With such an old `as_of`, the announcement never beats a value that another node stores, and the result of the
+        load replaces it. The low bits count down with the wall clock, so that the earlier of two concurrent
+        announcements wins. That countdown restarts every 62 ms; across a restart, the later one wins.
         """
         changed = self.latest(key)
         return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
@@ -142,9 +144,13 @@ def ending(
     if writes and old is not None and as_of < old[STAMP] and not old[AS_OF] & _LAST:
         return None  # two write-through calls overlap, and it is unknown which changed the source last
     if writes and reading.wall_ms - (as_of >> COUNTER_BITS) > tuning.max_drift_ms // 2:
-        return None  # A3: a load that began meanwhile may have read the old value, and would win
+        # A3: the write-through function ran too long. A load that began meanwhile may have read the old value from the
+        # source, and would beat this result.
+        return None
     stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)
     if as_of > stamp:
-        return None  # the clock was set back since then, so nothing shows which changes came later
-    # Other nodes keep a tombstone only for a limited time. So a load counts as at most `load_ms` long.
+        # The clock was set back during the load, so stamps no longer show which changes came after its start.
+        return None
+    # Move `as_of` up to at most `load_ms` before the stamp. Other nodes keep a tombstone for a limited time, so they
+    # could not compare an older load with the deletes that followed it.
     return stamp, max(as_of, stamp - (tuning.load_ms() << COUNTER_BITS))
