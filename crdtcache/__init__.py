@@ -7,7 +7,8 @@ Decision: lazy names. Refused: plain imports here. Every script of an applicatio
 takes about 150 ms).
 """
 
-TYPE_CHECKING = False  # type checkers know this name; `from typing import` it would cost milliseconds
+# Defined here because importing `typing` takes milliseconds. Type checkers treat any variable of this name as True.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from crdtcache.cache.counter import Counter
     from crdtcache.cache.events import Event
@@ -147,11 +148,13 @@ def _resolve(name: str) -> object:
     from importlib import import_module
 
     found = getattr(import_module(module), name)
-    globals()[name] = found  # the next use costs a dict lookup
+    # Store the name in this module, so that later uses find it without calling this function.
+    globals()[name] = found
     return found
 
 
-if not TYPE_CHECKING:  # a type checker that sees it accepts every misspelt import
+# Hide `__getattr__` from type checkers. If they saw it, they would accept every misspelt import from this package.
+if not TYPE_CHECKING:
     __getattr__ = _resolve
 
 

@@ -38,7 +38,8 @@ from crdtcache.runtime.node_conditions import NodeConditions
 from crdtcache.runtime.roles import Roles
 from crdtcache.server import PortCounts
 
-if TYPE_CHECKING:  # these import trio, or the packages of the web port
+# Imported only for annotations, because these modules would load trio or the optional packages of the HTTP port.
+if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from crdtcache.network.client_port import ClientPorts
@@ -51,7 +52,7 @@ _ELECTION_S = 1.0  # how long a confirmed SET NX waits for the region, as `add` 
 
 
 class Answering(NodeMapping, Protocol):
-    """The node, as far as its ports call it."""
+    """The methods of `Node` that its Redis port, HTTP port and control socket call."""
 
     def on(self, *kinds: Kind, prefix: Prefix = ..., call: Handler | None = ...) -> Subscription:
         """Subscribe to events. See `Node.on`."""
@@ -59,7 +60,7 @@ class Answering(NodeMapping, Protocol):
 
 
 class Assembly:
-    """The components of `node`."""
+    """Builds the internal components of `node` from its settings, connects them, and holds them as attributes."""
 
     def __init__(self, node: Answering, settings: Settings) -> None:
         source = settings.clock or SystemClock()

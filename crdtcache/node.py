@@ -94,7 +94,9 @@ from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
 
-if TYPE_CHECKING:  # with defaults, so that `Node()` needs no annotation; a plain TypeVar has none before 3.13
+# For type checkers, K and V default to Any, so that `Node()` needs no annotation. At run time they are plain type
+# variables, because `typing.TypeVar` accepts a default only from Python 3.13 on.
+if TYPE_CHECKING:
     from typing_extensions import TypeVar as DefaultTypeVar
 
     K = DefaultTypeVar("K", bound=Hashable, default=Any)
@@ -313,7 +315,7 @@ class Node(MutableMapping[K, V]):
         'shop'
         """
         arguments = {**from_url(url), **overrides}
-        # The host may be missing because an environment variable was not set.
+        # Warn of a URL without a host, because it was probably built from an environment variable that was not set.
         if "peers" not in arguments and arguments.get("listen", "auto") is not None:
             log.warning(
                 "the URL of a node names no host, so it calls no node; for a cache of one process add ?listen=none"
@@ -345,8 +347,8 @@ class Node(MutableMapping[K, V]):
         countdown = state.countdown
         countdown.until_sample = left = countdown.until_sample - 1
         if left <= 0:
-            # This lookup is sampled for the hot keys, which must know whether it hits. So raise the countdown, make the
-            # lookup by a nested call, and record its outcome.
+            # This lookup is sampled for `hot_keys`, which must know whether it hits. Make it by a nested call, and
+            # record the outcome. The countdown is reset first, so that the nested call is not sampled again.
             countdown.until_sample = self._reader.hot_keys.mean_gap + 1
             found = Node.get(cast("Node[K, object]", self), key, MISSING)
             self._reader.sample(key, hit=found is not MISSING)
@@ -645,7 +647,9 @@ class Node(MutableMapping[K, V]):
         unreadable: dict[object, None] = {}
         while oldest := self._writer.oldest(unreadable):
             key = oldest[0]
-            if key not in self:  # unreadable here; it is not deleted, because other nodes may be able to read it
+            # If this node cannot read the value, only evict it and try the next key. It is not deleted, because other
+            # nodes may be able to read it.
+            if key not in self:
                 unreadable[key] = None
                 self.evict(key)
             elif (value := self.pop(key, MISSING)) is not MISSING:
@@ -781,7 +785,8 @@ class Node(MutableMapping[K, V]):
         began = self._lifecycle.driver is None
         self._flights.background.is_open = True
         self._lifecycle.start(seconds(timeout))
-        # This may start a watching thread, so it is skipped if the node was already running.
+        # Have the node closed if this process turns out to be only the auto-reloader of a development server. That
+        # check may start a thread, so it is not repeated for a node that was already running.
         if began:
             close_in_supervisor(self._lifecycle)
         return self
@@ -806,11 +811,13 @@ class Node(MutableMapping[K, V]):
         inside = self._lifecycle.inside
         if not inside:
             refuse_loop("close()", "await node.aclose()")
-        # Closing now would deadlock: the network thread needs the lock that the interrupted change holds.
+        # If a signal handler or finalizer calls this in the middle of a change, close after that change. Closing now
+        # would deadlock, because the network thread needs the lock that the change holds.
         if self._state.interrupts():
             self._state.postponed.add(partial(self.close, timeout))
             return
-        if inside:  # the network thread cannot wait for its own end
+        # The network thread cannot wait for its own end, so let a new thread close the node.
+        if inside:
             with suppress(RuntimeError):  # if no thread can start, the node is closed when the process ends
                 threading.Thread(target=self.close, args=(timeout,), name="crdtcache close", daemon=False).start()
             return
@@ -873,7 +880,9 @@ class Node(MutableMapping[K, V]):
         try:
             await self._lifecycle.enter(5.0)
         except BaseException:
-            if self._lifecycle.end_block() and self._lifecycle.mode == "thread":  # cancelled while it started
+            # The start has failed or was cancelled, so `__aexit__` will not run. Close the node's thread here, unless
+            # another `with` block still uses the node.
+            if self._lifecycle.end_block() and self._lifecycle.mode == "thread":
                 await aside(self._close_last)
             raise
         return self
@@ -947,7 +956,8 @@ class Node(MutableMapping[K, V]):
         conditions = {"if_absent": if_absent, "if_present": if_present, "keep_ttl": keep_ttl}
         # Pass `pin` only if it is set, because a subclass's `set` may lack that parameter.
         conditions |= {"pin": True} if pin else {}
-        tags = list(tags) if isinstance(tags, Iterator) else tags  # an iterator could not be read twice
+        # Turn an iterator into a list, because the tags are read twice below.
+        tags = list(tags) if isinstance(tags, Iterator) else tags
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
         reads = [*self._assembly.forms.guards(key, tags), *[key] * (if_absent or if_present or keep_ttl)]
 

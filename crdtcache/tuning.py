@@ -21,7 +21,10 @@ LONGEST_KEY = 1_024
 
 
 class _Fixed(int):
-    """The default of a deprecated argument. It reads as the limit in force, and passing it on causes no warning."""
+    """Marks the default of a deprecated argument of `Tuning`. Its value is the fixed limit that now applies.
+
+    The type tells it from a number that the user gave, so that copying a `Tuning` causes no deprecation warning.
+    """
 
     __slots__ = ()
 
@@ -51,11 +54,11 @@ class Tuning:
     # The silence after which a link is closed, at least twice keepalive_ms. Raising it keeps stalled and dead
     # links longer.
     silent_ms: int = 3_000
-    # The most members that are all linked; beyond it, only those that exchange writes are. Raising it costs
-    # connections.
+    # Up to this many members, each has a link to every other. In a larger cluster, only members that exchange writes
+    # are linked. Raising it costs connections.
     full_mesh: int = 64
-    # The largest region in which one member sends to all, without a tree. Raising it saves hops, but loads the
-    # sender.
+    # In a region of up to this many members, one member sends a write to all the others. In a larger one, they forward
+    # it along a tree. Raising it saves hops, but loads the sender.
     star_members: int = 24
     # The children of each member in that tree. Raising it saves hops, but each parent sends more.
     fan_out: int = 8
@@ -67,19 +70,21 @@ class Tuning:
 
     # Sessions
 
-    # The entries in one window of a streamed map. Raising it holds the node's lock longer.
+    # When a session streams a large part of the table, it sends windows of this many entries. Raising it holds the
+    # node's lock longer.
     window_entries: int = 512
-    # The unanswered windows of a session, times four in a bootstrap. Raising it streams faster over long
-    # distances.
+    # How many of these windows may be sent before an answer comes; four times as many in a bootstrap. Raising it
+    # streams faster over long distances.
     windows_in_flight: int = 4
     # The interval of digest comparisons with a random member of the region. Raising it finds differences later.
     compare_ms: int = 10_000
     # The interval of digest comparisons with another region. Raising it finds differences later.
     compare_remote_ms: int = 30_000
-    # The most entries of a branch that is listed instead of split. Raising it saves round trips; 64 sends twice
-    # the bytes.
+    # If a differing branch of the digest has at most this many entries, a session lists them instead of comparing its
+    # sub-branches. Raising it saves round trips, but 64 sends twice the bytes.
     list_entries: int = 16
-    # The branches listed in one session, at least 16. Raising it repairs in fewer, longer sessions.
+    # The most differing branches of the digest that one session repairs; at least 16. Raising it repairs in fewer,
+    # longer sessions.
     session_leaves: int = 512
     # What each side sends in a session, without streamed entries. Raising it repairs in fewer, longer sessions.
     session_bytes: int = 1_048_576
@@ -103,8 +108,8 @@ class Tuning:
     # How long tombstones wait for a member that is down. Raising it protects deletes in longer partitions, and
     # costs memory.
     gc_hold_ms: int = 3_600_000
-    # The idle time after which parts of a counter are added up in one. Raising it keeps counters exact in longer
-    # partitions, and costs memory.
+    # The registers of a counter that have not changed for this long are merged into one. Raising it keeps counters
+    # exact in longer partitions, and costs memory.
     fold_ms: int = 86_400_000
     # The share of the index for tombstones that wait beyond gc_hold_ms. Raising it leaves less room for keys.
     dead_share: float = 0.10
@@ -126,12 +131,13 @@ class Tuning:
     probe_timeout_remote_ms: int = 1_000
     # The members that are asked about a silent one. Raising it avoids false suspicions, and costs messages.
     helpers: int = 3
-    # The least time that a suspect has to refute, scaled by log10 of the members. Raising it tolerates longer
-    # pauses, but detects failures later.
+    # The least time that a suspect gets to prove that it is alive, scaled by log10 of the number of members. Raising it
+    # tolerates longer pauses, but detects failures later.
     suspect_ms: int = 4_000
     # How long the addresses and rows of former members are kept (90 days). Raising it allows longer absences.
     forget_ms: int = 7_776_000_000
-    # The rows of processes that are kept; those that ended first are pruned. Raising it costs memory and traffic.
+    # The most origins that keep a row in the version vector. Beyond it, the rows of the processes that ended first are
+    # pruned. Raising it costs memory and traffic.
     origins: int = 4_096
 
     # Links
@@ -195,9 +201,16 @@ class Tuning:
             raise ConfigError(f"tuning dead_share={self.dead_share}: a share below 1")
 
     def load_ms(self) -> int:
-        """The longest load that is ordered by its beginning. Tombstones are kept for longer than that."""
+        """The longest time that a load may take for its value to be ordered by the time when the load began.
+
+        Tombstones are kept at least twice as long, so a delete during such a load is still known when the value
+        arrives.
+        """
         return self.min_dead_age_ms // 2
 
     def least_prune_ms(self) -> int:
-        """The least age of a row that is pruned. The deletes of its process are collected by then."""
+        """How old an origin's last write must be before its row may be pruned from the version vector.
+
+        By then, the tombstones of that origin's deletes have been collected.
+        """
         return self.gc_hold_ms + 2 * self.min_dead_age_ms

@@ -51,7 +51,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _named_socket(text: str) -> Path:
     """Parse the socket path of `--control`, and warn that the option is deprecated."""
     with warnings.catch_warnings():
-        if not sys.warnoptions:  # Python would hide this category from the user of a command
+        # Python hides a DeprecationWarning by default. Show it, unless the user has chosen warning filters.
+        if not sys.warnoptions:
             warnings.simplefilter("always", DeprecationWarning)
         advice = "--control is deprecated: commands find the nodes of this user, and --node chooses one"
         warnings.warn(advice, DeprecationWarning, stacklevel=1)
@@ -330,7 +331,8 @@ def _inspect(options: argparse.Namespace) -> int:
 
     def ask_node(options: argparse.Namespace, ask: _Ask) -> int:
         status = ask(do="status")
-        why = "" if status["ready"] else status["why"]  # a node that is alone knows nothing of the keys of the others
+        # Also report why a node is not ready, because it may then lack a key that the rest of the cluster has.
+        why = "" if status["ready"] else status["why"]
         if not answers:
             _name_similar(ask, _key(options))
         answers.append({**options.asked, **ask(do="inspect", key=_key(options)), "not_ready": why})

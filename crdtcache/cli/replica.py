@@ -55,7 +55,9 @@ _STEADY_S: Final = 1.0
 _DRAIN_S: Final = 30.0
 # When no worker has had this replica's settings for this long, as after a reload, a new replica replaces it.
 _REPLACE_S: Final = 2.0
-_WAKE_S: Final = 10.0  # how long the worker that woke a resting replica gets to connect again
+# A replica without workers leaves the cluster, and starts again when a worker connects. That worker's connection is
+# dropped meanwhile, and the replica waits this long for it to reconnect.
+_WAKE_S: Final = 10.0
 # The time limit for handing over to a successor. `Retirement` gives three tenths of it, 30 s, to the phase in which the
 # successor starts Python and bootstraps.
 _RETIRE_S: Final = 100.0
@@ -100,7 +102,8 @@ class _Records(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self.setFormatter(HarmlessFormatter())  # so the message is the first line, and the rest is a traceback
+        # This formatter escapes line breaks in the message, so any further lines of a record are its traceback.
+        self.setFormatter(HarmlessFormatter())
         self.waiting: deque[tuple[int, str]] = deque(maxlen=200)
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -118,9 +121,11 @@ class ReplicaProcess:
         self._node: Node = Node(**given, name=f"{order['name']}-{os.getpid()}", one_copy_per_host=True)
         self._roles, self._lock = assembly_of(self._node).roles, assembly_of(self._node).state.lock
         self._order, self._records, self._fingerprint = order, records, order["worker"][1]
-        self._workers: dict[int, _User] = {}  # by the number of their identity
+        # The worker processes that keep this replica alive, by their `Identity.number`.
+        self._workers: dict[int, _User] = {}
         self._supervisors: dict[ProcessId, _User] = {}
-        self._joined: dict[FollowerState, object] = {}  # the connections of workers, each with what it was sent last
+        # The connected workers, each with the status that it was last sent, so that only changes are sent.
+        self._joined: dict[FollowerState, object] = {}
         self._left: set[FollowerState] = set()
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
         self._token = trio.lowlevel.current_trio_token()
@@ -131,7 +136,7 @@ class ReplicaProcess:
         self._add_worker(*order["worker"])
 
     async def run(self) -> None:
-        """Serve and rest until no process needs this replica. Raises `ConfigError` if it cannot start."""
+        """Run the node whenever it has workers, until no process needs it. Raises `ConfigError` if it cannot start."""
         order, roles, lock_file = self._order, self._roles, LOCK_FILE
         signal.signal(signal.SIGTERM, self._drain)
         roles.serve_as_process(
@@ -144,14 +149,16 @@ class ReplicaProcess:
         has_sole_copy = not any(order["arguments"][name] for name in ("listen", "peers", "path"))
         while True:
             async with self._node:
-                roles.open_to_host()  # last, or workers would miss keys that are still being read from the disk
+                # Accept workers only after the node has started, or they would miss keys that are still being read from
+                # the disk.
+                roles.open_to_host()
                 _report("")
                 await self._serve()
                 if self._verdict is not Verdict.HAND_OVER or has_sole_copy:
                     lock_file = roles.close_to_host()
                 elif order["arguments"]["listen"] is not None:
-                    # Without a port, the successor cannot be filled over a link. It reads the disk, so this process
-                    # must release that at once.
+                    # Keep running until the successor has copied the entries over a link. A replica without a port
+                    # skips this wait: its successor reads the disk instead, which this process must release at once.
                     await await_until(roles.retire(_RETIRE_S), _RETIRE_S)
                 await self._node.aclose(max(STOP_S, self._allowed_s - _EXIT_S - now()))
             if self._verdict is Verdict.HAND_OVER and has_sole_copy:
@@ -165,8 +172,8 @@ class ReplicaProcess:
 
     async def _serve(self) -> None:
         self._verdict, self._decided = Verdict.SERVE, trio.Event()
-        # Restart the `_WAKE_S` in which the worker that woke this replica must connect, so that a slow start does not
-        # use them up.
+        # If a connecting worker has caused this start, give it the full `_WAKE_S` from now on to reconnect. A slow
+        # start of the node could otherwise use up that time.
         if self._woken_s > -inf:
             self._woken_s = now()
         while self._verdict is Verdict.SERVE:
@@ -178,7 +185,10 @@ class ReplicaProcess:
                 self._review()
 
     async def _rest(self) -> bool:
-        """Wait outside the cluster while a supervisor lives. Returns whether a worker has come."""
+        """With the node closed, wait for a new worker to connect, and return whether one has.
+
+        The wait ends after SIGTERM, or when no supervisor, such as gunicorn's master, is left to start a worker.
+        """
         path = self._roles.host_lock.socket
         while self._drained_s == inf and any(map(is_alive, self._supervisors)):
             with listen_at(path) as listener:
@@ -200,7 +210,8 @@ class ReplicaProcess:
         replica, state = self._roles.replica, assembly_of(self._node).state
         assert replica is not None
         state.keep_house()  # finish pending clears, so that no cleared entry is sent
-        with suppress(OSError), listen_at(path) as listener:  # a successor that has ended meanwhile takes nothing
+        # Ignore socket errors. If the successor has ended meanwhile, there is no process to give the entries to.
+        with suppress(OSError), listen_at(path) as listener:
             os.close(lock_file)
             while not await_readable([listener], _REVIEW_S):
                 await trio.lowlevel.checkpoint()
@@ -229,8 +240,8 @@ class ReplicaProcess:
     # ---- who needs the replica ------------------------------------------------------------------------------------
 
     def _add_worker(self, number: int, fingerprint: str, process: ProcessId, supervisor: ProcessId | None) -> None:
-        # A supervisor takes on the settings of its newest worker. So after a reload, it no longer keeps a replica with
-        # the old settings alive.
+        # Record the worker's supervisor, such as gunicorn's master, with the settings of its newest worker. So after a
+        # reload, the supervisor no longer keeps a replica with the old settings alive.
         if supervisor is not None and number not in self._workers:
             self._supervisors[supervisor[0], supervisor[1]] = _User(fingerprint, (supervisor[0], supervisor[1]))
         process = process[0], process[1]
@@ -290,12 +301,16 @@ class ReplicaProcess:
         return Done(True)
 
     def _allow(self, _served: FollowerState, seconds: float, *_: object) -> Wait[object]:
-        """A worker is about to leave, and waits up to `seconds` for a handover."""
+        """Record that a closing worker will wait up to `seconds`, so that this replica's handover may take as long."""
         self._allowed_s = max(self._allowed_s, now() + min(seconds, _LONGEST_CLOSE_S))
         return Done(True)
 
     def _leave(self, follower: FollowerState) -> Wait[object]:
-        """A worker leaves. The reply tells it whether to wait for this replica; if not, it is sent after a save."""
+        """Remove a closing worker, and decide whether this replica is still needed.
+
+        If the replica now leaves or hands over, the reply says so, and the worker waits for that. Otherwise the reply
+        is sent once the worker's writes are on disk, or at once without a disk.
+        """
         assert follower.identity is not None
         self._left.add(follower)
         user = self._workers.pop(follower.identity.number, None)
@@ -319,7 +334,7 @@ class ReplicaProcess:
         return Done(True)
 
     def _ask_for_seeds(self) -> list[str]:
-        """Stands in for the function in `peers=`, which only a worker can call."""
+        """Have a worker call the application's `peers=` function, which this process lacks, and return its result."""
         self._seeds_came.clear()
         self._seed_requests += 1
         self._notify_workers()
@@ -336,7 +351,8 @@ class ReplicaProcess:
                 return
             facts = {**self._roles.replica_status(), **conditions_json(assembly_of(self._node).conditions.current())}
             workers = [each for each in self._followers() if each in self._joined]
-            # The oldest worker logs and calls `peers=` for this process. One that listens for events is preferred.
+            # Choose the deputy: the worker that writes this process's log records and calls the `peers=` function for
+            # it. It is the oldest worker that listens for events, or else the oldest of all.
             deputy = next((each for each in workers if each.listens), next(iter(workers), None))
             waiting, duties = self._records.waiting, {"deputy": True, "wants_seeds": self._seed_requests}
             for follower in workers:

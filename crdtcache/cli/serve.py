@@ -35,7 +35,8 @@ def serve(options: argparse.Namespace) -> int:
         name: _read(name, value) for name, value in vars(options).items() if name in ARGUMENTS and value is not None
     }
     node: Node = Node.from_env(**given)
-    if assembly_of(node).settings.one_copy_per_host == "process":  # `serve` is itself the host's replica process
+    # This command already is a separate process, so let it be the host's replica instead of spawning another one.
+    if assembly_of(node).settings.one_copy_per_host == "process":
         node = Node.from_env(**{**given, "one_copy_per_host": True})
     trio.run(_serving, node, options.socket)
     return 0

@@ -101,7 +101,9 @@ def peers(value: object, name: str) -> list[str] | Callable[[], Iterable[str]]:
     for address in addresses:
         if not isinstance(address, str):
             raise ConfigError(f"{name}= holds {address!r}: addresses are text such as '10.0.0.2' or 'host:2738'")
-        if not address.strip():  # an unset environment variable: the node would be alone, without a warning
+        # Refuse an empty address, which usually comes from an unset environment variable. If it were skipped, the node
+        # could run alone without any warning.
+        if not address.strip():
             raise ConfigError(f"{name}= holds an empty address; leave {name}= out for a node on its own")
     parse_peers(addresses)
     return [without_scheme(address) for address in addresses]
@@ -225,7 +227,7 @@ def loader(value: Any, name: str) -> Callable[[Any], Any]:
 
 
 def codec(value: object, _name: str) -> object:
-    """Any object. `crdtcache.values.custom_codec` checks it, because that module knows which tags are free."""
+    """Accept any `codec=` here. `values.custom_codec` checks it later, as it knows which format tags are taken."""
     return value
 
 

@@ -72,9 +72,10 @@ def _warn_of_spelling(variable: str, prefix: str, environ: Mapping[str, str]) ->
 
 
 def _check_one_assignment(name: str, typed: str, where: str, prefix: str) -> None:
-    """Refuse a value that has swallowed the next variable of its file. That may be a secret, so no message shows it.
+    """Refuse a variable whose value contains the assignment of another one, as after a lost line break in its file.
 
-    A secret or a key only gets a warning, because running nodes and stored pickles depend on it as it stands.
+    The message does not quote the value, because the other variable may be a secret. `secret` and `pickle_key` only get
+    a warning, because running nodes and stored pickles depend on their exact text.
     """
     known = rf"{re.escape(prefix)}({'|'.join(READABLE).upper()}|SECRET_FILE)\s*="
     # A secret is skipped here, because `read_secrets` gives its own warning.
@@ -129,7 +130,8 @@ def from_url(url: str) -> dict[str, Any]:
     # Not `urlsplit`: it refuses two hosts, if one is written in brackets.
     scheme, between, rest = url.strip().partition("//")
     netloc, path, query, fragment = re.fullmatch(r"([^/?#]*)([^?#]*)\??([^#]*)(.*)", rest, re.DOTALL).groups()  # type: ignore[union-attr]
-    # A / or ? or # in a secret ends the host too early. The message must not hold what was read then.
+    # An unescaped /, ? or # in the secret ends the host part too early. Refuse such a URL without quoting it, because
+    # any of its parts may now hold a piece of the secret.
     if fragment or "@" in path + query:
         raise ConfigError(
             "a URL of a node that cannot be read: write IPv6 as in crdtcache://[::1]:2738/shop, "
@@ -140,7 +142,9 @@ def from_url(url: str) -> dict[str, Any]:
         raise ConfigError(f"a URL of a node begins with crdtcache://, this one with {shown}:")
     user, _, hosts = netloc.rpartition("@")
     name, _, secret = user.partition(":")
-    if netloc and not hosts:  # an unset variable: the node would be alone, without a warning
+    # Refuse a URL without a host after its @, which usually comes from an unset variable. The node would otherwise run
+    # alone by mistake.
+    if netloc and not hosts:
         raise ConfigError(
             "a URL of a node with nothing after its @: name a host; crdtcache:///shop is a node on its own"
         )

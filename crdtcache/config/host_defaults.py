@@ -39,7 +39,8 @@ def memory_limit(root: Path = Path("/")) -> int | None:
             continue
         mount, file = ("memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
         own = PurePosixPath(group.lstrip("/"))
-        # A container may see the host's name of its group, while the group itself is mounted at the top.
+        # Try the cgroup's folder and each parent. In a container, /proc may show the cgroup's path on the host,
+        # although its files are mounted at the root of the cgroup file system.
         for folder in (own, *own.parents):
             with suppress(OSError, ValueError):  # "max" is no limit
                 limits.append(int((root / "sys/fs/cgroup" / mount / folder / file).read_text()))
@@ -60,7 +61,10 @@ def beyond_limit(max_bytes: int | None, limit: int | None) -> str:
 
 
 def program_name() -> str:
-    """Such as "gunicorn", "manage" for manage.py, or the package of `python -m`; "python" if there is no file."""
+    """The program's part of the default node name, such as "gunicorn", or "manage" for manage.py.
+
+    With `python -m`, it is the package's name. Without a script file, it is "python".
+    """
     program = Path(sys.argv[0] if sys.argv else "")
     found = program.parent.name if program.name == "__main__.py" else program.stem
     return found if found not in ("", "-c", "-m", "-") else "python"

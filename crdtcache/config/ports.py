@@ -14,9 +14,10 @@ _PORTS = {"redis": 6379, "http": 2739}
 
 
 class PortAddress(NamedTuple):
-    """`scheme`: "redis" or "http". `password`: empty if clients need none. `cert`, `key`: PEM files, or empty.
+    """The parsed value of `resp=` or `http=`: where a port listens, and how it is secured.
 
-    `confirms`: whether SET NX waits for the nodes of the region.
+    `scheme` is "redis" or "http". `password` is empty if clients need none. `cert` and `key` are PEM files, or empty
+    without TLS. `confirms` says whether SET NX waits for the nodes of the region.
     """
 
     scheme: str

@@ -17,7 +17,8 @@ from crdtcache.errors import ConfigError
 
 LEAST_BITS = 80  # the least estimated strength of a secret that other machines can try to guess
 
-# Text that was meant to be replaced by a secret. Each pattern is too regular to occur in a random one.
+# Placeholders that a deploy should have replaced with the real secret, such as `${SECRET}` or a `vault:` URL. A random
+# secret is very unlikely to match these patterns.
 _REFERENCES = {
     "a URL": re.compile(
         r"[a-z][a-z0-9+.-]*://\S+|(file|vault|env|ssm|secretsmanager|arn:aws[\w-]*):\S+", re.IGNORECASE
@@ -167,8 +168,8 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
 
 
 def _warn_of_slips(clean: list[bytes], name: str) -> None:
-    """Log why a secret may differ from that of other nodes. It stays as it is, because running nodes may share it."""
-    # Skip binary secrets, where a line break is no slip.
+    """Warn of secrets that look wrongly pasted. They are not corrected, because running nodes may use them as is."""
+    # Check only ASCII secrets. A binary one may contain a line break or any other byte by chance.
     texts = [secret.decode() for secret in clean if secret.isascii()]
     for slip, pattern in _SLIPS.items():
         if any(map(pattern.search, texts)):
@@ -188,7 +189,8 @@ def read_file(path: str | os.PathLike[str], where: str) -> str | bytes:
     if len(content) > _MOST_FILE_BYTES:
         raise ConfigError(f"{shown}: the file has more than {_MOST_FILE_BYTES} bytes, so it is no secret")
     try:
-        wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as `>` of PowerShell writes it
+        # Detect UTF-16 by its byte order mark, because PowerShell's `>` writes files in that encoding.
+        wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         text = content.decode("utf-16" if wide else "utf-8")
     except UnicodeDecodeError:
         return content

@@ -161,8 +161,8 @@ class Settings:
         source_lag_ms(given.source_lag, tuning.load_ms())
         largest = given.max_value_bytes
         if given.max_bytes is not None:
-            # The overhead of one entry with the longest key. Text that is not ASCII may weigh up to four times its
-            # length.
+            # The memory that an entry with the longest key takes besides its value. This assumes ASCII: other text may
+            # take up to four times its length.
             index = INDEX_BYTES + 2 * weight("") + LONGEST_KEY
             small = min(largest, tuning.inline_bytes)
             if given.max_bytes < index + small:  # each value would be evicted at once

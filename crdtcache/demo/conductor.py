@@ -40,7 +40,10 @@ _SLOW_CRAWL = 150  # new pages per second that all crawlers together write durin
 
 
 class Conductor:
-    """One run on `world` of `seconds` in all, shown on `board`; the processes log into the folder `logs`."""
+    """Directs the demo: starts the processes of `world`, causes the failures, and collects the facts for the checks.
+
+    The demo is planned to take `seconds`, and is shown on `board`. The processes log into the folder `logs`.
+    """
 
     def __init__(self, world: Geography, seconds: float, board: Board, logs: Path, modules: list[str]) -> None:
         self._side = {each.name: each.region == world.cut_region for each in world.services}
@@ -188,7 +191,8 @@ class Conductor:
         else:
             self._news(f"writing has stopped, and the digests still differ after {settled:.0f} s")
         await self._until(stopped + seconds)
-        # Entries go on expiring, in each process by its own timer. So take the final states when the digests are equal.
+        # Ask for the final states repeatedly, until all digests are equal. Entries still expire, at slightly different
+        # moments in each process, so a single snapshot could differ without any fault.
         _, finals = await self._agree("final")
         self.facts.finals = {name: final["states"] for name, final in finals.items()}
         self.facts.digests = {name: final["digest"] for name, final in finals.items()}

@@ -119,7 +119,7 @@ class _Service:
             await step()
 
     async def perform(self, steps: list[list[str]], seconds: float) -> float:
-        """The writes and deletes of the script, spread over `seconds`; returns when they were done."""
+        """Make the writes and deletes in `steps`, spread over `seconds`. Returns the monotonic time at the end."""
         for number, (what, key) in enumerate(steps, 1):
             self._write(what, key)
             await trio.sleep(seconds / len(steps) if number < len(steps) else 0)
@@ -131,7 +131,7 @@ class _Service:
         return time.monotonic()
 
     async def until_reached(self, target: dict[str, list[str]]) -> float:
-        """Wait until everything in `target` (key -> version, kind) shows here; returns when, monotonic s."""
+        """Wait until this node has all changes in `target` (key -> version, kind). Returns the monotonic time then."""
         self._missing = dict(target)
         at = time.monotonic()
         while True:
@@ -144,7 +144,7 @@ class _Service:
             await trio.sleep(_POLL_EVERY)
 
     def waive(self, keys: list[str]) -> None:
-        """Stop waiting for `keys`: they have changed again, and a key deleted since never shows."""
+        """Stop waiting for `keys` in `until_reached`. They have changed again, so the awaited write may never show."""
         for key in keys:
             self._missing.pop(key, None)
 

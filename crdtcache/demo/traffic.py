@@ -54,7 +54,7 @@ class Zipf:
 
 
 class Pools(NamedTuple):
-    """The review keys, grouped by the operations on them while a region is cut off."""
+    """The keys of the demo's "reviews" of modules, grouped by what is done to them while a region is cut off."""
 
     steady: list[str]  # written and deleted by all services at any time
     both: list[str]  # written on both sides: each is a conflict
@@ -105,7 +105,7 @@ class Crawl:
         self._name = name
 
     async def log_in(self, *, writes: bool) -> float:
-        """Write the sessions or wait for them, and read them once. Returns when that was, monotonic s."""
+        """Write the user sessions, or wait until they arrive, and read them. Returns the monotonic time at the end."""
         if writes:
             self._cache.update(dict.fromkeys(SESSIONS, self._name))
         while not all(key in self._cache for key in SESSIONS):  # noqa: ASYNC110 - other processes write them
@@ -145,13 +145,13 @@ class Overload:
         cache.on("set", "deleted", prefix=OVERLOAD, call=self._observe)
 
     async def log_in(self) -> float:
-        """Write the log-ins, and wait until all processes have them. Returns when that was."""
+        """Write the log-ins that `burst` deletes, and wait until all have them. Returns the monotonic time then."""
         self._cache.update(dict.fromkeys(LOGINS, True))
         await self._cache.areplicated(to="all", timeout=None)
         return time.monotonic()
 
     async def burst(self) -> float:
-        """Write the images, and then delete the log-ins. Returns when that was."""
+        """Overload the link with images, and then delete the log-ins. Returns the monotonic time at the end."""
         self._cache.update({key: os.urandom(_IMAGE_BYTES) for key in IMAGES})
         for key in LOGINS:
             self._cache.delete(key)
@@ -176,7 +176,7 @@ class Overload:
         }
 
     async def clean_up(self) -> float:
-        """Delete the images everywhere, because the next phase needs their room. Returns when that was."""
+        """Delete the images everywhere, to make room for the next phase. Returns the monotonic time at the end."""
         for key in IMAGES:
             self._cache.delete(key)
         await self._cache.areplicated(to="all", timeout=None)

@@ -146,9 +146,10 @@ def _raise(ops: dict[str, LedgerOp], key: str, op: LedgerOp) -> None:
 class Witness:
     """Collects the events of one node; `take()` returns the new ones as JSON fields.
 
-    `is_result(key)`: whether the key holds the result of a cached function, or a page. Such writes are not listed: of
-    two results, the one stays whose function began later, and an event does not say when that was. Pages get evicted.
-    `now_ns` is the monotonic clock, which all processes of one machine share.
+    `is_result(key)` tells whether the key holds the result of a cached function, or a crawled page. Such writes are not
+    reported, because their final state cannot be predicted. Pages get evicted. Of two results, the one whose load began
+    later wins, and events do not carry that time. `now_ns` is the monotonic clock, which all processes of one machine
+    share.
 
     Decision: only public events count as evidence. A counter inside the library would be checking itself.
     """

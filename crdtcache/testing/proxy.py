@@ -207,7 +207,7 @@ class _Connection:
 
 
 async def _read_handshake(stream: trio.SocketStream) -> bytes:
-    """The opening and the first frame; empty if it is none, is encrypted, or does not come in time."""
+    """Read a dialling node's opening bytes and HELLO frame. Empty if they are invalid, encrypted or too late."""
     taken = bytearray()
     head = size = OPENING_BYTES + HEADER
     with trio.move_on_after(_HANDSHAKE_SECONDS):
