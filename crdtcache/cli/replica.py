@@ -7,8 +7,9 @@ only while it has workers: when PID 1 of a container ends, the kernel kills it, 
 For the same reason it hands over to a successor when only the workers of other containers are left.
 One worker is its deputy. That one logs for it, calls `peers=`, and runs its share of the handlers with `scope="one"`.
 
-Decision: no idle timer. With one, two test runs shared a cache. And a quiet site lost its cache after a reload, because
-Django attaches only at the first use.
+Decision: the replica ends with its workers and their supervisor, not after an idle time. With an idle timer, a test run
+could find the cache of the previous one. And a quiet site could lose its cache after a reload, because Django's new
+workers connect only at their first use of it.
 
 After an upgrade in place, running workers of an earlier release start this release's `main`. So its argument `order`
 and the calls of workers may gain fields, but must never lose one.

@@ -1,4 +1,4 @@
-"""Django's responses in the safe format, with the attributes that decorators and middleware have given them.
+"""Encodes Django's responses without pickle, with the attributes that decorators and middleware have given them.
 
 `@xframe_options_exempt` and django-csp leave an attribute on the response, and the middleware that reads it runs after
 the cache. So a response without its attributes would get the headers of the site instead of those of its view.

@@ -1,4 +1,4 @@
-"""Flask's responses and Werkzeug's HTTP errors in the safe format, with the attributes that views have given them.
+"""Encodes Flask's responses and Werkzeug's HTTP errors without pickle, with the attributes that views gave them.
 
 Decision: a response without attributes has three parts, and all others have four. Release 0.2.0 reads the first kind,
 and treats the second as a miss.

@@ -1,7 +1,8 @@
 """The options by which an adapter treats an outage: a time in which its replica is silent or being replaced.
 
-Decision: every key waits. An application that gets a miss stores a fresh value, such as an anonymous session or a first
-version, and that write replaces the good one on all hosts. The name of a key does not show whether it is of that kind.
+Decision: during an outage, lookups of all keys wait instead of missing. An application that gets a miss stores a fresh
+value, such as an anonymous session or a version 1, and that write replaces the good one on all hosts. The name of a key
+does not show whether a miss would do such harm.
 """
 
 from __future__ import annotations

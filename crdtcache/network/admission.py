@@ -1,7 +1,8 @@
 """Runs the handshake on new connections, limits those that wait for it, and reports why one was refused.
 
-An exception in a handshake ends that connection only. All refused strangers share one line in `status()` and one
-warning a minute. It has an address and words of this package, so a stranger cannot write into the log.
+An exception in a handshake ends that connection only. All refused incoming connections share one line in `status()` and
+one warning a minute. That text has only an address and this package's own words, so an outsider cannot write into the
+log.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ A condition has a beginning and an end. It is logged when it begins and when it 
     conditions.texts()                         ["no address for db.internal: asking again"]
     conditions.end("seed db.internal", "db.internal has addresses now")                 INFO
 
-A case is a kind of `process.conditions`, a space, and the subject. Cases of one kind share one line and one warning a
-minute, so a thousand refused connections cannot hide the one condition that matters, nor fill the log.
+The first argument, the "case", is one of `process.conditions.KINDS`, a space, and a subject such as an address. Cases
+of one kind share one line and one warning a minute, so a thousand refused connections cannot hide the one condition
+that matters, nor fill the log.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The clocks that the core is given: wall time for stamps, expiry and leases, monotonic time for timers.
 
-Nearly every change takes a `Reading`, so this is also where `fork_hooks` notices a fork without hooks.
+Nearly every change reads the clocks, so a reading also checks for a fork that bypassed Python's hooks (`fork_hooks`).
 
 Decision: the functions are looked up in `time` at each call and never bound at import, so a test that freezes or shifts
 `time` does the same to the cache. `from time import time_ns` would be a little faster and ignore such tests. Monotonic

@@ -1,15 +1,15 @@
 """Runs cleanup calls when a process ends, even if it ends by `os._exit`.
 
 Forked workers end that way: those of RQ, Celery, `socketserver` and `multiprocessing`. They skip the functions of
-`atexit`, and would take their last writes along. So would uvicorn.
+`atexit`, so their last writes would never be sent. Uvicorn skips these functions too, after a SIGTERM.
 
-Decision: the calls come after all functions of `atexit`, because these may write to a node, or even start one. `atexit`
-calls the oldest function last and none that is registered meanwhile, so it has no slot for that. But it then releases
-all of them, while the interpreter is still whole. The calls are made when that frees `_End`.
+Decision: the cleanup runs after all functions of `atexit`, because these may write to a node, or even start one.
+`atexit` offers no way to be called last. But it frees the registered objects after it has called them all, while the
+interpreter still works. So an `_End` object is registered, and its finalizer runs the cleanup.
 
-Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node: RQ
-imports a job after the fork, so this module cannot see a fork. The wrapper exits at once in a process that has started
-nothing, in the middle of a change, and outside the main thread, where the caller is a watchdog.
+Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node, not
+only in known forks: RQ imports a job after the fork, so this module cannot see that fork. The wrapper skips the cleanup
+if no node was started, if it interrupts a change, or if it is called outside the main thread, as by a watchdog.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ more. The node that it made before is closed then.
 The development servers of Flask, Django and uvicorn import the application in two processes: one serves, and one waits
 to restart it. The node in the second process is closed.
 
-Decision: nodes are told apart by the code that made them. Code that runs in a loop is one object, and code that is
-loaded again is another one. The refused alternative is to close a node when nothing refers to it: then it depends on
-the garbage collector whether a node whose handlers are its only purpose goes on.
+Decision: a reload is detected by the code object that makes the node. A loop that makes several nodes runs one code
+object, but reloaded code is a new one. Refused: closing a node when nothing refers to it. The garbage collector could
+then close a node that exists only to run its event handlers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The thread that reads the file of a node when it starts, and writes the changes to it twice a second.
 
-Entries and context are taken from the replica in one turn of its lock, and stored in one transaction. So a file never
-has a context without its entries. A context alone would delete these entries on all nodes.
+Entries and context are taken from the replica in one hold of its lock, and stored in one transaction. So a file never
+has a context without its entries. A write that is in the context but not stored counts as removed, so peers would
+delete it too.
 
 The order of use is saved when the node closes, and whenever the file is compacted. Without it, the next process
 would evict the values that were written first, and those are often the hottest.

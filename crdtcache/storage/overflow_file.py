@@ -1,8 +1,8 @@
 """The evicted values on disk: small ones in an SQLite file, large ones in files of their own.
 
 When there is no more room, the oldest values are deleted. A value is found by a hash of its key and version. So the
-value of an earlier version is never found. There is also a hash of the value, because nothing here waits for the disk.
-After a power failure it may give back wrong bytes.
+value of an earlier version is never found. Each value also has a checksum: these files are written without `fsync`, so
+they may hold wrong bytes after a power failure.
 
 Decision: values above 32 KiB are files. With 100 kB, a file takes half of the CPU time of a row to write and to read.
 With 1 kB, it takes three times as much.

@@ -1,4 +1,4 @@
-"""Opens a file of SQLite for one thread, and keeps forks away from it. Both files of `path=` use this.
+"""Opens an SQLite file for one thread, and delays forks during its calls. Both files of `path=` use this.
 
 Decision: no locks of SQLite, because only the process that has locked the folder opens its files. SQLite notes its own
 locks in the memory of the process. A forked child inherits these notes, and could never open the file of its parent.

@@ -1,4 +1,4 @@
-"""`python -m crdtcache.contrib.bridge`: copies the keys of a site's bridges, and reports their evidence."""
+"""`python -m crdtcache.contrib.bridge`: copies a site's keys between Redis and crdtcache, and prints statistics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""django-redis's `cache.lock` in a bridge that reads crdtcache: rule 3 of `both.py`."""
+"""django-redis's `cache.lock` for a bridge that reads crdtcache: it is taken in both caches (rule 3 of `both.py`)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Starts the child process that runs scripts, answers its commands, and ends it when the time of a script is up.
 
-A script is charged with the CPU time of the child and of its commands, and with the time in which the child gives no
-answer. It is not charged for the other threads of the application, which would end it half-way.
+A script's time limit counts the CPU time of the child and of the script's commands, and the time in which the child
+gives no answer. Time taken by the application's other threads does not count, or a busy application could make a quick
+script abort halfway.
 """
 
 from __future__ import annotations
