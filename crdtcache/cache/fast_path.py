@@ -32,7 +32,7 @@ from crdtcache.values.tag_envelope import TAGGED
 PATIENCE = 32
 """The number of writes that run in Python before a permit is requested.
 
-The count begins again after a permit that served only a few writes.
+The count begins again when recent permits have served too few writes to pay for themselves.
 """
 
 _METHODS: Final = ("get", "__getitem__", "__contains__", "set", "__setitem__")

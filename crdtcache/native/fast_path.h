@@ -60,7 +60,7 @@ typedef struct {
     /* writes.c */
     Permit permit;
     uint64_t permit_epoch; /* the permit is valid while the lock has this epoch */
-    int served, pause;
+    int credit, pause; /* see `request_permit` */
     Batch *batch;
 } FastPath;
 

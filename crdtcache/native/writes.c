@@ -2,6 +2,7 @@
 #include "fast_path.h"
 
 #define WORTH_PERMIT 4 /* fewer writes do not pay for the calls that begin and flush a batch */
+#define MOST_CREDIT (4 * WORTH_PERMIT)
 #define LONGEST_SPAN_S ((int64_t)1 << 32) /* 136 years */
 #define LONGEST_WIDE_TEXT 8192 /* characters */
 
@@ -11,17 +12,20 @@ static bool has_permit(const FastPath *fast)
            && fast->batch->count < BATCH && table_of(fast) != NULL;
 }
 
-/* Ask Python for a permit. If the last one was of little use, it is not asked for the next `patience` writes. */
+/* Ask Python for a permit. Each native write earns one credit, and each permit costs WORTH_PERMIT. Without enough
+ * credit, the next `patience` writes run in Python. Saved credit carries a run of writes over a short permit, such as
+ * one that ends because its first write sends a frame. */
 static bool request_permit(FastPath *fast)
 {
     if (has_permit(fast))
         return true;
-    if (fast->served < WORTH_PERMIT)
+    if (fast->credit < WORTH_PERMIT) {
         fast->pause = fast->patience;
-    fast->served = WORTH_PERMIT;
+        fast->credit = WORTH_PERMIT;
+    }
     if (fast->pause > 0 && fast->pause--)
         return false;
-    fast->served = 0;
+    fast->credit = Py_MIN(fast->credit, MOST_CREDIT) - WORTH_PERMIT;
     return LOCK_OF(fast)->depth == 0 && succeeded(PyObject_CallNoArgs(fast->objects[BEGIN])) && has_permit(fast);
 }
 
@@ -171,7 +175,7 @@ static bool store(FastPath *fast, PyObject *key, Entry *entry, int64_t now_ms)
     batch->as_ofs[batch->count] = as_of;
     batch->stamps[batch->count++] = permit->last = stamp;
     LOCK_OF(fast)->needs_flush = true;
-    fast->served++;
+    fast->credit++;
     return true;
 }
 

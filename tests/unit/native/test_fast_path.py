@@ -20,6 +20,7 @@ import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import fast_path
+from crdtcache.cache.writing import Writer
 from crdtcache.node import assembly_of
 from crdtcache.process.fork_hooks import same_process
 from tests.unit.native import needs_extension
@@ -379,3 +380,21 @@ class TestLookups:
         with node.disabled():
             assert (node.get("k"), node.set("k", 2), node.set("k", 2), "k" in node) == (None, None, None, False)
         assert node["k"] == 1
+
+
+def test_a_run_of_writes_outlasts_a_short_permit_and_single_writes_give_up(monkeypatch):
+    monkeypatch.setattr(fast_path, "PATIENCE", 32)
+    node, in_python, usual = Node(), [], Writer.set
+    monkeypatch.setattr(Writer, "set", lambda *arguments: in_python.append(1) or usual(*arguments))
+
+    def python_writes(*runs):
+        in_python.clear()
+        for length in runs:
+            for number in range(length):
+                node.set("key", number)
+            logged(node)  # takes the lock, which ends the permit
+        return len(in_python)
+
+    assert python_writes(100) == 32
+    assert python_writes(1, 100, 1, 100) == 0
+    assert python_writes(*[1] * 30) == 25
