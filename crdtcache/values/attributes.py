@@ -23,7 +23,8 @@ class Layout(NamedTuple):
     shape: int
     #: The class whose objects are encoded and rebuilt.
     kind: type
-    #: The names that a state must have. If one is missing, the codec supplies its default.
+    #: The fields that a stored object must have for the C code to rebuild it. If one is missing, the Python codec takes
+    #: over and supplies its default.
     fields: tuple[str, ...] = ()
     #: The descriptors through which the C code reads and sets the `__slots__` of an object.
     slots: tuple[object, ...] = ()
@@ -49,7 +50,8 @@ class Codec(NamedTuple):
     take_apart: Callable[[Any], Any]
     #: Builds an object from the data that `take_apart` returned.
     rebuild: Callable[[Any], Any]
-    #: The description for the C fast path. None if the class overrides something that the two functions call.
+    #: Lets the C code do the work of `take_apart` and `rebuild`. None if it cannot, as when the class customizes the
+    #: access to its attributes.
     layout: Layout | None
     #: Whether a process without the class can still read the value: a named tuple as a look-alike, and an enum member
     #: as its text or number.
@@ -74,7 +76,8 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
     def take_apart(obj: Any) -> dict[str, object]:
         state: dict[str, object] = obj.__dict__.copy() if has_dict else {}
         for name in slots:
-            try:  # not `getattr`: for an empty slot, attrs would run the `cached_property` of that name
+            # Avoid `getattr` here. For an empty slot, it would make attrs compute the `cached_property` of that name.
+            try:
                 state[name] = object.__getattribute__(obj, name)
             except AttributeError:
                 continue

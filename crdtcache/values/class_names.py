@@ -25,7 +25,8 @@ def home(kind: type) -> str:
 def own_name(kind: type, name_of: Callable[[type], str] = home) -> str:
     """The name of a class within its module. `name_of` names the classes among its type arguments.
 
-    pydantic makes a class for `Page[shop.Item]` and one for `Page[blog.Item]`, and calls both "Page[Item]".
+    The type arguments are named with their modules, because pydantic gives the same name, "Page[Item]", to its classes
+    for `Page[shop.Item]` and `Page[blog.Item]`.
     """
     origin, arguments = parametrized(kind)
     if origin is None:
@@ -53,7 +54,7 @@ def _text(hint: Any, name_of: Callable[[type], str]) -> str:
 
 
 def fingerprint(kind: type) -> str:
-    """A checksum of what `kind` declares, to tell classes with one `home` apart, such as those of a factory."""
+    """A checksum of the fields, attributes and bases of `kind`, to tell apart classes with the same module and name."""
     names = sorted({name for name in dir(kind) if not name.startswith("_")}.union(*_declarations(kind)))
     arguments = own_name(kind, lambda each: home(each) + fingerprint(each))
     return f"{zlib.crc32(repr((names, [*map(home, kind.__bases__)], arguments)).encode()):08x}"

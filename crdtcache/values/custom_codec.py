@@ -37,7 +37,8 @@ Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
 
 _SCALARS: Final = frozenset({type(None), bool, float})
-_LOWEST: Final = 128  # the lowest tag of a user's codec; lower ones are reserved for the built-in formats
+# A codec's `tag` is the first byte of the values that it writes. Lower ones are reserved for the built-in formats.
+_LOWEST: Final = 128
 
 
 class Codec(Protocol):
@@ -70,11 +71,11 @@ class MsgpackCodec:
     """
 
     def encode(self, value: object, /) -> bytes:
-        """Raises `EncodeError` for what has no encoding."""
+        """Encode `value` in the built-in format. Raises `EncodeError` if a part of it has no encoding."""
         return bytes(cast("Packed", encode([value])))
 
     def decode(self, data: bytes, /) -> object:
-        """Raises `EncodeError` for bytes that are no value."""
+        """Decode bytes that `encode` has returned. Raises `EncodeError` for any other bytes."""
         found = decode(Packed(data))
         if not isinstance(found, list) or len(found) != 1:
             raise EncodeError(f"{len(data)} bytes that MsgpackCodec did not write")

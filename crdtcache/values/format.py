@@ -66,7 +66,10 @@ def encode(value: object, limit: int | None = None) -> Value:
 
 
 def encode_tree(value: object, limit: int | None = None) -> Value:
-    """As `encode`, but without a shared table of objects (`object_graphs`). Keys use it, as their bytes are fixed."""
+    """As `encode`, but each ORM object is written in full, and not as a reference into a table (`object_graphs`).
+
+    The keys of cached functions are made this way, because the bytes of an argument must not change between releases.
+    """
     with writing(None):
         return encode(value, limit)
 
@@ -85,7 +88,9 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
             raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
         try:
             length = len(stored) if stored.isascii() else len(stored.encode())
-        except UnicodeEncodeError:  # a lone surrogate, which only a packed value can carry
+        except UnicodeEncodeError:
+            # The text has a lone surrogate, which is not valid UTF-8. Only a `Packed` value can carry it to other
+            # nodes.
             stored = _packed(value)
             length = len(stored)
         if length > _LONG_TEXT and not stored.isascii():
@@ -134,7 +139,8 @@ def decode(value: Packed) -> object:
     except (EncodeError, MemoryError):
         raise
     except Exception as error:  # damaged bytes can raise anything, and callers expect only `EncodeError`
-        if _is_readable(body):  # the bytes are fine, so the error came from a signal handler
+        # If a second attempt can read the bytes, the error came from elsewhere, such as a signal handler. Pass it on.
+        if _is_readable(body):
             raise
         raise EncodeError(f"a packed value of {len(value)} bytes cannot be decoded: {cause_of(error)}") from error
     raise EncodeError(
@@ -143,7 +149,7 @@ def decode(value: Packed) -> object:
 
 
 def cause_of(error: Exception) -> str:
-    """The cause of a failure to decode, for a log. The `repr` of some errors holds the whole value."""
+    """A short text for a decoding error, for the log. It avoids `repr`, which may contain the whole value."""
     return f"{type(error).__name__}: {error!s:.200}"
 
 
@@ -169,20 +175,22 @@ class _NoRoom(Exception):
 
 
 def _substitute(part: Any) -> tuple[object, bool, bool]:
-    """The object to pack in place of `part`, of which MessagePack does not know the type.
+    """Convert `part`, whose type MessagePack does not know, into an object that it can pack.
 
-    Also whether that needs the rich format, and whether `part` comes back as an object of its own class.
+    Returns that object, whether it needs crdtcache's extension types (the format `RICH`), and whether decoding will
+    restore the class of `part`.
     """
     kind = type(part)
     write = writer_of(kind)
     if write is not None:
         # An unregistered named tuple comes back as an object of a look-alike class.
         return write(part), True, not (has_foreign_zone(part) if kind in WRITERS else isinstance(part, tuple))
-    # The msgpack package packs this type itself, so only the C encoder asks. Getting it back unchanged makes that fall
-    # back to Python.
+    # Only the C encoder gets here with a `Timestamp`, because the msgpack package knows the type. Returning it
+    # unchanged makes the C encoder leave the whole value to that package.
     if kind is msgpack.Timestamp:
         return part, False, True
-    if kind is bytearray or kind is memoryview:  # the msgpack package writes them as bytes without asking
+    # Give the C encoder plain bytes for these buffers, which is how the msgpack package writes them.
+    if kind is bytearray or kind is memoryview:
         return bytes(part), False, True
     part = _plain(part)
     write = None if type(part) is int and _INT_LOW <= part <= _INT_HIGH else WRITERS.get(type(part))
@@ -195,7 +203,7 @@ class _Packer:
     __slots__ = ("keeps_classes", "pack", "rich", "room")
 
     def __init__(self, errors: str | None = None) -> None:
-        #: Whether the value needed something that MessagePack lacks.
+        #: Whether the value has needed an extension type, as for a tuple or a date, and so gets the format `RICH`.
         self.rich = False
         #: Whether each part of it comes back as an object of its own class.
         self.keeps_classes = True
@@ -224,7 +232,8 @@ class _Packer:
 # Idle packers, kept because making one is costly. Each call takes its own: a registered `encode` may itself store a
 # value, and other threads may pack meanwhile. `pop` is atomic.
 _packers: list[_Packer] = []
-_KEEP_BYTES: Final = 65_536  # a packer that has grown a larger buffer is dropped
+# A packer is not reused after a value larger than this, because it would keep its large buffer.
+_KEEP_BYTES: Final = 65_536
 _LONG_TEXT: Final = 32_768
 HALVES: Final = "surrogatepass"
 """The error handler that lets text hold lone surrogates, as cut JSON and file names do. It doubles packing time."""
@@ -250,7 +259,8 @@ def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
         failure = error
     is_expected = isinstance(failure, (_NoRoom, UnicodeEncodeError)) or "recursion" in str(failure)
     if is_expected:
-        failure.__traceback__ = None  # it holds the packer, with its buffer
+        # Drop the traceback before the second attempt, because it keeps the first packer's buffer in memory.
+        failure.__traceback__ = None
     careful = _packed_with_care(value, limit)
     if not is_expected:
         raise failure  # the value packs after all, so the first error came from a signal handler
@@ -268,16 +278,18 @@ def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
         body, keeps_classes = _pack_explained(value, limit)
     with writing(None):
         if len(table.objects) > 1:
-            with suppress(EncodeError, NoEncoding):  # the attempt below fails too, and names the place
+            # If a part has no encoding, fall through. The attempt below then raises an error that says which part.
+            with suppress(EncodeError, NoEncoding):
                 stored, kept = _pack_container(Graph(reader, write(table.objects), bytes(body)), limit)
                 return stored, keeps_classes and kept
         return _pack_explained(value, limit)
 
 
 def _pack_explained(value: object, limit: int | None) -> tuple[Packed, bool]:
-    """Pack `value`, and explain a failure at once.
+    """Pack `value`. If a part has no encoding, raise an `EncodeError` that says which part.
 
-    That must happen inside `writing`. Outside, the search for the cause would stop at the first ORM object.
+    The search for that part must run here, inside the caller's `with writing(...)`. Outside of it, every ORM object
+    fails to pack, and the first one would be blamed.
     """
     try:
         return _pack_container(value, limit)
@@ -315,7 +327,8 @@ def _packed_with_care(value: object, limit: int | None) -> tuple[Packed, bool]:
     except (NeedsGraph, ValueTooLarge):
         raise
     except Exception as error:
-        if _failure(value, _Packer(HALVES)) is None:  # the value is fine, so a signal handler raised this
+        # If a second attempt packs the value, the error came from elsewhere, such as a signal handler. Pass it on.
+        if _failure(value, _Packer(HALVES)) is None:
             raise
         raise explained(value, error) from error
     if limit is not None and max(least, len(body)) >= limit:
@@ -338,7 +351,8 @@ def _plain(obj: object) -> object:
     return write(obj)
 
 
-#: The limit of the value that is being packed, and the frozensets sorted so far: by `id`, each with its items.
+#: The state of one packing: the value's size limit, and a cache that maps the `id` of each frozenset met so far to that
+#: set and its sorted items.
 _Packing: TypeAlias = tuple[int | None, dict[int, tuple[object, list[Any]]]]
 
 
@@ -414,9 +428,10 @@ _DEEPEST: Final = 10  # how many levels deep an error message traces the part th
 
 
 def explained(value: object, error: Exception) -> EncodeError:
-    """The error for the caller, with the way to the innermost part that cannot be encoded."""
+    """Build an `EncodeError` that names the innermost part of `value` that cannot be encoded, as in `value['a'][0]`."""
     steps: list[object] = []
-    packer = _Packer(HALVES)  # one for all parts: a new one costs as much as packing hundreds of them
+    # Use one packer to try all parts, because making a packer costs as much as packing hundreds of parts.
+    packer = _Packer(HALVES)
     found: Exception | None = error
     while found is not None and len(steps) < _DEEPEST:
         error = found
@@ -459,7 +474,8 @@ def _parts(value: Any) -> Iterator[tuple[object, object]]:
     write = WRITERS.get(type(value))
     with suppress(Exception):  # if the object cannot be taken apart, the error names it as a whole
         written = write(value) if write is not None else None
-        if isinstance(written, list):  # an object of a registered class
+        # An object of a registered class is written as [name, attributes, end marker]. Search its attributes.
+        if isinstance(written, list):
             return _parts(written[1])
     return iter(())
 
@@ -477,7 +493,10 @@ class _Mark:
 
 
 class _Reader:
-    """Decodes one value of the rich format. `open_marks` counts the `_Mark`s that no array has consumed yet."""
+    """Decodes one value that uses extension types, such as tuples, dates or registered classes.
+
+    A `_Mark` is valid only at the end of an array. `open_marks` counts those not yet found there, to detect damage.
+    """
 
     __slots__ = ("open_marks",)
 

@@ -35,7 +35,7 @@ class Field(NamedTuple):
     #: Whether the field is no argument of the constructor, and has a default that `__post_init__` may fill in place,
     #: such as a list. The bare default may then be wrong for a stored object that lacks the field.
     is_internal: bool = False
-    #: Whether an object that lacks it finds a default in its class.
+    #: Whether the field's default is a class attribute, so that an object works without a value of its own.
     is_in_class: bool = False
 
 
@@ -53,7 +53,7 @@ class MissingFields:
             or (field.is_internal and name in used)
             or (field.default is None and not field.is_in_class and (field.is_always_set or sets_any))
         }
-        #: A stored state that has all these names needs no completion.
+        #: The fields to look for in a stored object. If it has all of them, `complete` has nothing to add.
         self.expected = tuple(name for name, field in fields.items() if field.default or name in self._needed)
         #: The fields that an initializer computes, but may leave unset. `note_unset` records which of them an object
         #: lacks.
@@ -75,7 +75,8 @@ class MissingFields:
                 raise LookupError(f"the stored object has no field {name!r}, which has no default or is computed")
             if (default := self._defaults[name]) is not None:
                 state[name] = default()
-        return {name: state[name] for name in self._defaults if name in state} | state  # in the order of the class
+        # Put the fields in the order in which the class declares them, followed by any others.
+        return {name: state[name] for name in self._defaults if name in state} | state
 
 
 def constant(value: object) -> Callable[[], object]:
@@ -83,7 +84,8 @@ def constant(value: object) -> Callable[[], object]:
     return lambda: value
 
 
-@functools.lru_cache(maxsize=1)  # a model asks twice: for its fields, and for its private attributes
+# The last result is cached, because a pydantic model is inspected twice: for its fields and its private attributes.
+@functools.lru_cache(maxsize=1)
 def _names_in_initializers(kind: type) -> tuple[set[str], set[str]]:
     """The attributes that the initializers of `kind` may assign, and all the names that they use."""
     assigned: set[str] = set()

@@ -30,7 +30,7 @@ _NAMED_END: Final = msgpack.ExtType(4, b"")
 
 
 def new_format(**parts: object) -> compiled.Format:
-    """An encoder and decoder. `parts`: the tables of classes, and the functions for what it cannot do by itself."""
+    """Build the encoder and decoder in C. `parts` are the tables of registered classes and the Python callbacks."""
     return _format(has_atoms=passes("the extension's code for dates, decimals and UUIDs", _atoms_come_back), **parts)
 
 

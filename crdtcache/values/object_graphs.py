@@ -40,7 +40,7 @@ class Graph(NamedTuple):
 
 
 class Table:
-    """Objects by their positions, in the order in which they were met."""
+    """Numbers the ORM objects of one value as they are met, so that each is stored once and referred to by number."""
 
     def __init__(self) -> None:
         self.objects: list[Any] = []
@@ -54,7 +54,8 @@ class Table:
         return position
 
 
-_written: Final[ContextVar[Table | None]] = ContextVar("crdtcache_graph")  # None: each object is written by itself
+# The table that collects the ORM objects of the value being packed. With None, each object is written in full.
+_written: Final[ContextVar[Table | None]] = ContextVar("crdtcache_graph")
 _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", default=None)
 
 
@@ -69,7 +70,10 @@ def writing(table: Table | None) -> Iterator[None]:
 
 
 def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) -> int | None:
-    """The position to write in the place of `obj`; None if it is to be written by itself. Raises `NeedsGraph`."""
+    """The position of `obj` in the current table of ORM objects, or None if the object is to be written in full.
+
+    Outside of `writing` it raises `NeedsGraph`, which makes the packing start again with a table.
+    """
     try:
         table = _written.get()
     except LookupError:

@@ -39,11 +39,14 @@ _verified: Final[set[tuple[str | bytes, Key, bytes]]] = set()
 
 
 class BadSignature(EncodeError):
-    """A pickle that no key of this process has signed for the cache key under which it lies. It was not loaded."""
+    """A pickle was not loaded, because its signature does not match its cache key and this process's signing keys."""
 
 
 class NotPicklable(EncodeError, pickle.PicklingError):
-    """A value that pickle refuses too. Code that was written for Django's own backends expects a `PickleError`."""
+    """A value has no encoding, and cannot be pickled either.
+
+    It is also a `PicklingError`, which code that was written for Django's own cache backends expects.
+    """
 
 
 class Sealed:
@@ -73,9 +76,10 @@ class Pickles:
     def encode(
         self, codec: Callable[[object, int | None], Value] | None, value: object, limit: int | None, key: Key
     ) -> Value:
-        """The stored form of `value` under `key`: that of `codec` if it can, else a signed pickle.
+        """Encode `value` with `codec`, or as a pickle that is signed for `key` if the codec fails.
 
-        Without a codec it is the safe format, unless a part of the value would lose its class there.
+        Without a codec, the built-in format is tried. A pickle is then also preferred if that format would return a
+        part of the value as another class, such as an enum member as plain text.
         """
         try:
             stored, keeps_classes = pack(value, limit) if codec is None else (codec(value, limit), True)
@@ -100,7 +104,9 @@ class Pickles:
             return pickle.loads(memoryview(packed)[_BODY:])  # noqa: S301 - this application has signed it
         except MemoryError:
             raise
-        except Exception as error:  # its class was renamed, for example
+        except Exception as error:
+            # Unpickling can raise anything, as when the value's class was renamed. `EncodeError` makes the lookup a
+            # miss.
             raise EncodeError(f"the pickle of {key!r:.100} cannot be loaded: {error!r}") from error
 
     def _signer(self) -> str | bytes | None:
@@ -161,9 +167,10 @@ def _is_signed(packed: Packed, key: Key, secrets: list[str | bytes]) -> bool:
 
 
 def _fingerprint(packed: Packed) -> bytes:
-    """GMAC of all bytes under a random key, as a universal hash: without the key, nobody can make two that collide.
+    """A fast keyed hash (GMAC) of a pickle, by which `_is_signed` recognizes one that it has already verified.
 
-    The nonce is fixed, so two fingerprints would give the key away. They must never leave this module.
+    Nobody can make two pickles collide without the random key. The nonce is fixed, so two fingerprints would give that
+    key away. They must never leave this module.
     """
     return _gmac()(bytes(12), b"", packed)
 

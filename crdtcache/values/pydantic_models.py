@@ -92,7 +92,8 @@ def _slots_codec(kind: Any) -> Codec:
     take_fields, rebuild_fields, layout, _ = attributes_codec(kind, declared)
     missing_private = MissingFields(kind, private_names)
     has_extra = kind.model_config.get("extra") == "allow"
-    # A `RootModel` has None in the place of two slots. Setting one would add an item to the model's `__dict__`.
+    # A `RootModel` replaces two of pydantic's slots by class attributes that are None. `rebuild` must not assign None
+    # to those, because that would add an item to the model's `__dict__`.
     in_class = [name for name in _SLOTS if inspect.getattr_static(kind, name, False) is None]
 
     def take_apart(model: Any) -> object:

@@ -69,7 +69,9 @@ def _enum_codec(kind: Any) -> Codec:
 
 def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any], object]]:
     scalar = scalar_of(kind)
-    if scalar is not None:  # stored as text or a number, which a process without the class reads, too
+    # The members are also text or numbers, as in a `StrEnum`. Store that plain value, so that a process without the
+    # class can read it too.
+    if scalar is not None:
         members = {scalar(member): member for member in kind}
 
         def member_of(plain: object) -> object:
@@ -79,7 +81,8 @@ def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any],
                 return plain
 
         return scalar, member_of
-    if (ambiguous := extended_scalar(kind)) is not None:  # several members equal one text or number
+    # Several members equal the same text or number, which therefore cannot identify one. Store the member's name.
+    if (ambiguous := extended_scalar(kind)) is not None:
 
         def named(state: Any) -> object:
             if state.__class__ is list:

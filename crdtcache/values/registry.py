@@ -52,9 +52,10 @@ class _Known(NamedTuple):
     """The class and decoder for a class name in stored bytes. The C extension reads the first two fields."""
 
     kind: type
-    #: Makes an object of its state.
+    #: Builds an object from its stored data, such as a dict of its attributes.
     rebuild: Callable[[Any], Any]
-    #: The codec of the class, and its function that writes this name. None for a name that is only read.
+    #: The codec of the class, and the function that encodes its objects under this name. None if the name is only
+    #: decoded, such as one that an earlier release wrote.
     writing: tuple[Codec, Callable[[Any], object]] | None = None
     #: Whether the application has given the class to `register`.
     is_explicit: bool = False
@@ -70,11 +71,13 @@ _named: Final[dict[str, _Known]] = {}
 # For the C fast path: maps a class's encoding and decoding functions to its stored name, extension code and layout.
 _layouts: Final[dict[object, tuple[str, int, Layout]]] = {}
 
-# Text that templates do not escape. It must come back as such, and as plain text where its library is not in use.
+# The string classes that templates do not escape. Their objects are decoded as the same class, or as plain text in a
+# process that has not imported the library.
 _MARKUP: Final = ("markupsafe.Markup", "django.utils.safestring.SafeString")
 # A packed array that ends in one of these is an object. The first needs its class to be read, and the second does not.
 _NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")
-# True inside `read_data`. It cannot be an argument, because a user's codec may lie between the calls.
+# True inside `read_data`, where decoding must run no code of registered classes. The flag cannot be passed as an
+# argument, because the decoder may be called through a user's codec.
 _data_only: Final = ContextVar("data_only", default=False)
 
 
@@ -171,7 +174,8 @@ def _enter(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> None:
     WRITERS[kind] = write
     if codec.layout is not None and handles(codec.layout.shape):
         _layouts[write] = _layouts[codec.rebuild] = name, end.code, codec.layout
-    _writer_of_family.cache_clear()  # an unregistered named tuple may have used the name
+    # Forget the cached encoders of unregistered classes. One for a named tuple may use this name, and needs another.
+    _writer_of_family.cache_clear()
 
 
 def register_result(function: Callable[..., object]) -> None:
@@ -179,7 +183,8 @@ def register_result(function: Callable[..., object]) -> None:
 
     Their names in stored bytes are "module.Class". A class that is not defined yet is registered at its first use.
     """
-    with suppress(Exception):  # it evaluates annotations, which may hold anything
+    # Evaluating the function's annotations may raise anything, and must not make its decorator fail.
+    with suppress(Exception):
         _register_found(_hints.of_function(function))
 
 
@@ -192,7 +197,7 @@ def _register_late(kind: object) -> None:
 
 
 def _loaded(name: str) -> object:
-    """The object "shop.models.Order" if its module is imported, else None. No code runs for that."""
+    """The object with a name such as "shop.models.Order", or None. No module is imported, and no code of one runs."""
     module, _, own = name.rpartition(".")
     return getattr(sys.modules.get(module), "__dict__", {}).get(own)
 
@@ -223,13 +228,16 @@ def for_extension() -> dict[str, object]:
 
 
 def writer_of(kind: type) -> Callable[[Any], object] | None:
-    """The writer of a type that MessagePack lacks; None for one that is stored as a built-in type, or not at all."""
+    """The function that encodes objects of `kind`, a type that MessagePack lacks.
+
+    None if such objects are stored as a built-in type, or cannot be stored.
+    """
     return WRITERS.get(kind) or _writer_of_family(kind)
 
 
 @functools.lru_cache(maxsize=512)
 def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
-    """The writer of an unregistered class, such as a library's or a named tuple's; None if there is none."""
+    """The function that encodes an unregistered class, such as a library's or a named tuple; None if there is none."""
     if home(kind) in _MARKUP:
         _know_markup(home(kind))
         return WRITERS[kind]
@@ -242,20 +250,23 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     fields = named_fields(kind)
     if fields is not None:
         if adds(kind, tuple, fields):
-            return None  # a look-alike class would lose the added attributes
+            # Refuse a named tuple with methods or attributes of its own. Unless it is registered, it is decoded as a
+            # plain named tuple, which would lack them.
+            return None
         # If a registered class has this name, append "_", so that the tuple is not decoded as that other class.
         name = home(kind) + "_" * (home(kind) in _named)
         return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)
-    return write_path if is_path and not adds(kind, known[0]) else None  # `trio.Path` would lose its methods
+    # Refuse a subclass of a path that adds methods, such as `trio.Path`, because it would be decoded as a plain path.
+    return write_path if is_path and not adds(kind, known[0]) else None
 
 
 _hints: Final = Hints(_writer_of_family.cache_clear)
 
 
 def _plain_first(kind: type, write: Callable[[Any], object]) -> Callable[[Any], object]:
-    """`write`, except for a scalar of numpy that equals a date, a datetime or a timedelta: it is stored as that."""
+    """Wrap the encoder `write`, so that a numpy scalar is stored as the date, datetime or timedelta that it equals."""
     to_plain = plain_writer(kind) if kind.__module__ == "numpy" else None
     if to_plain is None:
         return write
@@ -293,7 +304,10 @@ def read_named(items: list[Any]) -> object:
 
 
 def read_like(items: list[Any]) -> object:
-    """An enum member that is text or a number, or a named tuple: readable without its class, too."""
+    """Decode a named tuple, or an enum member that is text or a number, from its class name and data.
+
+    If the class is not registered here, the result is a named tuple with the same fields, or the plain text or number.
+    """
     name, plain = items
     if _data_only.get():
         return tuple(plain.values()) if plain.__class__ is dict else plain

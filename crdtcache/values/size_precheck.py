@@ -26,8 +26,11 @@ CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
 _BUFFERS: Final = frozenset({bytes, bytearray, memoryview})
 _ITEM: Final = 16  # the estimated bytes of an item, without its text
 _DEEPEST: Final = 1_100  # the most levels to walk; the packer refuses a value before that depth
-_MANY: Final = 32  # the pickler measures only runs of about this many parts or more, as it is costly to start
-_MANY_ROWS: Final = 2  # the pickler pays off from this many dicts on, since each holds several parts
+# A level of a value with more items than this is measured by pickling it. That is faster than a loop in Python, but
+# costly to start.
+_MANY: Final = 32
+# The lower threshold that replaces `_MANY` if the items are dicts, each of which holds several more items.
+_MANY_ROWS: Final = 2
 _PER_PICKLED: Final = 3  # each pickled byte counts this many times, so that many tiny parts soon reach the limit
 _REMEMBERED: Final = 256  # the size of a part above this many bytes is cached; smaller ones are counted each time
 
@@ -40,7 +43,8 @@ def room_after(container: Any, room: int) -> int:
     """
     level: list[Any] = [container]
     may_be_plain = True
-    for _ in range(_DEEPEST):  # level by level, which saves a call for each container
+    # Walk the value breadth first. Unlike recursion, that needs no function call for each container.
+    for _ in range(_DEEPEST):
         inner: list[Any] = []
         for part in level:
             kind = type(part)
@@ -89,7 +93,10 @@ class _PlainPickler(Pickler):
 
 
 def _room_after_plain(parts: list[Any], room: int) -> int | None:
-    """As `room_after`. None if `parts` hold an object of another class, a cycle, or very many levels."""
+    """Estimate the size of `parts` by pickling them, and return what is left of `room`.
+
+    Returns None if they hold anything but built-in scalars and containers, or a cycle, or are nested very deeply.
+    """
     meter = _Meter(room)
     pickler = _PlainPickler(meter, protocol=5)
     pickler.fast = True  # no memo: a part counts each time it appears, as in MessagePack

@@ -4,9 +4,8 @@
 stored as that. So `Status.PAID` comes back as "paid"; `register(Status)` makes it come back as `Status.PAID`.
 
 Decision: an object is refused if its class adds attributes, or if no plain value is equal to it. For example, a
-`pendulum.DateTime` would come back as a `datetime`, without its own methods. Then a cached function would return less
-from the second call on. Enums, numpy's scalars and freezegun's datetimes are stored all the same: people use them as
-plain values.
+`pendulum.DateTime` would come back as a `datetime`. A cached function's result would then have pendulum's methods after
+a miss, and lack them after a hit.
 """
 
 from __future__ import annotations
@@ -23,7 +22,8 @@ from crdtcache.core.entry import MAX_KEY_DEPTH
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.value_types import Real
 
-# `datetime` stands before `date`, which it extends.
+# For each scalar type, the function that converts an object of a subclass to exactly that type. The first match is
+# used, so `datetime` stands before its base class `date`.
 _SCALARS: Final[dict[type, Callable[[Any], object]]] = {
     str: str.__str__,
     bytes: bytes.__bytes__,
@@ -47,9 +47,10 @@ _READS: Final = ("__getattr__", "__getitem__", "__missing__", "__iter__", "__len
 
 @functools.lru_cache(maxsize=512)
 def scalar_of(kind: type) -> Callable[[Any], object] | None:
-    """As `extended_scalar`, but None for an enum of which two members equal the same scalar.
+    """The function that turns an object of `kind` into the built-in scalar that it equals, or None.
 
-    An enum whose `__new__` calls `str.__new__(cls)` is such: all of its members equal the empty text.
+    It is also None for an enum in which two members equal the same scalar, since they could not be told apart. For
+    example, if its `__new__` calls `str.__new__(cls)`, all members equal the empty text.
     """
     convert = extended_scalar(kind)
     if convert is not None and issubclass(kind, enum.Enum) and len(set(map(convert, kind))) < len(kind):

@@ -25,7 +25,10 @@ _MOST_UNDEFINED: Final = 10_000
 
 
 def signature(function: Callable[..., object]) -> inspect.Signature:
-    """As `inspect.signature`, which from Python 3.14 on evaluates annotations and raises for an undefined name."""
+    """The signature of `function`, without evaluating its annotations.
+
+    From Python 3.14 on, a plain `inspect.signature` evaluates them, and raises for a name that is not defined yet.
+    """
     if sys.version_info >= (3, 14):
         import annotationlib
 
@@ -35,7 +38,8 @@ def signature(function: Callable[..., object]) -> inspect.Signature:
 
 def _annotations(owner: Any) -> list[object]:
     """The annotations of a function or of one class, as objects or as text."""
-    with suppress(Exception):  # from Python 3.14 on this evaluates them
+    # From Python 3.14 on, this evaluates the annotations, which may raise. The more tolerant formats below then apply.
+    with suppress(Exception):
         return list(inspect.get_annotations(owner).values())
     found: list[object] = []
     if sys.version_info >= (3, 14):
@@ -76,7 +80,9 @@ class Hints:
     def of_fields(self, kind: type) -> list[type]:
         """The classes that the fields of `kind` name."""
         described = [field.annotation for field in described_fields(kind).values()]
-        if (generic := parametrized(kind)[0]) is not None:  # a function may return `Page(...)` for `Page[Item]`
+        # Include the generic class itself, because a function that is declared to return `Page[Item]` may return a
+        # `Page`.
+        if (generic := parametrized(kind)[0]) is not None:
             described.append(generic)
         return list(self._in_fields(kind, described, []))
 
@@ -125,7 +131,8 @@ class Hints:
             yield from self._in_fields(hint, [], seen)
         elif isinstance(hint, type):
             yield hint
-        elif type(hint).__module__ in ("typing", "typing_extensions"):  # `type X = ...`, NewType, TypeVar
+        elif type(hint).__module__ in ("typing", "typing_extensions"):
+            # The hint may be a `type` alias, a NewType or a TypeVar. Search the type that it stands for or is bound to.
             for name in ("__value__", "__supertype__", "__bound__"):
                 with suppress(Exception):  # `__value__` and `__bound__` are evaluated lazily, and may fail
                     parts.append(getattr(hint, name))

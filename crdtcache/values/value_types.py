@@ -100,7 +100,7 @@ def write_path(path: PurePath) -> ExtType:
 
 
 def _read_path(payload: bytes) -> PurePath:
-    """A path of the same class, or of the pure one if that class is for another operating system."""
+    """Decode a path. A concrete path of another operating system becomes a `PureWindowsPath` or `PurePosixPath`."""
     import pathlib  # imported late, since most nodes store no paths
 
     text = payload[1:].decode(errors="surrogateescape")
@@ -138,7 +138,10 @@ def _zone_of_file(path: str | None) -> ZoneInfo | None:
 
 
 def has_foreign_zone(part: object) -> bool:
-    """Whether `part` is a datetime or a time whose zone has rules, and comes back as an object of another class."""
+    """Whether `part` is a datetime or time whose zone has a varying offset and will be decoded as another class.
+
+    For example, a zone of dateutil comes back as a `ZoneInfo`, and one of pytz as a fixed offset.
+    """
     zone = part.tzinfo if isinstance(part, (Real.datetime, time)) else None
     return zone is not None and not _is_fixed(zone) and zone_bytes(zone) is None
 
@@ -183,7 +186,8 @@ def _read_zone(written: bytes) -> tzinfo | None:
 
 
 ATOM_WRITERS: Final[dict[type, Callable[[Any], ExtType]]] = {
-    int: _write_big_int,  # MessagePack asks only for what is beyond 64 bits
+    # Only integers beyond 64 bits get here, because MessagePack encodes the others itself.
+    int: _write_big_int,
     Decimal: _write_decimal,
     Real.datetime: _write_datetime,
     Real.date: _write_date,

@@ -52,7 +52,10 @@ def loaded(name: str) -> Any:
 
 
 def exactly(module: str, *names: str) -> Callable[[type], bool]:
-    """An `Encoding.takes` that accepts exactly these classes of `module`. A subclass would lose its methods."""
+    """A test that accepts exactly the classes `names` of `module`, for `Encoding.takes`.
+
+    Subclasses are refused, because they would be decoded as the base class and lose their methods.
+    """
     return lambda kind: any(kind is getattr(sys.modules.get(module), name, None) for name in names)
 
 
@@ -62,7 +65,7 @@ def name_of(kind: type) -> str:
 
 
 def class_named(name: str) -> Any:
-    """The class of this name if its module is imported, else None. No code runs for that."""
+    """The class with a name such as "shop.models:Order", or None. No module is imported, and no code of one runs."""
     module, _, path = name.partition(":")
     found: object = sys.modules.get(module)
     for part in path.split("."):

@@ -49,7 +49,8 @@ def _read(written: list[Any]) -> Any:
         for name in dtype.names:
             array[name] = fields[name]
         return array
-    if dtype.hasobject:  # its bytes would be taken for addresses in memory
+    # Refuse raw bytes for a dtype that holds Python objects, because numpy would use those bytes as pointers.
+    if dtype.hasobject:
         raise EncodeError("an array of objects cannot be stored as bytes")
     if not dtype.itemsize:
         return numpy.ndarray(shape, dtype)

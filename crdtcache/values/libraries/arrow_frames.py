@@ -19,7 +19,7 @@ _MOST_ROWS: Final = 1 << 32
 
 
 def arrow() -> Any:
-    """The module pyarrow, which pandas imports if it is installed. Raises `EncodeError` with the way to get it."""
+    """The imported module pyarrow. Raises `EncodeError`, with advice to install it, if it is missing or too old."""
     module = sys.modules.get("pyarrow")
     if module is None or tuple(int(part) for part in module.__version__.split(".")[:3]) < _OLDEST:
         raise EncodeError("frames are stored as Arrow IPC, which needs pyarrow 14.0.1 or later: pip install pyarrow")
@@ -55,7 +55,8 @@ def _read_polars(stream: bytes) -> Any:
     check_stream(stream)
     try:
         return polars.read_ipc_stream(io.BytesIO(stream))
-    except polars.exceptions.PanicException as error:  # it does not derive from `Exception`
+    except polars.exceptions.PanicException as error:
+        # A Rust panic is no `Exception`, so the callers' handlers would miss it. Convert it here.
         raise EncodeError(f"polars cannot read the stream: {error}") from None
 
 
@@ -89,7 +90,10 @@ ENCODINGS: Final = {
 
 
 class _Table:
-    """The table of FlatBuffers to which the offset at `place` in `data` points. Fields are given by their number."""
+    """Reads one FlatBuffers table, the kind of record in which Arrow stores the header of a message.
+
+    At `place`, `data` holds the offset of the table. Fields are identified by their numbers in Arrow's schema.
+    """
 
     def __init__(self, data: memoryview, place: int) -> None:
         self._data = data
@@ -123,7 +127,7 @@ class _Table:
 
 
 def check_stream(stream: bytes) -> None:
-    """Raise `EncodeError` if `stream` announces more than it has.
+    """Raise `EncodeError` if a header in the Arrow `stream` declares more data than the stream contains.
 
     Polars allocates whatever a stream announces, and Rust aborts the process if that fails. The value would stay in the
     cache, and end each process that reads it. So every announced length must fit into the bytes that are there.

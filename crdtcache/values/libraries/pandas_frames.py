@@ -27,7 +27,7 @@ _WIDE: Final = 32  # with more columns than this, those of one dtype are stored 
 
 
 def _write_columns(columns: Iterable[Any]) -> list[object]:
-    """The descriptions of some series or indexes of equal length, and their stream."""
+    """Encode series or indexes of equal length: a description of each one's dtype, and one Arrow stream of the data."""
     pyarrow = arrow()
     parts = [_write_column(column) for column in columns]
     arrays = {str(number): array for number, (_, array) in enumerate(parts) if array is not None}
@@ -35,7 +35,10 @@ def _write_columns(columns: Iterable[Any]) -> list[object]:
 
 
 def _write_column(column: Any) -> tuple[list[object], Any]:
-    """The description of a column, and its Arrow array unless the description holds the values."""
+    """Encode one column as a description of its dtype and an Arrow array of its values.
+
+    If Arrow has no exact type for the values, they go into the description, and the array is None.
+    """
     pandas, pyarrow, dtype, values = loaded("pandas"), arrow(), column.dtype, column.array
     if isinstance(dtype, loaded("numpy").dtype):
         if dtype.kind in "biufMm" and dtype.isnative and dtype.itemsize <= 8:
@@ -96,7 +99,10 @@ def _read_column(form: str, details: list[Any], array: Any) -> Any:
 
 
 def _write_zone(zone: tzinfo | None) -> object:
-    """Store a time zone: one of the standard library as a datetime in it, any other as its library and IANA key."""
+    """Encode a time zone. One of the standard library becomes a dummy datetime that has this zone.
+
+    A zone of pytz or dateutil becomes the name of that library and the zone's IANA key.
+    """
     if zone is None:
         return None
     if isinstance(zone, timezone) or (isinstance(zone, ZoneInfo) and zone.key):

@@ -28,7 +28,8 @@ def _family(bases: list[str], arguments: Callable[[Any], list[object]]) -> Encod
 
     def read(written: list[Any]) -> object:
         name, *given = written
-        if name.startswith("pydantic."):  # pydantic loads its modules when one of their names is first used
+        # pydantic imports its submodules lazily. Access the class once, so that `class_named` can find its module.
+        if name.startswith("pydantic."):
             getattr(sys.modules.get("pydantic"), name.partition(":")[2], None)
         kind = class_named(name)
         if kind is None or not takes(kind):

@@ -44,7 +44,7 @@ def _read_row(written: list[Any]) -> Any:
 
 
 def _read_legacy_row(written: list[Any]) -> Any:
-    """A row of a connection of SQLAlchemy 1.4. Its `in` looks for the name of a column, as that of a dict does."""
+    """Rebuild a `LegacyRow` of SQLAlchemy 1.4, for which `in` tests the names of the columns and not their values."""
     kind, row = loaded("sqlalchemy.engine.row").LegacyRow, _read_row(written)
     columns = _legacy_columns(tuple(written[0]))
     return kind(columns, None, columns._keymap, kind._default_key_style, tuple(row))  # noqa: SLF001
@@ -134,13 +134,14 @@ def _read_objects(written: list[list[Any]]) -> list[object]:
         builders[name].link(obj, related, objects, has_row=has_row, is_whole=not unloaded)
         for obj, (name, has_row, _, unloaded, related, _) in zip(objects, written, strict=True)
     ]
-    for state in states:  # fire the load event, which `reconstructor` and `Mutable` need
+    # Fire SQLAlchemy's load event as a query would. It runs `@reconstructor` methods and sets up `Mutable` columns.
+    for state in states:
         state.manager.dispatch.load(state, None)
     return objects
 
 
 class _Builder:
-    """Builds the objects of the mapped class `name`. It looks up once what they have in common."""
+    """Rebuilds objects of the SQLAlchemy class `name`. Its columns and relationships are looked up once for all."""
 
     def __init__(self, name: str) -> None:
         kind = class_named(name) or _written.get(name)
@@ -148,7 +149,8 @@ class _Builder:
             raise EncodeError(f"this process has not imported the mapped class {name}")
         self._orm = loaded("sqlalchemy.orm")
         self._mapper = mapper = loaded("sqlalchemy").inspect(kind)
-        columns = mapper.column_attrs  # this configures the mappers, as a first query does
+        # Reading `column_attrs` also makes SQLAlchemy finish setting up its mappers, in case no query has run yet.
+        columns = mapper.column_attrs
         self._columns = frozenset(columns.keys())
         self._enums = [(column.key, enums.__members__) for column in columns if (enums := _enum_of(column))]
         self._is_collection = {each.key: each.uselist for each in mapper.relationships}
@@ -178,8 +180,8 @@ class _Builder:
                 self._orm.attributes.set_committed_value(obj, name, [objects[each] for each in at])
             elif is_collection is not None:
                 attributes[name] = None if at is None else objects[at]
-        # With all columns loaded, set the identity directly. `make_transient_to_detached` spends most of its time on
-        # expiring the others.
+        # Make the object detached. If all its columns are loaded, setting its identity is enough. That is faster than
+        # `make_transient_to_detached`, which spends most of its time on expiring unloaded columns.
         if has_row and is_whole:
             state.key = self._mapper.identity_key_from_primary_key(
                 tuple([attributes[key] for key in self._primary_key])
