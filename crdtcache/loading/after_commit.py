@@ -28,7 +28,8 @@ from crdtcache.values.tag_envelope import Marks
 
 log = logging.getLogger("crdtcache")
 
-#: How long after a store its key is checked again. Rule A3 (`core.map.load_order`) limits how late a commit may be.
+#: How long after a save its key is checked again, and deleted if another node may have cached the old row before the
+#: commit. Rule A3 (`core.map.load_order`) limits how late a commit may be.
 DELAY_S: Final = 1.0
 _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake the thread for each write
 
@@ -63,7 +64,9 @@ class Saving:
             return
         try:
             delete()
-        finally:  # the transaction holds the lock of the row, so the next writer of the key begins after this time
+        finally:
+            # Order the value by the present time, so that it beats the delete above. That is safe because the
+            # transaction holds the row's lock: any other writer of the row comes after this time.
             self._as_of = cache.began(key, writes=True)
 
     def _store(self, stored: Value, ttl: Seconds | Default | None, stale_ms: int) -> None:
@@ -93,7 +96,8 @@ class _Rechecks:
         if self._running.acquire(blocking=False):
             try:
                 threading.Thread(target=self._run, name="crdtcache rechecks", daemon=True).start()
-            except RuntimeError:  # the process ends, or has no room for a thread
+            except RuntimeError:
+                # No thread can be started, because the process is exiting or has too many. The next `add` tries again.
                 self._running.release()
 
     def _run(self) -> None:

@@ -15,7 +15,10 @@ from crdtcache.process.steps import Blocking, await_
 
 
 def saved(cache: Loads, name: str, change: Callable[[], object]) -> Steps:
-    """Call `change` for the function `name`. If it has to wait for the disk, that wait is a step."""
+    """Call `change`, which updates the cache after the function `name`, and then wait for the disk if needed.
+
+    The wait is yielded as a step, so that it does not block an event loop.
+    """
 
     def save() -> None:
         with suppress_not_saved(cache, name):
@@ -28,7 +31,10 @@ def saved(cache: Loads, name: str, change: Callable[[], object]) -> Steps:
 async def make(
     cache: Loads, name: str, keys: Iterable[Hashable], change: Callable[[], object], if_cancelled: Callable[[], object]
 ) -> None:
-    """Call `change`, which reads the entries of `keys`. If the task is cancelled before, call `if_cancelled`."""
+    """Await the entries of `keys` from the upstream, and then call `change`, which updates the cache.
+
+    If the task is cancelled while it awaits the entries, `if_cancelled` is called instead.
+    """
     with cache.prefetch(keys) as prefetch:
         try:
             await prefetch.await_()

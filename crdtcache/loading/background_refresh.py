@@ -34,9 +34,10 @@ class Renewal:
         self.source = source
         self.keys = frozenset(keys)
         self.ended = ended
-        #: Asks a task to end, from any thread. A thread cannot be stopped.
+        #: Cancels the renewal's task, and may be called from any thread. It does nothing for a renewal that runs in a
+        #: thread, which cannot be stopped.
         self.cancel: Callable[[], object] = lambda: None
-        #: Whether its event loop has stopped without ending its tasks.
+        #: Tells whether the renewal's event loop has stopped, so that its task will not finish.
         self.is_lost: Callable[[], bool] = lambda: False
 
 
@@ -63,7 +64,8 @@ class Background:
         with self._lock:
             self.is_open = False
             for renewal in self._running.copy():
-                with suppress(RuntimeError):  # its loop has ended
+                # Cancelling raises RuntimeError if the renewal's event loop has already ended.
+                with suppress(RuntimeError):
                     renewal.cancel()
         if not self.is_idle():
             yield Until("close", self._waiters, self.is_idle, most_s)
@@ -78,7 +80,8 @@ class Background:
         with self._lock:
             lost = [each for each in self._running.copy() if each.is_lost()]
             for renewal in lost:
-                with suppress(RuntimeError):  # its loop is closed
+                # Cancelling raises RuntimeError if the renewal's event loop is already closed.
+                with suppress(RuntimeError):
                     renewal.cancel()
                 self._end(renewal)
         return [key for renewal in lost for key in renewal.keys]
@@ -88,7 +91,11 @@ class Background:
         return self.is_open and sum(each.source is source for each in self._running.copy()) < MOST_RUNS
 
     def start(self, renewal: Renewal, steps: Steps, state: AbstractContextManager[None], *, plain: bool) -> bool:
-        """Carry out `steps` inside `state`. Returns False if there is no room, or a key is being renewed."""
+        """Run the `steps` of `renewal` in a new thread if `plain`, and else in a new task. Returns whether it began.
+
+        `state` restores the caller's Django or Flask context there. Nothing begins if the function has too many running
+        renewals, or if one of the keys is already being renewed.
+        """
 
         def end(*_: object) -> None:
             self._end(renewal)
@@ -109,7 +116,9 @@ class Background:
         return True
 
     def _end(self, renewal: Renewal) -> None:
-        with self._lock:  # a caller that no longer sees the renewal must see its outcome
+        # Record the outcome and remove the renewal under one lock. Otherwise a caller could find neither the renewal
+        # nor its failure, and start the same one again.
+        with self._lock:
             if renewal in self._running:
                 renewal.ended()
                 self._running.discard(renewal)

@@ -85,7 +85,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
     rule: Rule
     _cache: Loads
     _call: Callable[..., Any]
-    _entry: Callable[..., Any]  # `_call`, or the C code in front of it
+    # The callable that each call reaches first: the C code that serves hits, or else the Python wrapper `_call`.
+    _entry: Callable[..., Any]
     _loader: Loader
 
     if TYPE_CHECKING:
@@ -98,7 +99,9 @@ class Cached(functools.partial[Any], Generic[P, R]):
     ) -> None:
         register_result(function)
         functools.update_wrapper(self, function)
-        self.__dict__["__call__"] = call  # Celery reads the parameters of a task here, which a partial lacks
+        # Celery finds the parameters of a task in its `__call__`. That of a `partial` does not show them, so expose the
+        # wrapper, which has the function's signature.
+        self.__dict__["__call__"] = call
         self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
         loader.key_of, self._entry = key_of, super().func
         self._cache, self._loader, self._call = loader.cache, loader, call
@@ -114,7 +117,8 @@ class Cached(functools.partial[Any], Generic[P, R]):
     def key(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """The key of the call with these arguments."""
         if not self.args and self.key_of.names[:1] == ("cls",) and not (args and isinstance(args[0], type)):
-            # From Python 3.13 on, `classmethod` binds only calls. The first argument would be taken for the class.
+            # From Python 3.13 on, `classmethod` passes the class to `Cls.f(1)` but not to `Cls.f.key(1)`. Raise,
+            # because the 1 would be taken for the class and give a wrong key.
             name = self.__wrapped__.__qualname__
             raise ArgumentTypeError(
                 f"the class is missing: write {name}.__func__.key({name.rpartition('.')[0]}, ...), or the like"
@@ -330,10 +334,11 @@ def _caller(loader: Loader, key_of: KeyOf, tags_of: TagsOf | None, function: Cal
 
 
 def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
-    """Wrap `key_of` in a memo that takes the function's arguments, if they are short text or whole numbers.
+    """Return a memoizing version of `key_of` that is called with the cached function's own arguments.
 
-    Raises TypeError for other arguments. They are not remembered, because that would keep them alive, and because two
-    that are equal may have different keys: 0.0 and -0.0. It also does so while the name of the function may change.
+    It accepts only short text or bytes, whole numbers, booleans and None. For others it raises TypeError, and the
+    caller uses `key_of` directly. The memo would keep such arguments alive, and would confuse equal ones with different
+    keys, such as 0.0 and -0.0. It also raises TypeError while the function's name in keys may still change.
     """
 
     def key_for(*args: Any, **kwargs: Any) -> Hashable:
@@ -375,7 +380,10 @@ class Options(NamedTuple):
         return cls(*[arguments[name] for name in cls._fields])
 
     def rule(self, cache: Loads, name: str) -> Rule:
-        """The rule of the function `name`. Raises `ConfigError`, the caller's fault, for options that cannot hold."""
+        """Check the options, and turn them into the `Rule` for storing and renewing the results of function `name`.
+
+        Raises `ConfigError` for options that are invalid or would have no effect.
+        """
         check_times(ttl=self.ttl, negative_ttl=self.negative_ttl)
         stale_ms, share = span_ms(self.stale_ttl, "stale_ttl"), self.refresh_ahead
         if share is not None and not (issubclass(type(share), float) and 0 < share < 1):

@@ -81,7 +81,7 @@ class _Ids:
         return list(dict.fromkeys(ids))
 
     def replaced(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], by: object) -> tuple[tuple[Any, ...], Any]:
-        """The call with another argument in the place of the list."""
+        """The arguments of the call, with `by` in the place of the list of ids."""
         if len(args) > self._position:
             return (*args[: self._position], by, *args[self._position + 1 :]), kwargs
         return args, {**kwargs, self.name: by}
@@ -127,7 +127,7 @@ class _Batch(Call):
         yield from self.steps(found)
 
     def reloads(self) -> Steps:
-        """The steps of a `refresh`."""
+        """The steps of a `refresh`: run the function for all ids, whatever is cached, and store the results."""
         for key in self._ids:
             self._add_load(key)
         return self.steps(None)
@@ -148,7 +148,8 @@ class _Batch(Call):
             raise ArgumentTypeError(
                 f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}"
             )
-        # By key: the id "7" from a URL comes back from the database as 7, and must not be stored as missing.
+        # Match the returned rows to the requested ids by their cache keys. The id "7" from a URL comes back from the
+        # database as 7, and must not be stored as missing.
         by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
         unasked = dict.fromkeys(each for each in result if each not in self._keys)
         for each in list(unasked):
@@ -182,7 +183,8 @@ class CachedMany(Cached[P, R]):
     # The object that the decorator returned. `obj.method` is a bound copy, which finds the original here.
     _declared: Any
 
-    if TYPE_CHECKING:  # a bound copy is a `CachedMany` too
+    # These overloads tell type checkers that `obj.method` is a `CachedMany`, and not just a `Cached`.
+    if TYPE_CHECKING:
 
         @overload  # the first parameter takes anything, so the kind of method is unknown
         def __get__(  # type: ignore[misc]
@@ -219,7 +221,7 @@ class CachedMany(Cached[P, R]):
         return any(visible)
 
     def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
-        """One call for each id. A tuple is one id, as of a primary key of several columns."""
+        """Split a call with a list of ids into one call for each id. A tuple counts as one id: a composite key."""
         given = self.ids.given(args, kwargs)
         if isinstance(given, str | bytes | tuple) or not isinstance(given, Iterable):
             return [(args, kwargs)]

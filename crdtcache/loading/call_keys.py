@@ -67,13 +67,14 @@ TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
 
 
 class UsualKey(NamedTuple):
-    """The form of a function's keys if each argument in them is short ASCII text or a whole number."""
+    """Tells the C code how to build a function's keys from arguments that are short ASCII text or whole numbers."""
 
-    #: The text around the fields of a template. For a tuple, only its first item.
+    #: The fixed pieces of text around the fields of a key template. For a tuple key, only the function's name.
     literals: tuple[str, ...]
-    #: For each field or further item, the number of its parameter.
+    #: For each argument that goes into the key, the position of its parameter in the function's signature.
     parameters: bytes
-    #: A field must have none of these characters. None if the key is a tuple.
+    #: The characters that would make a template's key ambiguous. If an argument contains one, Python builds the key
+    #: instead. None if the key is a tuple.
     separators: bytes | None
     #: The limit on the total characters of the text arguments in a tuple key. Beyond it, Python makes the key.
     room: int = 0
@@ -82,7 +83,7 @@ class UsualKey(NamedTuple):
 
 
 class KeyOf:
-    """The key of a call of one function, made in one of the three ways of `key=`.
+    """Computes the cache key of each call of one function: from its arguments, a template or a key function.
 
     `repeats` says that equal arguments always give the same key, so keys can be memoized. `by_arguments` says that the
     function has no `key=`, so its keys consist of its name and arguments.
@@ -101,7 +102,8 @@ class KeyOf:
         self.version = version
         try:
             self.signature = signature(function)
-        except ValueError:  # of some functions written in C
+        except ValueError:
+            # Some functions written in C have no signature. Treat them as taking any arguments.
             self.signature = signature(lambda *args, **kwargs: None)  # noqa: ARG005
         self.names = tuple(self.signature.parameters)
         outer = outer_names(function)
@@ -109,14 +111,15 @@ class KeyOf:
         if unknown:
             raise ConfigError(f"ignore={unknown!r}: {self.name} has the parameters {', '.join(self.names) or 'none'}")
         self.ignored = frozenset(ignore)
-        # A call with all arguments by position needs no binding.
+        # Whether every parameter can be passed by position. A call that passes them all so can then skip the slow
+        # `Signature.bind`.
         self.plain = all(
             p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD) for p in self.signature.parameters.values()
         )
         self._is_variadic = any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in self.signature.parameters.values())
 
     def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
-        """Call `notify` with the usual form of the keys, once that is final."""
+        """Call `notify` with the `UsualKey` from which the C code builds keys, as soon as that can no longer change."""
         raise NotImplementedError
 
     def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
@@ -146,7 +149,11 @@ class KeyOf:
         return name not in self.ignored
 
     def variants(self, call: Call, free: Collection[str]) -> Variants:
-        """The keys of all calls that differ from `call` only in the parameters `free`. It needs `repeats`."""
+        """Describe the keys of all calls that differ from `call` only in the parameters `free`.
+
+        `invalidates` uses this to delete the results for all values of those parameters. It is not available for a key
+        function, whose keys cannot be predicted.
+        """
         raise NotImplementedError
 
     def may_make(self, key: object) -> bool:
@@ -154,9 +161,9 @@ class KeyOf:
         return self.owns(key)
 
     def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
-        """Whether the `writes` function that made `key` with `writer` means a result of this function.
+        """Whether `key`, which a function under `writes` saves, is meant to hold a result of this cached function.
 
-        It is asked only for keys that pass `may_make`.
+        `writer` is the `KeyOf` that has made the key. This is asked only for keys that pass `may_make`.
         """
         return True
 
@@ -214,7 +221,8 @@ class _ByArguments(KeyOf):
         key = tuple(parts)
         try:
             written = key_bytes(key)
-        except EncodeError:  # a file name that is not UTF-8
+        except EncodeError:
+            # An argument cannot be written as UTF-8, as with some file names. Hash the key's escaped text instead.
             written = ascii(key).encode()
         else:
             if len(written) <= _LONGEST:
@@ -296,7 +304,7 @@ def _is_assigned(variable: CellType) -> bool:
 
 
 def _in_order(stored: object) -> Key:
-    """A stored value as part of a key: with its type, and with each dict in the order of its keys."""
+    """Turn an encoded argument into a part of a key. Dicts are sorted, so that equal dicts give the same key."""
     if not isinstance(stored, Packed):
         return f"{stored.__class__.__name__} {stored!r}"  # tells 1, 1.0 and True apart
     found = msgpack.unpackb(
@@ -311,7 +319,7 @@ def _in_order(stored: object) -> Key:
 
 
 class _Sorted(dict[Any, Any]):
-    """A map of MessagePack in the order of its keys. `pairs` has them as they were written."""
+    """A decoded MessagePack map, sorted by its keys. `pairs` keeps the items in their original order."""
 
     __slots__ = ("pairs",)
     __hash__ = object.__hash__  # type: ignore[assignment] # the fields of a frozen object may be in the key of a map
@@ -334,11 +342,11 @@ def _packed(part: object) -> bytes:
 
 
 class _ByTemplate(KeyOf):
-    """`key="user:{user_id}"`, with the fields of `str.format`: `{user.id}`, `{page:03d}`.
+    """Makes keys from a template such as "user:{user_id}", with the fields of `str.format`.
 
-    Of "doc:{owner}:{name}", the owner "a:b" with the name "c" and the owner "a" with the name "b:c" would have one
-    key, and one user would be given the document of another. The key of the first is therefore followed by the lengths
-    of its fields. A field that is None is told from the text "None" in the same way.
+    With "doc:{owner}:{name}", the arguments ("a:b", "c") and ("a", "b:c") would give the same key, and one user would
+    get the document of another. The lengths of the fields are therefore appended to the first key. A field that is None
+    is told from the text "None" in the same way.
     """
 
     def __init__(
@@ -397,7 +405,7 @@ class _ByTemplate(KeyOf):
         notify(UsualKey((*literals, last + self.suffix), parameters, separators, 0, attributes))
 
     def _positional(self) -> Callable[..., str]:
-        """The template as a function of all arguments."""
+        """Compile the template into a `str.format` that takes all of the function's arguments by position."""
         begin, *after = (each.replace("{", "{{").replace("}", "}}") for each in (self.begin, *self.after))
         fields = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
         return (begin + "".join(map(str.__add__, fields, after)) + self.suffix).format
@@ -442,7 +450,9 @@ class _ByTemplate(KeyOf):
         return any(_parameter_of(field) == name for field, _, _ in self.fields)
 
     def variants(self, call: Call, free: Collection[str]) -> Variants:
-        bound, pieces = self.bound(*call), [self.begin]  # the known text between the free fields
+        # Fill in the fields whose arguments are known. `pieces` collects the resulting text before, between and after
+        # the fields of the `free` parameters, which may hold anything.
+        bound, pieces = self.bound(*call), [self.begin]
         for field, after in zip(self.fields, self.after, strict=True):
             if _parameter_of(field[0]) in free:
                 pieces.append(after)
@@ -453,7 +463,8 @@ class _ByTemplate(KeyOf):
         def is_variant(key: Any) -> bool:
             if not (isinstance(key, str) and key.startswith(below) and self.owns(key)):
                 return False
-            # The last piece must end the key, or the id 1 would stand for 10 too.
+            # Strip the version and the field lengths, to check that the key ends with the last known text. If it only
+            # had to contain that text, invalidating the id 1 would also delete the results for the id 10.
             text = key.removesuffix(self.suffix).rpartition(_MARK)[0] or key.removesuffix(self.suffix)
             fits = text.startswith(pieces[0]) and text.endswith(pieces[-1]) and all(each in text for each in pieces)
             return fits or SHORT_TEXT.search(key) is not None
@@ -468,11 +479,15 @@ class _ByTemplate(KeyOf):
         if not isinstance(key, str):
             return False
         if self.begin and self.fields and SHORT_TEXT.search(key):
-            return key.startswith(self.begin)  # the end of the long key is unknown
+            # A key that was too long has a digest in place of its end, so only its beginning can be compared.
+            return key.startswith(self.begin)
         return self.pattern.fullmatch(key) is not None
 
     def fits(self, key: object, writer: KeyOf) -> bool:
-        """The template "user:{id}" fits "user:{user.id}" and "user:admin", but not "user:{id}:cart"."""
+        """Whether a saved `key` has the shape of this template, so that it is meant as a result of this function.
+
+        The template "user:{id}" fits a writer's "user:{user.id}" and "user:admin", but not "user:{id}:cart".
+        """
         literals = [self.begin, *self.after]
         if isinstance(writer, _ByTemplate) and literals == [writer.begin, *writer.after]:
             return True
@@ -485,7 +500,7 @@ def _parameter_of(field: str) -> str:
 
 
 class _ByFunction(KeyOf):
-    """`key=function`: called like the cached function itself."""
+    """Makes keys by calling the user's `key=` function with the arguments of each call."""
 
     repeats = False  # equal arguments may give different keys, as when it reads the time or the request's tenant
 
@@ -523,7 +538,7 @@ def key_maker(
     version: int,
     names: Names,
 ) -> KeyOf:
-    """How the keys of `function` are made. Raises `ConfigError`, the caller's fault, at the decorator."""
+    """Build the `KeyOf` that computes the keys of `function`. Raises `ConfigError` for a bad `key=` or `ignore=`."""
     if isinstance(ignore, str):
         raise ConfigError(f"ignore={ignore!r}: a list of parameter names, such as [{ignore!r}]")
     if key is None:
@@ -572,9 +587,10 @@ def flattened(given: Iterable[Any]) -> list[str]:
 
 
 def by_name(key_of: KeyOf, bound: Mapping[str, Any]) -> Call:
-    """The call of the function of `key_of` with those of the arguments `bound` that it has parameters for.
+    """Build arguments for the function of `key_of` from those of another call (`bound`), matching them by name.
 
-    Its other parameters get their defaults, and None if they are ignored. Raises TypeError if one is still missing.
+    Parameters without a match get their defaults, and None if they are ignored. Raises TypeError if one is still
+    missing.
     """
     given = {}
     for name, parameter in key_of.signature.parameters.items():

@@ -26,7 +26,8 @@ from crdtcache.loading.named_in_code import defined, named_by
 from crdtcache.loading.sync_and_async import inside
 from crdtcache.loading.transactions import entered
 
-#: How many attributes or items deep the search goes. `self.service.work.items.session` needs 4.
+#: Before a background renewal, the function's arguments are searched for database connections and thread-local
+#: variables. The search goes this many attributes or items deep: `self.service.work.items.session` needs 4.
 _DEPTH: Final = 5
 #: The most attributes or items of one object that the search follows.
 _MOST_PARTS: Final = 100
@@ -66,7 +67,10 @@ def variables() -> contextvars.Context:
 
 
 def of_frameworks() -> AbstractContextManager[None]:
-    """The caller's present state in Django and Flask, for the renewal to enter."""
+    """A context manager that gives a background renewal the caller's Django language, time zone and URLs.
+
+    With Flask, it opens an application context that has a copy of the caller's `g`.
+    """
     return _entering([*_of_django(), *_of_flask()])
 
 
@@ -91,7 +95,7 @@ def _given(produce: Callable[[], Any]) -> Iterator[object]:
 
 
 def _reachable(level: list[object]) -> list[object]:
-    """The objects of `level`, their parts, the parts of those, and so on."""
+    """The objects in `level`, and those that their attributes and items lead to, up to `_DEPTH` steps away."""
     seen = {id(each): each for each in level}
     for _ in range(_DEPTH):
         parents, level = level, []
@@ -104,7 +108,10 @@ def _reachable(level: list[object]) -> list[object]:
 
 
 def _parts(owner: Any) -> list[object]:
-    """The attributes and items of `owner` that may belong to one caller."""
+    """The attributes and items of `owner`, in which to look for a connection or a thread-local variable.
+
+    Objects that all callers share, such as connection pools, classes and modules, are not searched.
+    """
     kind = type(owner)
     module = f"{kind.__module__}."
     if module == "sqlalchemy.orm.state." and hasattr(kind, "session"):
@@ -114,7 +121,9 @@ def _parts(owner: Any) -> list[object]:
     if is_pool or module.startswith(_SHARED) or issubclass(kind, type | ModuleType | FunctionType | threading.local):
         return []
     parts = gc.get_referents(owner)
-    if kind.__dictoffset__:  # Python keeps attributes in a dict or in the object, and the depth must not depend on that
+    # For some objects, `gc.get_referents` returns the `__dict__` instead of the attributes. Add the attributes
+    # directly, so that each counts as one level of the search in either case.
+    if kind.__dictoffset__:
         with suppress(AttributeError, TypeError):
             parts = [*object.__getattribute__(owner, "__dict__").values(), *parts]
     return [each for each in parts if type(each) not in (str, int, float, bytes)]

@@ -34,7 +34,8 @@ _LONGEST_MS: Final = 10_000
 _LONGEST_S: Final = _LONGEST_MS / 1_000
 #: The longest wait between announcing a load and starting it. Meanwhile a rival announcement can arrive.
 _PAUSE_S: Final = 0.25
-#: The last part of the wait for another region's load. In it, this region chooses a node to load instead.
+#: The final share of the wait for another region's load. During it, this region's nodes announce the load themselves,
+#: so that only one of them runs the function if no result arrives.
 _TAKEOVER_SHARE: Final = 0.1
 
 
@@ -44,7 +45,8 @@ class SourceStats:
     __slots__ = ("outages", "took_s")
 
     def __init__(self, *, one_source: bool = False) -> None:
-        #: Until its first run a function counts as slow, so that load waits the full `_PAUSE_S` for acks.
+        #: The estimated duration of a run. It starts high, so that the first load is announced to other nodes, and
+        #: waits for their acks for up to the full `_PAUSE_S`.
         self.took_s = 10 * _PAUSE_S
         self.outages = Outages(one_source=one_source)
 
@@ -62,7 +64,9 @@ def fetch(cache: Loads, name: str, loads: list[Load], far_s: float) -> Generator
     Other regions get at most `far_s` seconds. Returns whether any value was requested.
     """
     keys = [load.key for load in loads if load.old is MISSING]
-    if cache.has_regional:  # only the value of a guard says whether `keep_stale` has kept the former result
+    # Also fetch the evicted guards of regional values. A guard's value records whether an invalidation had
+    # `keep_stale`, and thus whether the old result may still be served if the source fails.
+    if cache.has_regional:
         keys += [guard for key in keys if cache.has_entry(key) for guard in cache.forms.guards(key, ())]
     asked = cache.begin_fetches(keys, far_s)
     if asked:
@@ -92,7 +96,10 @@ def announce(cache: Loads, rule: Rule, loads: list[Load], pause_s: float, near_s
 
 
 def _await_acks(cache: Loads, name: str, sent: list[Hashable], most_s: float, *, near: bool = False) -> Steps:
-    """Wait until each announcement in `sent` is acknowledged or has lost. Those are taken out of the list."""
+    """Wait until each key in `sent` has its announcement acknowledged, or is being loaded by another node instead.
+
+    Such keys are removed from `sent`. With `near`, only the acks of this region are awaited.
+    """
 
     def is_settled() -> bool:
         while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1], near=near)):
@@ -104,7 +111,7 @@ def _await_acks(cache: Loads, name: str, sent: list[Hashable], most_s: float, *,
 
 
 def is_loaded_elsewhere(cache: Loads, load: Load) -> bool:
-    """Whether another process has won the announcement of `load`."""
+    """Whether another process runs the function for the key of `load`, because its announcement took precedence."""
     return load.announced is not None and cache.loads_elsewhere(load.announced)
 
 

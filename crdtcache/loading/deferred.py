@@ -36,7 +36,7 @@ _OF_A_DRIVER: Final = {"DatabaseError", "InterfaceError", "DBAPIError", "Postgre
 
 
 class _Block(Transaction):
-    """The transaction of one `deferred` block. Its statements are not visible, so it is assumed to have written."""
+    """The transaction of one `deferred` block. The cache cannot see its SQL, and so assumes that it has written."""
 
     def __init__(self) -> None:
         super().__init__(wrote=True)

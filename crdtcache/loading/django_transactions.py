@@ -22,7 +22,8 @@ _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lo
 
 
 def _in_transaction(connection: Any) -> bool:
-    blocks = getattr(connection, "atomic_blocks", None)  # from Django 4.1, as is `initialized_only` below
+    # Django before 4.1 has no `atomic_blocks`. There, only the connection's autocommit flag shows a transaction.
+    blocks = getattr(connection, "atomic_blocks", None)
     if blocks:
         return not getattr(blocks[-1], "_from_testcase", False)
     return connection.connection is not None and not connection.autocommit
@@ -41,13 +42,14 @@ class _OfConnection(Transaction):
     def is_broken(self, error: BaseException) -> bool:
         if not self.is_open():
             return super().is_broken(error)
-        # The execute wrapper sees no failure of `COPY`, of a fetch, or of the driver's own cursors. psycopg knows them.
+        # Ask psycopg for the state of the transaction too. `has_failed` misses the errors that bypass Django's execute
+        # wrapper: those of `COPY`, of fetching rows, and of psycopg's own cursors.
         status = getattr(getattr(self._connection.connection, "info", None), "transaction_status", 0)
         return self.has_failed or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
 
 
 class _TransactionTracker:
-    """The execute wrapper of one connection."""
+    """Watches the statements, commits and rollbacks of one Django connection, to track its open transaction."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
@@ -75,14 +77,18 @@ class _TransactionTracker:
 
     def __call__(self, execute: Callable[..., object], sql: object, *more: object) -> object:
         if self._transaction is not None and not _in_transaction(self._connection):
-            self.end(committed=str(sql).startswith("RELEASE"))  # in a `TestCase`, the outermost block is a savepoint
+            # The transaction has ended without `commit()` or `rollback()`. That happens in Django's `TestCase`, where
+            # it is only a savepoint. Releasing that savepoint counts as its commit.
+            self.end(committed=str(sql).startswith("RELEASE"))
         transaction = self.transaction()
         if transaction is None:
             return execute(sql, *more)
         transaction.note(sql)
         try:
             result = execute(sql, *more)
-        except BaseException:  # PostgreSQL answers a later COMMIT by rolling back, without an error
+        except BaseException:
+            # Remember the failure, so that the transaction's values are not cached. After a failed statement,
+            # PostgreSQL answers COMMIT by rolling back, without an error.
             transaction.intact, transaction.has_failed = False, True
             raise
         if transaction.has_failed and str(sql).startswith("ROLLBACK"):
@@ -97,7 +103,8 @@ class _TransactionTracker:
                 method()
                 committed = commits
             finally:
-                if not self._connection.in_atomic_block:  # inside one, Django has refused the call
+                # Inside an `atomic` block, Django refuses `commit()` and `rollback()`, so the transaction stays open.
+                if not self._connection.in_atomic_block:
                     self.end(committed=committed)
 
         return ending
@@ -121,7 +128,10 @@ def _listen() -> None:
 
 
 def follow_django(_arguments: object = ()) -> None:
-    """Follow the connections of this thread and all later ones, and enter their transactions."""
+    """Track the transactions of this thread's Django connections, and of all that are opened later.
+
+    A transaction that is open in this thread now is recorded as the caller's.
+    """
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None:
         return

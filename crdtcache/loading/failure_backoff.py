@@ -25,17 +25,23 @@ class _Pause(NamedTuple):
     length_ms: int = 0
 
     def lasts(self, now_ms: int) -> bool:
-        return 0 < self.until_ms - now_ms <= self.length_ms  # a clock that is set back ends it
+        # If more time is left than the pause is long, the clock was set back. The pause then counts as over.
+        return 0 < self.until_ms - now_ms <= self.length_ms
 
     def longer(self, now_ms: int) -> _Pause:
-        if self.lasts(now_ms):  # a run that began before this pause has failed, so restart it without doubling
+        # A failure during the pause comes from a run that began earlier, and is no new attempt. Restart the pause, but
+        # do not double its length.
+        if self.lasts(now_ms):
             return _Pause(now_ms + self.length_ms, self.length_ms)
         length = min(2 * self.length_ms, _LONGEST_MS) or _FIRST_MS
         return _Pause(now_ms + length, length)
 
 
 class Outages:
-    """The failures of one function in this process. `one_source`: whether all of its keys come from the same place.
+    """Records the failed renewals of one function, and decides when its source may be asked again.
+
+    `one_source` says that all keys come from the same source, so that failures of several keys pause the renewals of
+    all.
 
     There is no lock. If two threads race, the source is asked once more than needed.
     """
@@ -46,7 +52,9 @@ class Outages:
         self._one_source = one_source
         #: For each key whose renewal has failed, the version of its stale value and the pause until the next try.
         self._by_key: dict[Hashable, tuple[object, _Pause]] = {}
-        self._left: dict[Hashable, object] = {}  # the versions of the values that only a caller may renew
+        # The keys whose values cannot be renewed in the background, each with that value's version. A caller renews
+        # such a value in its own thread or task.
+        self._left: dict[Hashable, object] = {}
         self._in_a_row: set[Hashable] = set()
         self._all = self._trial = _Pause()
         self._trial_key: Hashable = None
@@ -63,7 +71,10 @@ class Outages:
         return True
 
     def tried(self, key: Hashable) -> None:
-        """Note that a caller is done with `key`. If it was probing a source that is down, another caller may now."""
+        """Note that a caller's attempt to renew `key` is over.
+
+        While the source is down, only one caller at a time may try it. If this was that caller, the next one may go.
+        """
         if key == self._trial_key:
             self._trial, self._trial_key = _Pause(), None
 
@@ -96,7 +107,8 @@ class Outages:
 
     def _pause_of(self, key: Hashable, version: object) -> _Pause:
         seen, pause = self._by_key.get(key, (version, _Pause()))
-        return pause if seen == version else _Pause()  # another node has renewed the value since
+        # A pause applies only to the version whose renewal failed. Another node may have replaced that value since.
+        return pause if seen == version else _Pause()
 
 
 def is_outage(error: BaseException, errors: Errors) -> bool:
@@ -109,7 +121,8 @@ def is_outage(error: BaseException, errors: Errors) -> bool:
 def is_unreachable(error: BaseException | None) -> bool:
     """Whether `error` or one of its causes is a timeout or a connection error.
 
-    Such a renewal would also have failed in its caller, so later renewals stay in the background.
+    Such an error is not caused by running in the background. So the next renewal of the value may run there again,
+    whereas after other errors it is left to a caller.
     """
     for _ in range(_MOST_CAUSES):
         if error is None:
@@ -121,7 +134,10 @@ def is_unreachable(error: BaseException | None) -> bool:
 
 
 def checked_errors(errors: object, stale_ms: int) -> tuple[type[Exception], ...]:
-    """The classes that `stale_on=` names. Raises `ConfigError`, the caller's fault, for others or if none can apply."""
+    """Check the option `stale_on=`, and return its exception classes as a tuple.
+
+    Raises `ConfigError` if it names anything else, or is given without `stale_ttl`.
+    """
     found = tuple(errors) if isinstance(errors, tuple | list | set | frozenset) else (errors,)
     if not all(isinstance(each, type) and issubclass(each, Exception) for each in found):
         raise ConfigError(f"stale_on={errors!r}: classes of exceptions, such as (TimeoutError, ConnectionError)")

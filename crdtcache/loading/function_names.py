@@ -51,8 +51,9 @@ _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.Generator
 
 
 def _module(name: str) -> str:
-    """`name`, or the name by which others import it if it is the program that runs."""
-    if name in ("__main__", "__mp_main__"):  # the latter in a process that multiprocessing has started
+    """The module `name`, with "__main__" replaced by the script's importable name, so that all processes agree."""
+    # In a child process of `multiprocessing`, the main script is called "__mp_main__".
+    if name in ("__main__", "__mp_main__"):
         module = sys.modules.get(name)
         spec, file = getattr(module, "__spec__", None), getattr(module, "__file__", None)
         if spec is not None:
@@ -64,12 +65,16 @@ def _module(name: str) -> str:
 
 def class_name(kind: type) -> str:
     """Module and name of a class, the same in every process."""
-    module = "pathlib" if kind.__module__ == "pathlib._local" else _module(kind.__module__)  # of Python 3.13 only
+    # Python 3.13 defines the path classes in `pathlib._local`. Use "pathlib", so that all versions make the same keys.
+    module = "pathlib" if kind.__module__ == "pathlib._local" else _module(kind.__module__)
     return f"{module}.{own_name(kind, class_name)}"
 
 
 def has_identity(value: object) -> bool:
-    """Whether the class of `value` has a `__cache_key__`. Some objects have every name: `__getattr__ = dict.get`."""
+    """Whether the class of `value` has a `__cache_key__`.
+
+    The object itself is not asked, because one with `__getattr__ = dict.get` seems to have every attribute.
+    """
     return hasattr(value.__class__, "__cache_key__")
 
 
@@ -110,7 +115,9 @@ def _parts_of(function: Any, ignore: Collection[str]) -> _Parts:
 def _add_function(parts: _Parts, function: Any, ignore: Collection[str]) -> None:
     if _is_cached(function):
         key_of = function.key_of
-        if not key_of.by_arguments:  # its key= says what its results depend on
+        # A cached function with `key=` is identified by its name and that `key=`, which covers all that its results
+        # depend on. Its code and closure stay out of the digest.
+        if not key_of.by_arguments:
             parts.fixed.extend([plain_name(function), getattr(key_of, "template", None)])
             _add_value(parts, "key", getattr(key_of, "make", None), ignore)
             for owner in function.args:
@@ -140,7 +147,9 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
         parts.later.append(value)
     elif isinstance(value, type):
         parts.fixed.append((name, class_name(value)))
-        if "<locals>" in value.__qualname__:  # each call of the function around it makes another class
+        # A class that is defined inside a function is new in each call, under the same name. Keep the class itself too,
+        # so that `Names.add` notices two cached functions that differ only in it.
+        if "<locals>" in value.__qualname__:
             parts.others.append((name, value))
     elif isinstance(value, FunctionType | MethodType | functools.partial):
         parts.fixed.append(name)
@@ -167,7 +176,7 @@ def _is_cached(function: object) -> bool:
 
 
 def _outside(function: Any) -> Iterator[tuple[str, Any]]:
-    """The values that a function has before it is called, each with the name of its variable."""
+    """Yield the names and values that are bound into `function`: its closure, partial arguments or `self`."""
     if isinstance(function, functools.partial):
         yield "function", function.func
         yield from ((f"argument {number}", value) for number, value in enumerate(function.args))
@@ -200,7 +209,7 @@ def _source(function: Any, code: CodeType) -> str:
 
 def _digest(text: str, code: CodeType) -> bytes:
     """A digest of the source of a function; of its code where there is no text."""
-    # Version 0 of this format writes the same bytes in every process.
+    # Version 0 of the `marshal` format is used, because it gives the same bytes for the same code in every process.
     return hashlib.blake2b(text.encode("utf-8", "replace") or marshal.dumps(code, 0), digest_size=16).digest()
 
 
@@ -238,7 +247,8 @@ class Names:
         name = _named(function, parts)
         codes, others = self._taken.get(name, (None, []))
         if codes is not None and len(codes) == len(parts.codes) and all(map(_same, codes, parts.codes)):
-            # One of the two may ignore a variable that the other one does not.
+            # Compare the two functions' closure variables that are not part of their name. Skip those that either
+            # function lists in `ignore=`.
             before = [(each, value) for each, value in others if each not in ignore]
             after = [(each, value) for each, value in parts.others if each in dict(before)]
             pairs = zip(before, after, strict=False)
@@ -261,7 +271,7 @@ def _same(one: object, other: object) -> bool:
 
 
 def _weak(value: Any) -> Callable[[], object]:
-    """Gives `value` as long as it is alive, without keeping it alive if that is possible."""
+    """A weak reference to `value`, or a function that returns `value` if its type allows no weak references."""
     try:
         return weakref.ref(value)
     except TypeError:
@@ -281,7 +291,8 @@ def place(code: CodeType, source: str) -> tuple[object, ...]:
     """
     spans: list[Any] = [span for span in code.co_positions() if None not in span]
     found = _functions(source).get((code.co_firstlineno, code.co_name), [])
-    if len(found) > 1:  # lambdas, perhaps one inside another
+    # Several lambdas begin on this line. Choose the innermost one that contains the instructions of `code`.
+    if len(found) > 1:
         found = sorted((each for each in found if _is_source_of(each, code, spans)), key=lambda each: each.col_offset)
     if not found:
         return code.co_firstlineno, max(spans, default=None)
@@ -294,7 +305,8 @@ def _is_source_of(function: Any, code: CodeType, spans: list[Span]) -> bool:
     real = [span for span in spans if span[3]]
     if real:
         return all(_holds(_span(function.body), span) for span in real)
-    # In Python 3.12 and 3.13, the only instruction of `lambda: 1` has no columns.
+    # In Python 3.12 and 3.13, a lambda that returns a constant has no column numbers in its code. Compile the
+    # candidate, and compare its constants and parameters instead.
     if not _is_constant(function.body):
         return False
     compiled = compile(ast.Expression(function), "", "eval").co_consts
@@ -331,7 +343,9 @@ def _spans(root: ast.AST) -> Iterator[Span]:
     ahead = [root]
     while ahead:
         node = ahead.pop()
-        if isinstance(node, ast.JoinedStr):  # the spans of its parts differ between versions
+        # Python versions disagree on the positions of an f-string's parts. Use only the whole string and, if it is on
+        # one line, the expressions in it.
+        if isinstance(node, ast.JoinedStr):
             yield _span(node)
             if node.lineno == node.end_lineno:
                 ahead += [part.value for part in node.values if isinstance(part, ast.FormattedValue)]

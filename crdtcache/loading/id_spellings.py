@@ -14,16 +14,20 @@ from uuid import UUID
 
 
 class Spellings(NamedTuple):
-    """The outcome for the ids that the result of a batch does not name."""
+    """The requested ids that a batch may have returned under another spelling, such as "tea" for "Tea"."""
 
-    #: The ids in doubt. Each has its row if that is certain, and else None.
+    #: The requested ids that may have been found under another spelling, and so must not be cached as missing. Each
+    #: maps to its row if the match is certain, as for a UUID, and else to None.
     doubted: dict[Hashable, Any]
-    #: The rows that may belong to the other ids in doubt. The caller gets them as the function has returned them.
+    #: The returned rows that probably, but not certainly, belong to a requested id. The caller gets them under the ids
+    #: that the function gave them.
     strays: dict[Hashable, Any]
 
 
 def match(missing: Collection[Hashable], unasked: Collection[Hashable], result: Mapping[Any, Any]) -> Spellings:
-    """Match the `missing` ids with those of `result`, of which some are `unasked`.
+    """Find the ids that seem `missing` from a batch's `result`, but may be in it under another spelling.
+
+    `unasked` are the ids in `result` that the caller did not request.
 
     >>> match(["Tea", "rum"], ["tea"], {"tea": 3})
     Spellings(doubted={'Tea': None}, strays={'tea': 3})
@@ -39,15 +43,15 @@ def match(missing: Collection[Hashable], unasked: Collection[Hashable], result: 
     forms = set(wanted.values())
     strays = [each for each in unasked if (form := _folded(each)) in forms and not isinstance(form, UUID)]
     unexplained = [each for each in unasked if _folded(each) not in forms]
-    # Rows that match no spelling may be aliases of the missing ids, which are then all in doubt. If there are more such
-    # rows than missing ids, the function just returns extra rows.
+    # A returned id that resembles no requested one may be an alias of any missing id, so none of those is cached as
+    # missing. But if such rows outnumber the missing ids, assume that the function simply returns extra rows.
     if 0 < len(unexplained) <= len(missing) - len(doubted):
         doubted, strays = dict.fromkeys(missing) | doubted, strays + unexplained
     return Spellings(doubted, {each: result[each] for each in strays if result[each] is not None})
 
 
 def _folded(spelling: Hashable) -> UUID | str:
-    """The UUID that is meant, or else the text without case, accents, punctuation and leading zeros."""
+    """Normalize an id for comparison: to a UUID, or to text without case, accents, punctuation and leading zeros."""
     text = spelling.decode("latin-1") if isinstance(spelling, bytes) else str(spelling)
     try:
         return UUID(text)

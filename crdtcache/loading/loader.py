@@ -42,11 +42,14 @@ class Loader(Source):
         return value if is_hit else await self.aload(key, produce, value, tags)
 
     def alook_up(self, key: Hashable) -> Awaitable[tuple[Any, bool]]:
-        """The value of `key` or MISSING, and the result of `is_hit`, which may read the entry again."""
+        """Look `key` up without blocking the event loop. Gives its value or MISSING, and whether that is a hit.
+
+        Both are computed in one `aread`, because `is_hit` may read the entry again, and a follower must still have it.
+        """
         return self.cache.aread(key, lambda: (value := self.cache.mapping.get(key, MISSING), self.is_hit(key, value)))
 
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:
-        """As `get`, after a lookup that has `found` this value, or MISSING."""
+        """Load `key` after a lookup that was no plain hit. `found` is the value that the lookup gave, or MISSING."""
         load = Load(key, tags)
         if found is MISSING and (run := self._begin_uncontended(load, produce, plain=True)) is not None:
             try:

@@ -53,7 +53,10 @@ class Call(Execution):
         return [(produce.args, produce.keywords)]
 
     def steps(self, found: Sequence[object] | None) -> Steps:
-        """Give each load its value. `found`: what a lookup of each key has returned; None for a refresh."""
+        """The steps that get a value for each key: from the cache, another caller, another node or the function.
+
+        `found` has the result of the caller's lookup of each key. It is None for a refresh, which ignores the cache.
+        """
         source, transactions = self._source, current(arguments_of(self.produce))
         try:
             yield from self._prefetch(self.loads)
@@ -125,14 +128,14 @@ class Call(Execution):
         return load.value is MISSING and (load.old is MISSING or self._is_detached or self._may_try(load))
 
     def _may_try(self, load: Load) -> bool:
-        """Whether the source shall be asked for a key with an old value. If not, that value is served."""
+        """Whether to renew the old value of `load` now. In the pause after a failure, serve that value instead."""
         if self._source.pace.outages.may_try(load.key, self._cache.latest(load.key), self._cache.now_ms()):
             return True
         load.serve_old()
         return False
 
     def _read_cached(self, load: Load, found: object = MISSING) -> None:
-        """Give `load` the value that is here now: as its value if that is fresh, and else as its old one."""
+        """Read the cached value of the key into `load.value` if it is fresh, and else into `load.old` as a fallback."""
         source, cache = self._source, self._cache
         value, marks, is_valid = cache.value_with_marks(load.key, found, self._shared.checked)
         if value is not MISSING and source.rejects(load.key):
@@ -230,7 +233,8 @@ class Call(Execution):
             for load in {*shared} - {*loads}:
                 cache.usage.note_fetch(load.key)
         theirs: set[Load] = set()
-        # A renewal is announced even if the function is usually quick: nobody waits for it, and today it may hang.
+        # Announce a background renewal to other nodes even if the function is usually quick. The announcement delays no
+        # caller, and if this run hangs, it keeps the other nodes from starting the same renewal.
         is_slow = self._is_detached or cluster_single_flight.is_worth_announcing(cache, loads, took_s)
         if is_slow or any(load.is_stale for load in loads):
             joins = is_slow and may_wait and not any(run.flights for run in running())
@@ -242,7 +246,8 @@ class Call(Execution):
             theirs = {load for load in loads if cluster_single_flight.is_loaded_elsewhere(cache, load)}
             loads = self._still_needed(loads)
         if own := [load for load in loads if load not in theirs]:
-            yield from self._run(own)  # before any wait, because the other nodes may wait for these
+            # Load this node's keys before waiting for those of other nodes, which may in turn be waiting for these.
+            yield from self._run(own)
         for load in theirs.intersection(loads):
             if load.is_stale:
                 load.serve_old()
@@ -337,10 +342,14 @@ class Call(Execution):
 
         def end() -> None:
             for load, version in zip(twin.loads, idle.values(), strict=True):
-                was_needed = load.as_of or load.value is MISSING  # otherwise another caller or node has taken over
+                # A load that got a value without ever starting (`as_of` is 0) was handled by another caller or node. It
+                # does not count as a failed renewal.
+                was_needed = load.as_of or load.value is MISSING
                 if was_needed and not load.is_stored:
                     source.cache.failed_renewals += 1
-                    # With `needs_caller`, the next caller does this in `_renew_in_background`, and logs why.
+                    # Let a caller run the next renewal, since running in the background may have caused the failure.
+                    # That is pointless if the source was unreachable. With `needs_caller`, the next call of
+                    # `_renew_in_background` arranges it, and also logs the reason.
                     if not (load.is_unreachable or source.needs_caller):
                         outages.leave_to_callers(load.key, version)
             ended.end()
@@ -375,7 +384,8 @@ class Call(Execution):
         if not self._is_detached or self._has_same_keys():
             return True
         key_of = self._source.key_of
-        # A key function may just depend on the time, so a changed key does not end its background renewals.
+        # The key has changed during the run. If keys depend only on the arguments, the caller has modified those, so
+        # stop renewing this function in the background. Do not stop for a key function, which may just read the time.
         self._source.needs_caller |= key_of is not None and key_of.repeats
         return False
 

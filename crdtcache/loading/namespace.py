@@ -58,7 +58,8 @@ V = TypeVar("V")
 #: name.
 _LONGEST = 200
 _STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
-_POPPED = 4_096  # keys that `popitem` keeps of one listing, for its next calls
+# `popitem` lists the namespace once and remembers this many keys, so that its next calls need no new listing.
+_POPPED = 4_096
 #: Marks a `pop` without a default. MISSING cannot serve for that, because callers may pass it as the default.
 _REQUIRED = object()
 
@@ -109,10 +110,11 @@ class Namespace(MutableMapping[K, V]):
         self._next_popped: Iterator[K] = iter(())
 
     def key(self, key: K) -> Any:
-        """The key of the node that `key` stands for."""
+        """The full key under which the node stores `key`: in the namespace "user", "42" becomes "user:42"."""
         if isinstance(key, str):
             return self._prefix + key
-        plain = key if key.__class__ is int else plain_key(key)  # a UUID stands for its text, as in the node
+        # Convert the key as the node would, so that a UUID and its text name the same entry.
+        plain = key if key.__class__ is int else plain_key(key)
         return self._prefix + plain if isinstance(plain, str) else (self.name, plain)
 
     def _own(self, keys: Iterable[Any]) -> Iterator[tuple[Any, K]]:
@@ -329,7 +331,8 @@ class Namespace(MutableMapping[K, V]):
     def _pop_first(self, keys: Iterator[K]) -> tuple[K, V] | None:
         for key in keys:
             value = self._cache.mapping.pop(self.key(key), MISSING)
-            if value is not MISSING:  # else another thread or node was faster
+            # The value is MISSING if another thread or node has removed the key since it was listed. Try the next key.
+            if value is not MISSING:
                 return key, cast("V", value)
         return None
 
@@ -405,7 +408,10 @@ class Namespace(MutableMapping[K, V]):
         return await self._cache.mapping.atouch(self.key(key), self._ttl_of_touch(ttl))
 
     def _ttl_of_touch(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
-        """The TTL of a `touch`. In a sliding namespace it lacks the extra 30th that writes get."""
+        """The TTL of a `touch`: the caller's, or else the namespace's.
+
+        A sliding namespace adds a 30th to the TTL of its writes (`with_margin`), but not to that of a `touch`.
+        """
         return self._ttl if ttl is DEFAULT and self._extension is not None else self._lasting(ttl)
 
     def expire(self, key: K, ttl: Seconds | None) -> bool:
@@ -469,7 +475,10 @@ class Namespace(MutableMapping[K, V]):
 
 
 class RegionalNamespace(Namespace[K, V]):
-    """The result of `Node.namespace(regional=True)`. The node's own keys below its name hold only guards (`tags`)."""
+    """The result of `Node.namespace(regional=True)`, whose values never leave their region.
+
+    Each value is stored under a key that includes the region. The plain key, such as "user:42", holds only its guard.
+    """
 
     __slots__ = ("_defaults", "_short_keys")
 
@@ -497,7 +506,9 @@ class RegionalNamespace(Namespace[K, V]):
         self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
     ) -> Version | None:
         """As `Namespace.set`. It invalidates the key in all other regions."""
-        options.setdefault("tags", ())  # a `set` without keywords may run in C, which writes no guard
+        # Pass a keyword to force the Python path. A `set` without keywords may run in C, which would not write the
+        # guard that invalidates the key in other regions.
+        options.setdefault("tags", ())
         return super().set(key, value, ttl, **options)
 
     put = set  # noqa: A003 - the method above is meant

@@ -52,8 +52,11 @@ def native_call(
 
     native = compiled.CachedCall(
         function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
-        missed=missed,  # for a miss, and for a value that is due
-        is_due=loader.is_due,  # asked if the function renews or `checks_saves`, unless the answer is certainly no
+        # The C code calls this to load a key that is missing, or whose value must be renewed.
+        missed=missed,
+        # The C code calls this to ask whether a value that it has found must be loaded again. It skips the call if the
+        # value is certainly fresh and `checks_saves` is off.
+        is_due=loader.is_due,
         stale_ms=rule.stale_ms,
         share=rule.refresh_ahead or 1.0,
         mapping=loader.cache.mapping,
@@ -77,7 +80,9 @@ def awaiting(
 
     @functools.wraps(function)
     async def acall(*args: Any, **kwargs: Any) -> Any:
-        if cache.follows:  # the `get` of the C code may block; `call` awaits the upstream
+        # In a follower, the C code's lookup could block the event loop while it asks the upstream. Use the Python
+        # wrapper, which awaits the answer.
+        if cache.follows:
             return await call(*args, **kwargs)
         found = native(*args, **kwargs)
         return await found.result if type(found) is _Pending else found

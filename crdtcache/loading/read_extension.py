@@ -23,7 +23,10 @@ def refuse_stale_time(stale_ms: int) -> None:
 
 
 class ReadExtension:
-    """Extends the entries of one namespace. Raises `ConfigError` for options that cannot slide."""
+    """Restarts the TTL of entries that are read in a namespace with `sliding=True`.
+
+    Raises `ConfigError` if the namespace has no `ttl`, or has a `stale_ttl`.
+    """
 
     __slots__ = ("_achange", "_aread", "_sliding", "_ttl_ms", "written_ttl")
 
@@ -33,11 +36,12 @@ class ReadExtension:
         if not self._ttl_ms:
             raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
         refuse_stale_time(stale_ms)
-        #: The TTL of the namespace's writes. It includes the margin, so the reads that follow write nothing.
+        #: The TTL of the namespace's writes: its `ttl` plus a 30th. Reads during that extra time need not extend the
+        #: expiry, and so send nothing.
         self.written_ttl = timedelta(milliseconds=with_margin(self._ttl_ms))
 
     def after_read(self, key: Any) -> None:
-        """Extend the node's `key`, which a lookup has just found, if that is due."""
+        """Extend the expiry of `key`, which a lookup has just found, if less than the namespace's TTL is left."""
         if self._sliding.is_due(key, self._ttl_ms):
             self._sliding.extend(key, self._ttl_ms)
 

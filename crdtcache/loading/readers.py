@@ -28,16 +28,19 @@ class StoreOptions(NamedTuple):
 
 
 class Readers:
-    """The cached functions and namespaces of one node. It refers to the functions weakly.
+    """Finds the cached functions and namespaces that read a key, so that `writes` can use their TTL and tags.
 
-    A reader is found by its key. Its parameters are taken by name from the call of the writer, and if that gives the
-    same key, it also gives the reader's tags. Otherwise the key must fit the reader's template.
+    The writer's arguments are matched by name to a cached function's parameters. If they give the same key, that
+    function is a reader, and they also give its tags. Otherwise it is a reader only if the key fits its template. The
+    functions are held by weak references.
     """
 
     def __init__(self) -> None:
         self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
         self._namespaces: dict[str, Rule] = {}
-        self._names_tags: dict[KeyOf, bool] = {}  # the results of `_search`, until a function is added
+        # Caches for each function whether its code seems to inherit or add tags (`_search`). It is emptied when a
+        # function is added, which may change the answers.
+        self._names_tags: dict[KeyOf, bool] = {}
 
     def add(self, function: C) -> C:
         """Note a cached function, and return it."""
@@ -46,7 +49,9 @@ class Readers:
         self._names_tags = {}
         loader, reference = function._loader, weakref.ref(function)  # noqa: SLF001
         loader.learns_tags = lambda: (reader := reference()) is not None and self.learns_tags(reader)
-        loader.check_saves(on=True)  # the first hit searches the code, when the functions that it names exist
+        # Assume that the function learns tags until its first hit has searched its code for them. The search cannot run
+        # now, because the functions that it calls may not be defined yet.
+        loader.check_saves(on=True)
         return function
 
     def learns_tags(self, reader: Cached[Any, Any]) -> bool:
@@ -88,7 +93,9 @@ class Readers:
             if reader is None or not reader.key_of.may_make(key):
                 continue
             tags, is_same = None, False
-            with suppress(Exception):  # a function of the user, with arguments that may not be meant for it
+            # The reader's `key=` and `tags=` get the writer's arguments, which may not suit them. If they raise, the
+            # reader's tags stay unknown.
+            with suppress(Exception):
                 theirs = by_name(reader.key_of, writer.bound(*call))
                 is_same = reader.key_of(*theirs) == key
                 tags = reader.tags_of(*theirs) if is_same and reader.tags_of else None

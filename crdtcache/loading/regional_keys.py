@@ -17,7 +17,9 @@ def regional_keys(cache: Loads, below: str) -> dict[Any, Any]:
     guards = reader.known_keys(below)
     found = {guard: key for guard in guards if (key := regional_key(home, guard)) in cache.mapping}
     short = {guard for guard in guards if guard not in found and may_be_short(guard)}
-    for key in reader.snapshot() if short else ():  # only its marks connect the value of a long key with its guard
+    # The key of a regional value cannot be derived from a guard whose long key was shortened. Find such values by
+    # scanning all keys, and read each value's guard from its marks.
+    for key in reader.snapshot() if short else ():
         if home_of(key) == home and may_be_short(key):
             guard = next((tag for tag, _, _ in marks_in(reader.shown(key)) if not is_tag(tag)), None)
             if guard is not None and guard in short:

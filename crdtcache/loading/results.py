@@ -91,8 +91,9 @@ class Load:
     value: Any = MISSING
     #: The marks of that value. While the function runs, the versions that its tags had at the start.
     marks: Marks = ()
-    #: When that value, and each result that is built from it, expires at the latest, in Unix ms. It is the end of the
-    #: `source_lag` for a value from within one, and 0 for a stale value. An ordinary TTL sets no such limit.
+    #: The latest expiry, in Unix ms, of `value` and of each cached result that is computed from it. A value that was
+    #: loaded while the database may have lagged behind a change expires when that `source_lag` ends. A stale value has
+    #: 0, so that nothing computed from it is stored. An ordinary TTL sets no such limit.
     until_ms = inf
     #: The former value, which stands in if the source fails.
     old: Any = MISSING
@@ -109,10 +110,11 @@ class Load:
     is_doubted = False
     #: Whether the caller runs the function without waiting for any other.
     is_alone = False
-    #: The flight that the caller leads or waits for. A waiter that gives up and loads by itself also ends it.
+    #: The flight that the caller leads or waits for. If a waiter gives up and runs the function itself, its result ends
+    #: the flight for the other waiters too.
     flight: Flight | None = None
     leads = False
-    #: When the caller first joined the flight of another one.
+    #: When the caller first began to wait for another caller's load of this key; 0 if it has not.
     joined_s = 0.0
     #: The key under which the load is announced to other nodes.
     announced: Hashable = None
@@ -165,7 +167,8 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool
         if wanted:
             _refuse(cache, rule, load, error)
             wanted = False
-        if isinstance(error, ValueTooLarge):  # too large for the map; the waiting callers are given copies
+        # The value is too large to cache. Encode it without the limit, so that the waiting callers still get copies.
+        if isinstance(error, ValueTooLarge):
             stored = cache.forms.encoded(result, limited=False, key=key)
         else:
             stored = None
@@ -199,7 +202,10 @@ def store(cache: Loads, rule: Rule, load: Load, began_ms: int, *, is_guess: bool
 
 
 def store_natively(cache: Loads, rule: Rule, load: Load) -> bool:
-    """`store` in C (`cache.fast_path`), for a load without marks. False if that has declined, and changed nothing."""
+    """Try to store the result of a load without tags through the C code (`cache.fast_path`).
+
+    Returns False, with nothing changed, if the C code cannot do it. The caller then uses `store`.
+    """
     if cache.fast_path is None or not rule.is_uniform or rule.lag_ms or load.flight is None:
         return False
     stored = cache.fast_path.put_loaded(load.key, load.value, rule.ttl, load.as_of, rule.stale_ms)

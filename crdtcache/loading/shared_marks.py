@@ -25,9 +25,11 @@ from crdtcache.loading.results import suppress_not_saved
 from crdtcache.loading.transactions import has_changed
 from crdtcache.values.tag_envelope import Marks
 
-#: A batch stores its marks as one shared list if both its ids and its marks are more than this.
+#: If a batch has more ids and more learned marks than this, the marks are stored once in a separate entry, and not
+#: copied into each result.
 MOST_COPIED: Final = 32
-#: How much longer a list lives than its results, which are stored after it.
+#: How much longer the entry with a batch's list of marks lives than the batch's results. They are stored a little
+#: later, and would become misses if the list expired first.
 _SPARE_MS: Final = 60_000
 
 Mark = tuple[Key, int, int]
@@ -51,9 +53,10 @@ class SharedMarks:
         return mark
 
     def store(self, name: str, mark: Mark, lasting_ms: int | None) -> bool:
-        """Store the list of `mark` for results that last so long, or for ever. Returns whether they may be stored.
+        """Store the list of marks that the shared `mark` stands for. If this returns False, no result may use it.
 
-        The lists that this call has found invalid are deleted, or each invalidation would leave one behind.
+        The list outlives results that last `lasting_ms`, or for ever if that is None. The lists that this call has
+        found invalid are deleted, or each invalidation would leave one behind.
         """
         cache, key, marks = self._cache, list_key(mark), (NO_LIST, *self._lists[mark])
         try:
@@ -71,7 +74,7 @@ class SharedMarks:
         return False
 
     def expanded(self, marks: Marks) -> Marks:
-        """`marks` with their lists in place of the shared ones. A list that is lost becomes a void mark."""
+        """Replace each shared mark in `marks` by the marks that it stands for, or by a void mark if those are lost."""
         lists = [self._list(mark) or (VOID,) if is_shared(mark) else (mark,) for mark in dict.fromkeys(marks)]
         return tuple(mark for each in lists for mark in each)
 

@@ -59,13 +59,14 @@ class Flight:
     ended = False
     #: False if the value cannot be copied. Then every waiter runs the function itself, all at once.
     shared = True
-    #: The time of the load, once the function runs. A caller that knows of a later change of the key does not join.
+    #: The stamp at which the load began, once the function runs. A caller that knows of a later change of the key does
+    #: not wait for this flight, whose result may be outdated.
     as_of: float = inf
     #: The marks of the key's tags at that time.
     marks: Marks | None = None
     #: The marks that the run has learned, once it has ended.
     learned: Marks = ()
-    #: `Load.until_ms` of the result.
+    #: The latest expiry, in Unix ms, of cached results that waiters compute from this value (`Load.until_ms`).
     until_ms = inf
     #: Gives each waiter a copy of the value, if the flight has ended with one.
     read: Callable[[], object] | None = None
@@ -87,7 +88,10 @@ class Flight:
         return copy_of(self._error).with_traceback(self._stack) if self._error is not None else None
 
     def releases(self) -> bool:
-        """Whether this waiter shall stop waiting and load by itself. One does each time the flight's age doubles."""
+        """Whether the calling waiter should stop waiting and run the function itself, because the leader may hang.
+
+        One waiter gets True after `PATIENCE_S`, and one more each time the flight's age has doubled.
+        """
         with _lock:
             at = now()
             if at < self.releases_at or self.ended:
@@ -186,13 +190,15 @@ def copy_of(error: Exception) -> Exception:
     twin = error
     with contextlib.suppress(Exception):
         if kind.__basicsize__ - built_in.__basicsize__ <= (_OWN_BYTES if kind.__weakrefoffset__ else 0):
-            # Without the `__init__` of the class: its arguments may not be those of `Exception`.
+            # Build the copy with the `__init__` of the built-in base class. The subclass's own `__init__` may expect
+            # other arguments than those in `error.args`.
             args = built_in.__reduce__(error)[1]
             twin = kind.__new__(kind, *args)
             built_in.__init__(twin, *args)
             twin.args = error.args
             twin.__dict__.update(error.__dict__)
-            for name in ("name", "path", "obj"):  # of ImportError, NameError and AttributeError
+            # ImportError, NameError and AttributeError keep these attributes outside of `__dict__`, so copy them too.
+            for name in ("name", "path", "obj"):
                 if hasattr(built_in, name):
                     setattr(twin, name, getattr(error, name))
             twin.__cause__, twin.__suppress_context__ = error.__cause__, error.__suppress_context__
@@ -255,7 +261,8 @@ class Flights:
         with _lock:
             if self._by_key.get(key) is flight:
                 del self._by_key[key]
-            if error is None and not flight.wakers:  # nearly always
+            # Nearly always there is no error to record and no waiter to wake, so skip the cost of `Flight.end`.
+            if error is None and not flight.wakers:
                 flight.ended, flight.leader = True, None
                 return
         flight.end(error)

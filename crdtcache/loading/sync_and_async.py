@@ -32,7 +32,7 @@ Steps: TypeAlias = StepsTo[None]
 
 
 class Until:
-    """The step that waits until `done` returns True, or for `most_s`. `name` is that of the function, for the span."""
+    """The step that waits until `done` returns True, for at most `most_s`. `name` labels the wait in traces."""
 
     def __init__(self, name: str, waiters: Waiters, done: Callable[[], bool], most_s: float) -> None:
         self._name, self._waiters, self._done, self._most_s = name, waiters, done, most_s
@@ -57,8 +57,8 @@ class Run:
     has_returned = False
     #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
     learned: dict[Any, None] | None = None
-    #: The marks that `add_tags` may use, by their tags: the learned ones, and those of the tags of the former result,
-    #: which were taken before the run.
+    #: The marks that this run already has, by the key of their tag, so that `add_tags` need not look them up. They are
+    #: the learned ones, and those of the previous result's tags, which were read before the run began.
     known: dict[Any, Any] | None = None
     #: The `transactions.Failures` of the run, if there is an old value to fall back on. That value is not served if the
     #: run has broken the caller's transaction.
@@ -68,7 +68,8 @@ class Run:
     until_ms = inf
     #: Whether it runs in the background.
     is_detached = False
-    #: The keys of the tags from `add_tags` that a follower awaits after the run. None if it cannot await them.
+    #: The keys of tags from `add_tags` whose entries this follower has not cached. `add_tags` cannot await them, so
+    #: they are fetched after the coroutine has ended. None in a synchronous run, which fetches them at once.
     late_tags: list[str] | None = None
 
     def __init__(
@@ -77,7 +78,7 @@ class Run:
         self.cache = cache
         #: The flights whose values this run computes. `single_flight` needs them to detect deadlocks.
         self.flights = flights
-        #: The state of the node when the run began.
+        #: The time and the node's last write when the run began, to tell whether a tag was invalidated during the run.
         self.began = began
         self.began_s = began_s
         self._name = name
@@ -122,7 +123,10 @@ class Run:
             self._learn_unchanged(keys)
 
     def add_tags(self, keys: list[str]) -> None:
-        """Learn the marks of the tags with these keys; a void one if any has changed since the run began."""
+        """Make the result depend on the tags with these keys.
+
+        If one may have been invalidated since the run began, the result gets a void mark, and is not stored.
+        """
         cache, known = self.cache, self.known or {}
         new = [key for key in keys if key not in known]
         self.learn(tuple(known[key] for key in keys if key in known))
@@ -141,18 +145,22 @@ class Run:
         del self._produce
         try:  # noqa: SIM105 - `suppress` takes longer, and each miss comes here
             restore(inside, token)
-        except ValueError:  # a coroutine that was dropped ends in another context
+        except ValueError:
+            # The garbage collector closes an abandoned coroutine in another context, where there is nothing to reset.
             pass
 
     def learn(self, marks: Marks) -> None:
-        """Let the result depend on `marks`. With two versions of one tag it is not stored, because one is outdated."""
+        """Make the result depend on `marks`.
+
+        If it gets two versions of the same tag, one of them is outdated, and the result will not be stored.
+        """
         if self.learned is None:
             self.learned = {}
         self.learned.update(dict.fromkeys(marks))
         self.know(marks)
 
     def know(self, marks: Marks) -> None:
-        """Add `marks` to `known`."""
+        """Remember `marks`, so that a later `add_tags` of the same tags uses these versions."""
         if self.known is None:
             self.known = {}
         self.known.update({mark[0]: mark for mark in marks})
@@ -172,7 +180,10 @@ def _innermost(cache: Loads) -> Run | None:
 
 
 def inherit(cache: Loads, marks: Marks, until_ms: float) -> None:
-    """The caller has used a value with `marks` and `until_ms`. If a function is running, its result gets both."""
+    """Pass the tags and the expiry limit of a cached value on to the running cached function that has used it.
+
+    The result of that function then ends when one of `marks` is invalidated, and at `until_ms` at the latest.
+    """
     if (run := _innermost(cache)) is not None:
         run.learn(marks)
         if until_ms < run.until_ms:

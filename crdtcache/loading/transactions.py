@@ -67,7 +67,8 @@ class Transaction:
         self.was_rolled_back = False
         #: When it ran its first statement.
         self.began_s: float | None = None
-        # (cache, key) -> the invalidation, and the write that takes its place after a commit
+        # What to do for each (cache, key) when the transaction ends: a function that invalidates the key, and perhaps
+        # one that stores the new value instead if the transaction commits.
         self.changes: dict[tuple[object, Hashable], tuple[Action, Action | None]] = {}
 
     def is_open(self) -> bool:
@@ -75,7 +76,7 @@ class Transaction:
         return not self.ended
 
     def is_dirty(self) -> bool:
-        """Whether it may see rows that others do not see."""
+        """Whether this transaction may have uncommitted writes, so that results read in it must not be cached."""
         return self.wrote or bool(self.changes)
 
     def is_broken(self, error: BaseException) -> bool:  # noqa: ARG002
@@ -162,7 +163,8 @@ def current(arguments: Iterable[object] = ()) -> tuple[Transaction, ...]:
     """The open transactions of the caller. `arguments`: those of its call, which may name a session."""
     for find in finders:
         find(arguments)
-    if _of_task.data:  # type: ignore[attr-defined]  # its own `__len__` is written in Python
+    # Test the inner dict for emptiness, because `WeakKeyDictionary.__len__` is slow Python code.
+    if _of_task.data:  # type: ignore[attr-defined]
         for each in _of_task.get(owner(), ()):
             if each.is_open():
                 each.enter()
@@ -172,9 +174,10 @@ def current(arguments: Iterable[object] = ()) -> tuple[Transaction, ...]:
 def at_end(
     transactions: tuple[Transaction, ...], cache: object, key: Hashable, invalidate: Action, write: Action | None = None
 ) -> None:
-    """Call `invalidate` when each of `transactions` ends, or `write` if the one that has written commits.
+    """Arrange for `invalidate` to be called when each of `transactions` ends.
 
-    If several have written, nothing says which of them holds the row. Then `write` is never called.
+    If `write` is given and the one transaction that has written commits, `write` is called instead. If several have
+    written, it is unknown which of them changed the row, so `write` is never called.
     """
     if not transactions:
         unseen.note(invalidate)
@@ -201,7 +204,8 @@ def has_changed(cache: object, keys: Iterable[Hashable]) -> bool:
 class _Unseen:
     """Records the cache changes that are made outside of any transaction while a `deferred` block is open.
 
-    If the block turns out to have been invisible to its own code, these changes are taken back.
+    A block that begins and ends in different `contextvars` contexts was not seen by the code inside it, which may have
+    cached uncommitted rows. The keys of all recorded changes are then invalidated.
     """
 
     def __init__(self) -> None:
@@ -213,11 +217,11 @@ class _Unseen:
         self._removals: deque[tuple[int, Action]] = deque(maxlen=65_536)
 
     def watch(self, block: Transaction) -> None:
-        """Note the changes until `end`."""
+        """Begin to record the cache changes outside of transactions, until `end` is called for `block`."""
         self.blocks[block] = next(self._numbers)
 
     def note(self, remove: Callable[..., object], *arguments: Any) -> None:
-        """Note a change that `remove` takes back."""
+        """If any `deferred` block is open, record that `remove(*arguments)` undoes a change that is being made."""
         if self.blocks:
             self._removals.append((next(self._numbers), functools.partial(remove, *arguments)))
 
@@ -277,7 +281,7 @@ class Failures:
             _listen_to_sessions()
 
     def has_broken(self) -> bool:
-        """Whether a failed transaction goes on after the run, or one of the caller's was ended."""
+        """Whether the run has left an open transaction with a failed statement, or has ended one of its caller's."""
         return (
             any(
                 connection.get_transaction() is root and (innermost.is_active or connection.invalidated)

@@ -52,7 +52,7 @@ Target: TypeAlias = "Cached[Any, Any] | str | Callable[..., Hashable]"
 
 
 class _Begun(NamedTuple):
-    """A call of a function that writes: the save of its key, and the rules of the key's readers."""
+    """A running call of a function under `writes`: its pending save, and how the key's readers store results."""
 
     saving: Saving
     rules: list[Rule]
@@ -116,7 +116,8 @@ def writing(
         begun = begin((args, kwargs))
         with _in_doubt(cache, begun, (args, kwargs)), learning(cache) as run:
             result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):  # a plain decorator is around a coroutine function
+        # A synchronous decorator around an `async def` returns a coroutine. Store the result once that is awaited.
+        if inspect.iscoroutine(result):
             return finish(result, (args, kwargs), begun)
         store((args, kwargs), result, begun, run)
         return result
@@ -138,7 +139,8 @@ def _store(
     with suppress_not_saved(cache, key_of.name):
         if begun is None or begun.saving.key != at:
             if begun is not None:
-                invalidate(cache, begun.saving.key, arguments)  # the function has changed its arguments
+                # The function has modified its arguments, which now give another key. Invalidate the earlier key.
+                invalidate(cache, begun.saving.key, arguments)
             try:
                 begun = begin_at(at, call)
             except Exception:
@@ -151,10 +153,12 @@ def _store(
 def _read_by_save(
     cache: Loads, readers: Readers, key_of: KeyOf, tags_of: TagsOf | None, call: Call, begun: _Begun | None
 ) -> list[Hashable]:
-    """In a follower: the keys whose entries the save of a call's result reads."""
+    """The keys and tags whose entries are read when the result of `call` is saved, for a follower to prefetch."""
     keys = [] if begun is None else [begun.saving.key]
     if cache.follows:
-        with suppress(Exception):  # the function itself may make the key; a real error is raised after its run
+        # The key may not be computable yet, as when the function assigns a new id. Ignore errors here: a real one is
+        # raised again when the result is saved.
+        with suppress(Exception):
             at = key_of(*call)
             of_readers = [tag for each in readers.of(at, key_of, call) for tag in each.tags or ()]
             keys += [cache.forms.as_key(at), *cache.forms.tag_keys(tags_of(*call) if tags_of else of_readers)]
@@ -170,7 +174,7 @@ def _begin_at(
     at: Hashable,
     call: Call,
 ) -> _Begun:
-    """Begin the save of the key `at`. `tags_of` and `ttl` are those of the writer, which go before its readers'."""
+    """Begin the save of the key `at`, and choose its tags and TTL. The writer's own override those of the readers."""
     replaced = _as_replaced(cache, at, key_of)
     found = readers.of(at, key_of, call) or [replaced]
     if replaced.learns_tags:
@@ -203,7 +207,8 @@ def _as_replaced(cache: Loads, key: Hashable, writer: KeyOf) -> StoreOptions:
 def _save(cache: Loads, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:
     """Store `result` for the shortest time that a reader gives it. Returns False if it is not to be stored."""
     saving, learned = begun.saving, tuple(run.learned or ())
-    # A result is not stored if it used a stale or lagging value, or a regional one, whose mark is no tag.
+    # Do not store a result that was computed from a stale value, from one loaded during a `source_lag`, or from a
+    # regional value. A regional value shows by its mark, which names a guard and not a tag.
     if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):
         return False
     if saving.marks is not None:
@@ -236,7 +241,8 @@ def _arguments(call: Call) -> tuple[object, ...]:
 
 
 def _written(function: Any, key: str | Callable[..., Hashable]) -> KeyOf:
-    if isinstance(key, Cached):  # it would be called for a key, and load what is about to change
+    # Refuse a cached function as the key. It would be called like a key function, and load the old data.
+    if isinstance(key, Cached):
         raise ConfigError(f"writes({key!r}): give a key, such as `lambda user_id, name: load.key(user_id)`")
     return explicit_key(function, key)
 
@@ -282,10 +288,11 @@ def invalidate_tags_at_end(cache: Loads, tags: list[str], *, keep_stale: bool) -
 
 
 class _Invalidations(NamedTuple):
-    """What a call of a function that invalidates removes."""
+    """The keys and tags that one call of a function under `invalidates` removes from the cache."""
 
     keys: list[Hashable]
-    #: The cached functions that have parameters which this call lacks, each with the keys for all their values.
+    #: The cached functions whose keys depend on a parameter that this call does not have. Each comes with a test that
+    #: selects its keys for all values of that parameter.
     variants: list[tuple[Cached[Any, Any], Variants]]
     tags: list[str]
     #: The arguments of the call. A session or ORM object among them leads to the caller's transaction.
@@ -310,7 +317,8 @@ class _Remover(NamedTuple):
         except Exception:
             await self._adelete(gone)
             raise
-        except GeneratorExit:  # a coroutine that was dropped cannot await
+        except GeneratorExit:
+            # The coroutine is being closed and may not await any more, so invalidate synchronously.
             self.delete(gone)
             raise
         except BaseException:
@@ -329,7 +337,8 @@ class _Remover(NamedTuple):
 
         def delete() -> None:
             planned = self._delete_named(gone)
-            # In a follower, each sweep waits for the upstream's list of keys, so it runs later in a thread.
+            # Each function in `planned` lists keys and invalidates those that match. A follower has to wait for its
+            # upstream's list, so it runs them later in a thread, where they do not block the event loop.
             if cache.follows:
                 sweeps.extend(planned)
             else:
@@ -349,7 +358,10 @@ class _Remover(NamedTuple):
                 await aside(functools.partial(copy_context().run, self._sweep, sweeps))
 
     def _delete_named(self, gone: _Invalidations) -> list[Callable[[], None]]:
-        """Invalidate the keys and tags. Returns the calls that find and invalidate the variants."""
+        """Invalidate the exact keys and the tags. Returns functions that search for the keys of `gone.variants`.
+
+        The caller must run these functions, which invalidate the keys that they find.
+        """
         (cache, name, keep_stale), transactions = self, current(gone.arguments)
         for key in gone.keys:
             at_end(transactions, cache, key, functools.partial(remove, cache, [key], keep_stale=keep_stale))
@@ -409,7 +421,8 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
         finally:
             if not inspect.iscoroutine(result):
                 delete(gone)
-        # A plain decorator around a coroutine function gives a coroutine: nothing has been changed yet.
+        # A synchronous decorator around an `async def` returns a coroutine, which has not changed the database yet.
+        # Invalidate only after it has been awaited.
         return finish(result, gone) if inspect.iscoroutine(result) else result
 
     return deleter
@@ -418,7 +431,10 @@ def invalidating(cache: Loads, function: Any, targets: tuple[Target, ...], tags:
 def _with_lists(
     key_of: KeyOf, names: set[str], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """The call with lists in place of iterators for the parameters `names`, whose ids are read twice."""
+    """Turn the iterators that a call passes for the parameters `names` into lists.
+
+    The ids in them are read twice: to make the keys to invalidate, and by the function itself.
+    """
     if not names:
         return args, kwargs
     call = key_of.signature.bind(*args, **kwargs)
@@ -428,9 +444,10 @@ def _with_lists(
 
 
 def _aim(function: Any, target: Target) -> Callable[[Call, _Invalidations], None]:
-    """Adds the keys of `target` for a call of `function`. The parameters of a cached function are found by name.
+    """Build a function that collects the keys of `target` that one call of `function` invalidates.
 
-    If `function` lacks one that has a default, the results for all its values are meant.
+    If `target` is a cached function, it gets the arguments of the same name. If it has an optional parameter that
+    `function` lacks, its results for all values of that parameter are invalidated.
     """
     if not isinstance(target, Cached):
         key_of = explicit_key(function, target)
