@@ -40,7 +40,10 @@ def several(keys: Iterable[T]) -> Iterable[T]:
 
 
 class ArgumentConverter:
-    """The conversions of one node. `largest` is the limit of a value in bytes. `seed` keys the digests of long keys."""
+    """Checks the keys, values and TTLs that callers give to one node, and converts them to their stored forms.
+
+    `largest` is the limit of a value in bytes. `seed` is the key of the hash with which long keys are shortened.
+    """
 
     __slots__ = (
         "_checked",
@@ -71,9 +74,11 @@ class ArgumentConverter:
         self._pickles: Final = Pickles(settings.pickle_key) if settings.pickle_key is not None else NO_KEY
         self.region: Final = settings.region
         self.source_lag_ms: Final = milliseconds(settings.source_lag, "source_lag")
-        #: The longest `source_lag` of this node and its functions. The creation of a tag is backdated by it.
+        #: The longest `source_lag` of this node and its functions. The creation of a tag is backdated by this time, so
+        #: that it is not mistaken for a recent invalidation, which would make the tag's values expire early.
         self.longest_lag_ms = self.source_lag_ms
-        self.regional_prefixes: tuple[str, ...] = ()  # of the regional namespaces, for `_warn_if_regional`
+        # The key prefixes of the regional namespaces. A direct write of such a key logs a warning.
+        self.regional_prefixes: tuple[str, ...] = ()
         self._warned = False
         self._seed = seed
         self._other_seeds = [digest_seed(settings.cluster, secret) for secret in settings.secret[1:]]
@@ -81,7 +86,7 @@ class ArgumentConverter:
         self._checked: Key = ""
 
     def as_key(self, key: object) -> Key:
-        """The key to use in the map: `key` itself, or a short one. Raises `KeyTypeError`, the caller's fault."""
+        """The stored form of `key`, which is shortened if it is too long. Raises `KeyTypeError` for an invalid key."""
         if key.__class__ is str and len(key) <= SHORT_KEY and key.isascii():
             return key
         if key is self._checked or (extension is not None and compiled.is_plain_key(key, LONGEST_KEY)):
@@ -94,9 +99,10 @@ class ArgumentConverter:
         return own
 
     def as_keys(self, key: object) -> list[Key]:
-        """The keys to delete for `key`. The first is `as_key`. A long key has one for each secret of this node.
+        """All stored keys that a delete of `key` must remove. The first is the result of `as_key`.
 
-        A regional key also has its guard.
+        A long key is shortened with a hash that depends on the cluster's secret, so it has one form for each secret of
+        this node. For a regional key, the list also has its guard.
         """
         own = self.as_key(key)
         if home_of(key) is not None:
@@ -125,7 +131,10 @@ class ArgumentConverter:
         return (in_use.get() or self._pickles).encode(None if self.exact else self.encode, value, limit, key)
 
     def note_regional(self, name: str) -> None:
-        """Note a regional namespace. Callers hold the lock, which revokes the permit for native writes."""
+        """Register the regional namespace `name`, so that a write that bypasses it logs a warning.
+
+        Callers hold the node's lock. That revokes the C code's permit, and the next permit leaves these keys to Python.
+        """
         is_new = f"{name}:" not in self.regional_prefixes
         if is_new and not self._warned and len(self.regional_prefixes) < _MOST_PREFIXES:
             self.regional_prefixes += (f"{name}:",)

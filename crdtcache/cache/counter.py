@@ -8,7 +8,8 @@ from typing import Any, Protocol
 from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.process.fork_hooks import free, in_children
 
-_taking = threading.RLock()  # two threads must not both take the same count
+# Makes the read and the subtraction in `Counter.take` atomic, so that two threads do not both get the same count.
+_taking = threading.RLock()
 in_children(lambda: free(_taking))
 
 

@@ -46,8 +46,9 @@ class HandlerThread:
         self.reset()
 
     def reset(self) -> None:
-        """Begin without a thread and without events: in a forked child, which has neither of its parent's."""
-        self.waiters = Waiters()  # the callers of `caught_up`
+        """Begin with no thread and an empty queue. A forked child calls this to drop those of its parent."""
+        # The threads and tasks that wait until the queued events have been handled (`caught_up`).
+        self.waiters = Waiters()
         self.asleep = False  # True if calls are queued and `wake` must still start a thread for them
         #: The queued calls; None asks the thread to end. A `SimpleQueue` is safe to use in a finalizer.
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
@@ -66,9 +67,10 @@ class HandlerThread:
             self.asleep = True
 
     def wake(self) -> None:
-        """Start the thread if calls wait for one. If the system refuses one, the next event tries again.
+        """Start the handlers' thread if calls are queued and it is not running. If that fails, the next event retries.
 
-        Callers hold no lock: the new thread may run a finalizer that wants it.
+        Callers must not hold the node's lock. `Thread.start` waits for the new thread, which may run a finalizer that
+        needs that lock.
         """
         self.asleep = False
         with self._starting:
@@ -76,7 +78,9 @@ class HandlerThread:
                 return
             thread = threading.Thread(target=self._serve, args=(self._calls,), name="crdtcache handlers", daemon=True)
             self._thread, self._problem = thread, None
-            try:  # a signal handler may raise anywhere in it
+            # A signal handler may raise anywhere in this block, so `finally` checks whether the thread has really
+            # started.
+            try:
                 at_exit(self._at_exit)
                 thread.start()
             except (RuntimeError, MemoryError) as error:
@@ -107,7 +111,10 @@ class HandlerThread:
         return done.is_set
 
     def close(self, timeout: float) -> None:
-        """End the thread after the calls that wait; returns after `timeout` seconds at most, in a handler at once."""
+        """Let the thread finish the queued calls and end, and wait at most `timeout` seconds for that.
+
+        A handler that calls this does not wait, because it runs in that very thread.
+        """
         thread = self._thread
         if thread is not None:
             self._calls.put(None)
@@ -143,7 +150,9 @@ class HandlerThread:
     def _may_end(self) -> bool:
         with self._starting:
             thread, self._thread = self._thread, None
-            if self._calls.empty():  # a later `put` finds no thread, and `wake` starts one
+            # The thread may end only if the queue is still empty after `_thread` was cleared. A later `put` then sees
+            # that there is no thread, and has a new one started.
+            if self._calls.empty():
                 not_at_exit(self._at_exit)
                 return True
             self._thread = thread
@@ -169,11 +178,11 @@ class HandlerThread:
     # ---- for all threads ------------------------------------------------------------------------------------------
 
     def round(self) -> int:
-        """How many handlers in a row led to a change that is made now: 0 outside of handlers."""
+        """How many handlers in a row have triggered each other, up to the calling one; 0 outside of handlers."""
         return self._round + 1 if threading.current_thread() is self._thread else 0
 
     def refuses(self, round_: int) -> bool:
-        """Whether an event is one too many in a row of handlers that cause events for each other."""
+        """Whether to drop an event, because `round_` handlers in a row have triggered each other in a probable loop."""
         if round_ <= _MOST_ROUNDS:
             return False
         if not self._problem:

@@ -138,7 +138,8 @@ def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[P
         version = version_of(entry)
         if kind in ("set", "overwritten"):
             return Event(kind, key, _stored(entry), _stored(previous), remote=remote, version=version, decode=decode)
-        # The value that is gone: of the entry before, or of the entry itself if that is only hidden.
+        # For a delete, an expiry or an eviction, report the value that is gone. It is in the replaced entry, or in
+        # `entry` itself if that was only hidden and not replaced.
         gone = previous if previous is not None else entry
         return Event(kind, key, MISSING, _stored(gone), remote=remote, version=version, decode=decode)
     if isinstance(outcome, PeerUp):

@@ -51,7 +51,8 @@ def install(cls: type, slot: str) -> None:
     own = vars(cls)
     shortcuts = {own[name]: compiled.Shortcut(name, own[name], own[slot]) for name in _METHODS}
     for name, function in list(own.items()):
-        if callable(function) and function in shortcuts:  # also under another name, as `put` is
+        # Match by function and not by name, so that aliases get the C wrapper too, such as `put` for `set`.
+        if callable(function) and function in shortcuts:
             setattr(cls, name, shortcuts[function])
 
 
@@ -60,7 +61,7 @@ class Shortcuts:
 
     def __init__(self, state: State, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
-        #: The replica's `Batches` that gave the last permit. The writes are flushed to it.
+        #: The part of the replica that gave the last permit. `_flush` reports the C code's writes to it.
         self._batches: Batches | None = None
         #: The value of `State.writes` at the last housekeeping.
         self._kept_house = 0
@@ -78,7 +79,8 @@ class Shortcuts:
             begin=self._begin,
             make_room=self._make_room,
             longest_key=LONGEST_KEY,
-            largest_value=min(forms.largest, 1 << 62) if forms.exact else -1,  # with a codec, Python writes
+            # With a user's codec, the limit of -1 makes the C code leave every write to Python.
+            largest_value=min(forms.largest, 1 << 62) if forms.exact else -1,
             default_span=forms.ttl_ms,
             jitter=forms.ttl_jitter,
             tagged=TAGGED,
@@ -93,7 +95,7 @@ class Shortcuts:
         return state.wall_ms(), state.backend.correction.state[1], state.remote.lease_ms()
 
     def _begin(self) -> None:
-        """Give a permit for native writes, unless each write needs Python now."""
+        """Give the C code a permit to write, unless writes need Python, as for events or to wait for the disk."""
         state = self._state
         if state.driver is None and state.writes - self._kept_house >= _KEEP_HOUSE:
             self._kept_house = state.writes
@@ -105,12 +107,16 @@ class Shortcuts:
             permit = batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = batches
             self._fast_path.allow(permit, subscribed + self._forms.regional_prefixes, state.driver, rng.random)
-        # A finalizer may have postponed a change while the lock was held. Making it revokes the permit again.
+        # A finalizer may have written to the cache while this thread held the lock, and that write was postponed. Carry
+        # it out now, even though it revokes the new permit.
         if state.postponed:
             state.postponed.catch_up()
 
     def _flush(self) -> None:
-        """Flush the batch. The lock calls this at the beginning of a critical section, if there is a batch."""
+        """Report the C code's recent writes to the replica, which logs them so that they reach the peers.
+
+        The node's lock calls this when it is next acquired after such writes.
+        """
         assert self._batches is not None
         batch = Batch(*self._fast_path.batch())
         self._batches.flush(batch)

@@ -19,13 +19,14 @@ from crdtcache.usage.counts import Counts
 
 NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
-#: If one period has more samples than this, the gap between samples doubles at once.
+#: If more lookups than this are sampled within `_PERIOD_S`, the sampling rate is halved at once.
 _PER_PERIOD: Final = 16
-#: After a period with more samples than this, the gap doubles. After a period with none, it is halved.
+#: The sampling rate is halved after a period with more samples than this, and doubled after one with none.
 _STEADY: Final = 4
 #: The first lookups, up to this number, are all sampled unless they come quickly.
 _FIRST: Final = 256
-#: The smallest mean gap after those first lookups. A sample takes as long as several hits.
+#: After the first `_FIRST` samples, at most one in this many lookups is sampled on average. Recording a sample takes as
+#: long as several hits.
 _LEAST_GAP: Final = 16
 #: All counts are halved at this interval, so that old lookups fade.
 _HALVED_S: Final = 30.0
@@ -55,7 +56,7 @@ class HotKeys:
         self._period_s = self._halved_s = time.monotonic()
 
     def note(self, key: object, *, hit: bool) -> int:
-        """A lookup of `key` is in the sample. Returns the number of lookups until the next one."""
+        """Record a sampled lookup of `key`. Returns the number of lookups until the next sample."""
         self._counts[key] = self._counts.get(key, 0) + self.mean_gap  # a race between threads may lose a sample
         (self._hits if hit else self._misses).pending[key] += self.mean_gap
         self._total += self.mean_gap
@@ -70,7 +71,7 @@ class HotKeys:
         return 1 if self.mean_gap == 1 else 1 + int(rng.expovariate(1 / (self.mean_gap - 0.5)))
 
     def adapt(self, now_s: float) -> None:
-        """Fit the gaps to the rate of lookups, and let old counts fade. Call it at least once a second."""
+        """Adjust the sampling rate to the traffic, and let old counts fade. Call it at least once a second."""
         if periods := max(0, int((now_s - self._period_s) / _PERIOD_S)):
             gap = self.mean_gap * min(self._lately, periods) // periods if self._lately else self.mean_gap >> periods
             if self._samples > _FIRST:

@@ -26,12 +26,12 @@ _Steps: TypeAlias = Generator[None, None, T]
 # The limits of one step, which then takes a few ms.
 _SCANNED: Final = 16_384  # the most keys that a step scans
 _OPENED_BYTES: Final = 8_000_000  # the most bytes of tagged values that a step opens
-#: The fixed cost of opening a value, expressed as bytes that count towards `_OPENED_BYTES`.
+#: The fixed cost of checking the tags of one value, expressed as bytes that count towards `_OPENED_BYTES`.
 _OPENING_BYTES: Final = 4_000
 
 
 class Listing:
-    """One list in the making. Call `step` until it returns True, and then `result`; each under the lock of the node.
+    """Lists keys in short steps. Call `step` until it returns True, and then `result`; each under the node's lock.
 
     - `wanted`: a prefix, or the keys to choose from. A tuple begins with its first item and a colon.
     - `known`: list every key that is not deleted, also with an evicted or invalid value. Some may have just expired.
@@ -89,9 +89,10 @@ class Listing:
         return key in self._table.sums or (entry is not None and entry[STATE] != DEAD and not is_note(key))
 
     def _invalid(self, keys: list[Key]) -> _Steps[set[Key]]:
-        """Those of `keys`, which had values with tags, that a lookup would miss."""
+        """Check the tags of the values of `keys`, and return the keys whose values are invalidated or gone."""
         invalid: set[Key] = set()
-        verdicts: dict[Marks, bool] = {}  # many values share their tags
+        # Remember whether each combination of marks is valid, because many values have the same tags.
+        verdicts: dict[Marks, bool] = {}
         opened, max_drift_ms = 0, self._backend.tuning.max_drift_ms
         for key in keys:
             if opened > _OPENED_BYTES:
@@ -101,10 +102,12 @@ class Listing:
             marks = marks_in(entry)
             if (is_valid := verdicts.get(marks)) is None or home_of(key) is not None:
                 shared, own = tuple(filter(is_shared, marks)), tuple(filterfalse(is_shared, marks))
-                if shared not in verdicts:  # the results of a batch may differ in their own tags
+                # Check the shared marks separately, and only once. All results of a batch have the same ones, even if
+                # their own tags differ.
+                if shared not in verdicts:
                     verdicts[shared] = accept_all(self._entry_of, key, shared, max_drift_ms, self._reading)
                 is_valid = verdicts[shared] and accept_all(self._entry_of, key, own, max_drift_ms, self._reading)
-                # The verdict of a guard also depends on the regional key, so it cannot be reused for another key.
+                # Do not reuse the result for a regional value, because its guard may accept a mark for one key only.
                 if home_of(key) is None:
                     verdicts[marks] = is_valid
             if entry is None or not is_valid:

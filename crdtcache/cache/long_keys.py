@@ -26,7 +26,8 @@ from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.subclasses import plain_key
 
-_BEGINNING: Final = 200  # bytes of a long key that its short key keeps
+# A key that is too long is replaced by this many of its first bytes, followed by a hash of the whole key.
+_BEGINNING: Final = 200
 _DIGEST_BYTES: Final = 16
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""
@@ -46,7 +47,7 @@ class Listed:
 
 
 def may_be_short(key: Key) -> bool:
-    """Whether a text or tuple looks like the short key of a long one."""
+    """Whether `key` ends in what looks like a hash, and so may be the shortened form of a key that was too long."""
     if isinstance(key, tuple):
         return bool(key) and isinstance(key[-1], bytes) and len(key[-1]) == _DIGEST_BYTES
     return isinstance(key, str) and SHORT_TEXT.search(key) is not None
@@ -65,16 +66,21 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         if isinstance(listed, Listed):
             return listed.guard if home_of(key) is None else listed.value
         plain = plain_key(key)
-        if plain is key or (plain == key and type(plain) is type(key)):  # NaN does not equal itself
+        # If the conversion has changed nothing, the key's type is unsupported. `is` catches NaN, which does not equal
+        # itself and would recurse for ever.
+        if plain is key or (plain == key and type(plain) is type(key)):
             raise
         return short_key(plain, limit, seed)
-    # `ascii` also writes what UTF-8 lacks, and writes the same in every version of Python.
+    # Hash the key's `ascii()` form. It exists even for text that UTF-8 cannot encode, and is the same in every version
+    # of Python.
     digest = hashlib.blake2b(ascii(key).encode(), digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
     kept = min(_BEGINNING, limit // 2)
     if isinstance(key, str):
         return f"{key.encode('utf-8', 'replace')[:kept].decode('utf-8', 'ignore')}...{digest.hexdigest()}"
     if isinstance(key, tuple):
-        counts = range(min(len(key), limit))  # each part takes at least a byte
+        # Keep as many leading items of the tuple as fit beside the hash. Each takes at least a byte, so no more than
+        # `limit` need to be tried.
+        counts = range(min(len(key), limit))
         too_many = bisect_left(counts, True, key=lambda count: not _fits((*key[:count], digest.digest()), limit))
         return (*key[: too_many - 1], digest.digest())
     return cast("bytes", key)[:kept] + b"..." + digest.digest()
@@ -83,5 +89,6 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
 def _fits(key: Key, limit: int) -> bool:
     try:
         return len(key_bytes(key)) <= limit
-    except EncodeError:  # a file name that is not UTF-8
+    except EncodeError:
+        # Text that UTF-8 cannot encode, such as some file names, is replaced like a key that is too long.
         return False

@@ -38,11 +38,12 @@ if extension is not None:
 
 
 class Postponed:
-    """The postponed calls, in order. `owned`: returns whether the calling thread holds the lock already.
+    """Queues the cache changes that a finalizer or signal handler makes in the middle of another change.
 
     The garbage collector may run a finalizer at any allocation, also while this thread holds the lock of a node.
     Waiting for that lock would be a deadlock, so the thread may take it again. A lookup then reads the map as it is. A
-    change is postponed until the interrupted one has ended, and returns the result for a key that is not here.
+    change is postponed until the interrupted one has ended, and returns the result for a key that is not here. `owned`
+    returns whether the calling thread holds the lock already.
 
     Decision: postponed, not refused. Python prints an exception in a `__del__` and drops it, and the write would be
     lost.

@@ -72,7 +72,8 @@ class Prefetch:
             keys = [key for key in self._keys if not self._to_read or must_ask(state, key)]
             with state.lock:
                 remote, wall_ms = state.remote, state.wall_ms()
-                # The list of a shared mark is followed only for a single key. A batch would repeat it for each.
+                # Prefetch the tags behind a shared mark only when a single key is wanted. The keys of a batch share one
+                # long list of tags, which would be walked again for each key.
                 lists = len(keys) == 1
                 unknown = [each for key in keys for each in remote.hold(self._held, (), key, wall_ms, lists=lists)]
             if not unknown or (has_ended := remote.request(unknown)) is None:

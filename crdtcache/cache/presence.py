@@ -34,7 +34,9 @@ def present(backend: Backend, key: Key, reading: Reading) -> Entry | None:
 def is_valid(backend: Backend, key: Key, entry: Entry, reading: Reading) -> bool:
     """Whether it is certain that no tag hides `entry`, the visible entry of `key`."""
     if lacks_marks(entry):
-        former = backend.table.former.get(key)  # lookups show it while a large value is on its way
+        # The marks are inside the value, which is not in memory. If it is a large value that is still arriving, lookups
+        # show the former value, so check that one.
+        former = backend.table.former.get(key)
         return former is not None and is_valid(backend, key, former, reading)
     marks = marks_in(entry)
     return not marks or accept_all(backend.entry, key, marks, backend.tuning.max_drift_ms, reading)
@@ -81,7 +83,8 @@ def touch(backend: Backend, key: Key, expires_at: int, reading: Reading) -> bool
 def add(backend: Backend, key: Key, delta: int, expires_at: int, reading: Reading) -> int:
     """Add to a counter, which begins at 0 if the key is absent. Raises `CounterError`, the caller's fault.
 
-    An invalid value is replaced by a 0 that is ordered as a load. A delete would remove the increments of other nodes.
+    If the key holds a value with an invalidated tag, that is first replaced by a 0 with a backdated `as_of`. Deleting
+    the value instead would also remove the concurrent increments of other nodes.
     """
     entry = backend.entry(key, reading)
     if entry is not None and (is_tagged(entry[VALUE]) or lacks_marks(entry)):

@@ -51,13 +51,14 @@ class Sliding:
         return not is_loaded or entry[EXPIRES] - stamp_ms(entry[AS_OF]) >= ttl_ms * (1 - self._forms.ttl_jitter)
 
     def is_settled(self, entry: Entry, ttl_ms: int) -> bool:
-        """Whether `entry` needs no touch, because it has between `ttl_ms` and a 30th more left."""
+        """Whether the time left to `entry` is between `ttl_ms` and a 30th more, so that it needs no new expiry."""
         return ttl_ms <= entry[EXPIRES] - self._state.wall_ms() <= with_margin(ttl_ms)
 
     def extend(self, key: Any, ttl_ms: int, *, shortens: bool = False) -> bool:
-        """Extend `key` if that is still due, and return whether the key is present.
+        """Restart the TTL of `key` if less than `ttl_ms` is left. Returns whether the key is present.
 
-        `shortens`: set the expiry in any case, for a caller that stores the key with this TTL.
+        With `shortens`, the expiry is set even if more time is left. That is for a caller that stores the key with this
+        TTL.
         """
         state, own = self._state, self._forms.as_key(key)
 
@@ -72,7 +73,10 @@ class Sliding:
         return state.change_now(extend, False, tagged=own)
 
     def last_other_write(self) -> int:
-        """The stamp of this node's last write that was no extension. A response need not wait for extensions."""
+        """The stamp of this node's last write, not counting the touches that extend sliding entries.
+
+        A web response may wait until its request's writes are replicated, but need not wait for such touches.
+        """
         with self._state.lock:
             stamp = self._state.backend.written.stamp
             return self._last[1] if stamp == self._last[0] else stamp

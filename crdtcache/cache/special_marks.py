@@ -22,7 +22,7 @@ NO_LIST: Final = (SHARED, 0, 0)
 
 
 def is_shared(mark: tuple[Key, int, int]) -> bool:
-    """Whether `mark` stands for a list. It has no stamp, and the list's digest in place of an origin."""
+    """Whether `mark` is a shared mark. Such a mark has the stamp 0, and the hash of its list in place of an origin."""
     return not mark[1] and mark[0] == SHARED
 
 
@@ -32,7 +32,7 @@ def list_key(mark: tuple[Key, int, int]) -> str:
 
 
 def listed_in(entry: Entry | None) -> Marks:
-    """The marks in the entry of a list; none if it is lost."""
+    """The marks that a shared mark stands for, read from the `entry` that lists them; none if that entry is lost."""
     return marks_in(entry)[1:]
 
 
@@ -48,7 +48,11 @@ def with_learned(own: Marks, learned: Marks) -> Marks:
 
 
 def without_learned(marks: Marks) -> Marks:
-    """The `own` marks in a result of `with_learned` whose learned marks are all those of ordinary tags."""
+    """Undo `with_learned`: return only the marks of the declared tags.
+
+    The last mark repeats the first learned one, and so shows where to cut. This works only if all learned marks belong
+    to ordinary tags.
+    """
     return marks[: marks.index(marks[-1])] if marks and marks[-1] in marks[:-1] else marks
 
 

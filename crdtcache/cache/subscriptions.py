@@ -47,8 +47,11 @@ class Buffer:
         self.dropped = 0
         self._reported = 0  # how many of the dropped events were reported
         self._most = most
-        self._bytes = 0  # of all events that were ever put in
-        self._events: deque[tuple[int, Event]] = deque()  # each with the bytes of all events before it
+        # The total size of all events that were ever put in.
+        self._bytes = 0
+        # Each waiting event, with the value that `_bytes` had before it was added. So `_bytes` minus the first of these
+        # numbers is the size of the buffer.
+        self._events: deque[tuple[int, Event]] = deque()
 
     def __len__(self) -> int:
         return len(self._events)
@@ -149,7 +152,7 @@ class Subscription:
         self._owner.remove(self)
 
     def forget(self) -> None:
-        """Close from a finalizer, which may run anywhere: the next event removes the subscription."""
+        """Have the subscription removed at the next event. Unlike `close`, this is safe in a finalizer."""
         self._owner.forget(self)
 
     def _queue(self, event: Event) -> None:
@@ -190,7 +193,8 @@ class _Table:
 
     def __init__(self) -> None:
         self.to_all: dict[Subscription, None] = {}
-        #: By the type of the prefix, its length, and the prefix itself
+        #: The subscriptions that have a prefix, by the prefix's type, then its length, then the prefix itself. A key is
+        #: matched with one dict lookup for each length.
         self.by_prefix: dict[type, dict[int, dict[Prefix, dict[Subscription, None]]]] = {}
 
     def add(self, subscription: Subscription) -> None:
@@ -214,7 +218,7 @@ class _Table:
             lengths.pop(len(prefix), None)
 
     def find(self, key: Key | None) -> list[Subscription]:
-        """The subscriptions for `key`, in their order. None, for the event of a peer, gives all of them."""
+        """The subscriptions that match `key`, the oldest first. An event without a key (None) matches all of them."""
         found = list(self.to_all)
         if key is None:
             tables = [same for lengths in self.by_prefix.values() for same in lengths.values()]
@@ -300,7 +304,8 @@ class Subscriptions:
 
     def forget(self, subscription: Subscription) -> None:
         """Remove a subscription at the next event. Needs no lock."""
-        # Only a registered subscription is queued, because without one no event may come to empty the list.
+        # Queue the subscription only if it is still registered. Only an event empties this queue, and a node without
+        # subscriptions may never produce one.
         if subscription in self._all:
             self._forgotten.append(subscription)
 
@@ -311,7 +316,7 @@ class Subscriptions:
             subscription.renew()
 
     def end(self) -> None:
-        """The node is closed: end the loops that wait for events. Handlers stay, because local calls go on."""
+        """End the watches, because the node is closed. Handlers stay subscribed, since local writes still work."""
         with self._lock:
             ends = [subscription.at_end for subscription in self._all]
         for end in ends:
@@ -325,7 +330,10 @@ class Subscriptions:
         return any(table.to_all or any(table.by_prefix.values()) for table in tables)
 
     def beginnings(self, kind: str) -> tuple[str, ...] | None:
-        """The prefixes of the subscriptions to `kind`. None if one is to all keys, or to keys that are no text."""
+        """The key prefixes that are subscribed to events of `kind`. The C code leaves such keys to Python.
+
+        None if a subscription covers all keys, or has a prefix that is not text.
+        """
         table = self._tables.get(kind)
         if table is None:
             return ()

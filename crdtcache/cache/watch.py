@@ -22,9 +22,10 @@ _POLL_S = 0.5  # how often a thread that waits checks whether the process ends
 
 
 class _Inbox:
-    """Where the writers put the events of a watch.
+    """Receives the events of a `Watch`, and wakes the loops that wait for them.
 
-    It does not refer to the watch, so a watch lives as long as its program or a loop that waits refers to it.
+    The node refers to this object and not to the watch. So a watch that the program has dropped is garbage collected,
+    which ends its subscription.
     """
 
     __slots__ = ("_subscription", "buffer", "closed", "wakers")
@@ -44,7 +45,8 @@ class _Inbox:
 
     def _wake(self) -> None:
         while self.wakers:
-            with suppress(IndexError):  # another thread was quicker
+            # Another thread may have taken the last waker since the check above.
+            with suppress(IndexError):
                 self.wakers.pop()()
 
     def close(self) -> None:
@@ -90,7 +92,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         self._subscription.forget()
 
     def _next(self, wake: Callable[[], None]) -> Event | None:
-        """An event, or None: then `wake` is called when there is one, unless the watch is closed."""
+        """Take the next event. If there is none, return None, and have `wake` called at the next event or the close."""
         event = self._buffer.take()
         if event is None:
             self._subscription.use()
@@ -111,14 +113,17 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         """The next event; waits for it. Raises `WouldBlock` in an event loop: there it is `async for`."""
         refuse_loop("for event in watch", "async for")
         while True:
-            came: SimpleQueue[None] = SimpleQueue()  # a signal handler may put into it while this thread takes
+            # Wait on a `SimpleQueue`, because its `put` is reentrant. A signal handler may write to the cache, and so
+            # call `wake`, while this very thread is waiting.
+            came: SimpleQueue[None] = SimpleQueue()
             wake = partial(came.put, None)
             event = self._next(wake)
             if event is not None:
                 return event
             if self._inbox.closed:
                 self._forget(wake)
-                if event := self._buffer.take():  # one that came just before the end
+                # An event may have arrived just before the watch was closed. Deliver it before ending the loop.
+                if event := self._buffer.take():
                     return event
                 raise StopIteration
             try:
