@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.entry import DEAD, LIVE
+from crdtcache.core.entry import DEAD, GHOST, LIVE
 from crdtcache.followers.protocol.messages import Broken, checked_entry
 from sim.engine.manual import FAST
 from tests.protocol.following import cluster
@@ -113,3 +113,9 @@ def test_the_writer_of_a_confirmed_add_is_its_follower(world, process):
 def test_an_entry_with_a_malformed_number_is_refused(entry):
     with pytest.raises(Broken, match="a number is malformed"):
         checked_entry(entry)
+
+
+@pytest.mark.parametrize("end", [(DEAD, (128, 7)), (DEAD, (1, 0)), (GHOST, (0, 5))], ids=str)
+def test_an_entry_that_peers_would_refuse_is_refused(end):
+    with pytest.raises(Broken, match="an entry is malformed"):
+        checked_entry((64, 7, 64, 7, 0, 64, *end))

@@ -158,7 +158,10 @@ def checked_entry(entry: Any) -> Entry:
     if not (origin and toucher and 0 < as_of <= stamp):
         raise Broken("an entry is malformed")
     if state in (DEAD, GHOST) and value.__class__ is tuple and len(value) == 2:
+        # The version that a tombstone has removed, or the size and hash of a large value.
         check_numbers(*value, bits=64)
+        if not value[1] or (value >= (stamp, origin) if state == DEAD else not value[0]):
+            raise Broken("an entry is malformed")
     elif state == LIVE or (state in (GHOST, COUNT) and value.__class__ is int):
         checked_value(value)
     elif state not in (DEAD, GHOST) or value is not None:
