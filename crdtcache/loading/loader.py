@@ -86,6 +86,8 @@ class Loader(Source):
             return None
         if cache.interrupts() or Flights.interrupts() or current(arguments_of(produce)):
             return None
+        if self.key_of is None and cache.is_unsettled():  # the key may have a value that is still on its way
+            return None
         if (flight := self.flights.lead(key, load, None, plain=plain)) is None:
             return None
         if (began := cache.begin_if_unknown(key)) is None:

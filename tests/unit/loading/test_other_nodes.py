@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from crdtcache.loading.cluster_single_flight import SourceStats
+from crdtcache.node import Node, assembly_of
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_cached import in_threads
 from tests.waiting import aeventually, eventually
@@ -215,3 +216,12 @@ def test_the_first_load_of_a_key_is_announced_only_if_it_is_slower(nodes, monkey
         node.check_expiry()
     load("k")
     assert len(announced) == first + again
+
+
+def test_the_short_path_of_a_quick_loader_stores_nothing_in_a_takeover(monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.loader.SLOW_S", 1_000)
+    node = Node()
+    assert node.get_or_set("first", 1) == 1
+    assembly_of(node).state.is_settled = lambda: False
+    assert node.get_or_set("on its way", "default") == "default"
+    assert dict(node) == {"first": 1}
