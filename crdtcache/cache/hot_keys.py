@@ -21,7 +21,8 @@ NEVER_SAMPLED: Final = 1 << 62
 _PERIOD_S: Final = 0.1
 #: If more lookups than this are sampled within `_PERIOD_S`, the sampling rate is halved at once.
 _PER_PERIOD: Final = 16
-#: The sampling rate is halved after a period with more samples than this, and doubled after one with none.
+#: After the first `_FIRST` samples, a period with more samples than this halves the sampling rate. A period with none
+#: doubles it.
 _STEADY: Final = 4
 #: The first lookups, up to this number, are all sampled unless they come quickly.
 _FIRST: Final = 256

@@ -205,7 +205,7 @@ class FollowerDriver:
             nursery.cancel_scope.cancel()
 
     def close(self, timeout: float = 10.0) -> None:
-        """Deliver the writes, and end the loop. Returns after at most `timeout` seconds."""
+        """Deliver the queued writes within `timeout` seconds, and end the loop, which may take one second more."""
         end_s = now() + timeout
         reply = self.deliver(timeout)
         self.stop()

@@ -51,7 +51,7 @@ class Expiring(ABC):
 
     @abstractmethod
     def first_slots(self) -> tuple[int | None, int | None]:
-        """The earliest occupied slot of 64 ms and the earliest one of 65 s, by number. None where there is none."""
+        """The numbers of the first occupied slots of 64 ms and of 65 s. Each is None if all such slots are empty."""
 
     def next_ms(self) -> int | None:
         """The wall time at which `Table.due` may next return a key, at most 64 ms early or late."""
