@@ -959,7 +959,7 @@ class Node(MutableMapping[K, V]):
         # Turn an iterator into a list, because the tags are read twice below.
         tags = list(tags) if isinstance(tags, Iterator) else tags
         store = partial(self.set, key, value, ttl, expires_at=expires_at, tags=tags, **conditions)
-        reads = [*self._assembly.forms.guards(key, tags), *[key] * (if_absent or if_present or keep_ttl)]
+        reads = [*self._assembly.forms.guards(key, tags), *([key] if if_absent or if_present or keep_ttl else ())]
 
         def undo(version: Version | None) -> None:
             if if_absent:

@@ -116,3 +116,11 @@ def test_a_lock_is_the_nodes_lock_of_the_full_key_and_has_its_own_ttl(cache):
     assert "jobs:report" not in cache
     with pytest.raises(ConfigError, match="regional value cannot be a lock"):
         cache.namespace("pages", regional=True).lock("report")
+
+
+def test_aset_takes_any_truth_value_as_a_condition_as_set_does():
+    node = Node(listen=None)
+    for mapping in node, node.namespace("space"):
+        assert asyncio.run(mapping.aset("a", 1, keep_ttl=None)) is not None
+        assert asyncio.run(mapping.aset("a", 2, if_absent="NX")) is None
+        assert mapping["a"] == 1
