@@ -56,8 +56,13 @@ class MissingFields:
         #: The fields to look for in a stored object. If it has all of them, `complete` has nothing to add.
         self.expected = tuple(name for name, field in fields.items() if field.default or name in self._needed)
         #: The fields that an initializer computes, but may leave unset. `note_unset` records which of them an object
-        #: lacks.
-        self.computed = tuple(name for name in self.expected if name in self._needed and not fields[name].is_always_set)
+        #: lacks. Any field with a default may be among them: a handwritten `__init__` can rely on the default in the
+        #: class, and a descriptor keeps its value under another name.
+        self.computed = tuple(
+            name
+            for name, field in fields.items()
+            if name in self._needed and (field.default or not field.is_always_set)
+        )
 
     def note_unset(self, state: dict[str, Any]) -> dict[str, Any]:
         """Add to `state` the names of its unset computed fields, so that readers do not reject it as outdated."""

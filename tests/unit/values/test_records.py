@@ -304,6 +304,38 @@ def test_a_computed_field_that_this_object_lacks_makes_no_miss(each_encoder):
     assert decode(encode(Letter(weight=1))) == Letter(weight=1)
 
 
+def test_a_field_that_a_handwritten_init_leaves_at_its_default_makes_no_miss(each_encoder):
+    @register
+    @dataclasses.dataclass(init=False)
+    class Ticket:
+        note: str = "none"
+
+        def __init__(self, note=None):
+            if note:
+                self.note = note
+
+    assert [decode(encode(each)).note for each in (Ticket(), Ticket("urgent"))] == ["none", "urgent"]
+
+
+def test_a_field_that_a_descriptor_keeps_under_another_name_makes_no_miss(each_encoder):
+    class Whole:
+        def __get__(self, owner, _kind):
+            return 1 if owner is None else owner._count
+
+        def __set__(self, owner, count):
+            owner._count = int(count)
+
+    @register
+    @dataclasses.dataclass
+    class Stock:
+        count: Whole = Whole()  # noqa: RUF009 - a descriptor
+
+        def __post_init__(self):
+            self.count = min(self.count, 9)
+
+    assert decode(encode(Stock(12))).count == 9
+
+
 def test_a_new_field_that_a_validator_computes_makes_a_miss(cache):
     pydantic = pytest.importorskip("pydantic")
 
