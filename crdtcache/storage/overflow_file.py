@@ -10,7 +10,7 @@ With 1 kB, it takes three times as much.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TypeAlias
@@ -32,6 +32,7 @@ _LARGE_BYTES = 32_768
 _PAGE_BYTES = 4_096
 _SHARE = 100  # `drop_oldest` deletes 1/_SHARE of the rows
 _INSERT = "INSERT OR IGNORE INTO evicted (id, proof, kind, key, value) VALUES (?, ?, ?, ?, ?)"
+_SELECT = "SELECT proof, kind, value FROM evicted WHERE id = ? AND key = ?"
 _NEW_FILE = (f"PRAGMA page_size = {_PAGE_BYTES}", "PRAGMA auto_vacuum = INCREMENTAL")
 _SETUP = (
     "PRAGMA locking_mode = EXCLUSIVE",
@@ -49,13 +50,17 @@ def _hash(data: bytes, seed: int) -> int:
     return xxh3_64_intdigest(data, seed) - (1 << 63)
 
 
-def _id(key: Key, entry: Entry) -> int:
-    """The id of a value's row: a hash of its key and version.
+def _ids(key: Key, entry: Entry) -> Iterator[int]:
+    """The two ids that a value's row may have. Each is a hash of its key and version.
 
-    That of a regional value is salted, so releases before 0.4.0 cannot find it and send it to other regions.
+    The first is the only one that releases up to 0.4.0 look for. Short keys can share it, because XXH3 lets a
+    difference between two seeds cancel one between two short inputs. The second is used if another key has the first.
+
+    The first id of a regional value is salted, so releases before 0.4.0 cannot send that value to other regions.
     """
     salt = b"" if home_of(key) is None else b"regional"
-    return _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
+    yield _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
+    yield _hash(b"%016x%016x" % entry[:2] + key_bytes(key), 0)
 
 
 class ValueFile(SqliteFile):
@@ -88,20 +93,20 @@ class ValueFile(SqliteFile):
 
         Any thread may call it with `small_only`, or if no values are being added.
         """
-        number = _id(key, entry)
-        for proof, kind, value in self._run("SELECT proof, kind, value FROM evicted WHERE id = ?", number):
-            content = self._read_large(number) if value is None and not small_only and number in self._sizes else value
-            if content is not None and _hash(content, kind) == proof:
-                return (*entry[:VALUE], value_of(kind, content, 0))
+        for number in _ids(key, entry):
+            for proof, kind, value in self._run(_SELECT, number, key_bytes(key)):
+                reads_file = value is None and not small_only and number in self._sizes
+                content = self._read_large(number) if reads_file else value
+                if content is not None and _hash(content, kind) == proof:
+                    return (*entry[:VALUE], value_of(kind, content, 0))
         return None
 
     def write(self, values: Iterable[tuple[Key, Entry]]) -> None:
         """Add evicted values. Those that are here already stay as they are."""
         rows: list[tuple[object, ...]] = []
-        for key, entry in values:
-            number = _id(key, entry)
+        for number, packed, entry in self._with_ids(values):
             kind, size, content = part_of(entry[VALUE], 0, 1 << 62)
-            row = number, _hash(content, kind), kind, key_bytes(key)
+            row = number, _hash(content, kind), kind, packed
             if size > _LARGE_BYTES:
                 self._write_large(number, content)
                 rows.append((*row, None))
@@ -111,6 +116,14 @@ class ValueFile(SqliteFile):
             self._connection.execute("BEGIN")
             self._connection.executemany(_INSERT, rows)
             self._connection.execute("COMMIT")
+
+    def _with_ids(self, values: Iterable[tuple[Key, Entry]]) -> Iterator[tuple[int, bytes, Entry]]:
+        """For each value: an id that no other key has, the bytes of its key, and its entry."""
+        wanted = [(next(ids := _ids(key, entry)), ids, key_bytes(key), entry) for key, entry in values]
+        numbers = ",".join(str(first) for first, *_ in wanted)  # an old SQLite takes only 999 parameters
+        owners = dict(self._run(f"SELECT id, key FROM evicted WHERE id IN ({numbers})"))  # noqa: S608
+        for first, ids, packed, entry in wanted:
+            yield first if owners.setdefault(first, packed) == packed else next(ids), packed, entry
 
     def count(self) -> int:
         """An upper bound of the number of values, which needs no scan."""
@@ -209,7 +222,7 @@ def _is_current(number: int, packed: bytes, current: Current) -> bool:
     """Whether the row with the id `number` holds the current version of its key, which `packed` encodes."""
     key = _key(packed)
     entry = current(key)
-    return entry is not None and _id(key, entry) == number
+    return entry is not None and number in _ids(key, entry)
 
 
 def has_values(folder: Path) -> bool:

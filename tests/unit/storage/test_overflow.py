@@ -56,6 +56,24 @@ def test_a_value_that_the_caller_drops_from_memory_stays_on_disk(tmp_path, drop)
         assert (node.get("session"), node.fetch("session")) == (None, "Ada")
 
 
+@pytest.mark.parametrize("size", [1, 20_000])
+@pytest.mark.parametrize("together", [True, False])
+def test_short_keys_with_the_same_hash_keep_their_own_values(tmp_path, size, together):
+    """The two keys differ in the same bit as their stamps, which gives them the same XXH3."""
+    entries = {key: live_entry((1 << 50) + key, 1, 0, str(key) * size) for key in (1_024, 1_088)}
+    first, second = entries.items()
+    with ValueFile(tmp_path, threading.RLock(), 1 << 30) as file:
+        if not together:
+            file.write([first])
+            assert file.read(*second) is None
+        file.write([first, second] if together else [second])
+    with ValueFile(tmp_path, threading.RLock(), 1 << 30) as file:
+        file.sweep(entries.get, 1)
+        assert {key: file.read(key, entry) for key, entry in entries.items()} == entries
+        file.sweep(dict([second]).get, 1)
+        assert (file.read(*first), file.read(*second)) == (None, second[1])
+
+
 def test_evicted_values_are_there_after_a_restart(tmp_path):
     filled(tmp_path).close()
     with Node(path=tmp_path, **_SMALL) as node:
