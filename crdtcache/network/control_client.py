@@ -174,7 +174,12 @@ def ask_workers(own: Mapping[str, Any], request: dict[str, Any]) -> Workers:
 
     # There may be no usable folder for temporary files, as in a container that is read-only.
     with suppress(OSError), ThreadPoolExecutor(_AT_ONCE) as pool:
-        list(pool.map(ask_one, [path for path in directory().glob("*.sock") if own["origin"][:8] not in path.stem]))
+        paths = [path for path in directory().glob("*.sock") if own["origin"][:8] not in path.stem]
+        try:
+            asked = pool.map(ask_one, paths)
+        except RuntimeError:  # a pool takes no work once the main thread has ended, as in `atexit`
+            asked = map(ask_one, paths)
+        list(asked)
     return Workers(dict(sorted(workers.answers.items())), dict(sorted(workers.missing.items())))
 
 

@@ -59,6 +59,22 @@ def run(capsys):
     return run
 
 
+def test_a_job_can_collect_its_metrics_while_it_exits():
+    """Jobs push their metrics from `atexit`, when Python's thread pools take no more work."""
+    job = """if True:
+        import atexit
+        from crdtcache import Node
+        from crdtcache.contrib.prometheus import NodeCollector
+        collector = NodeCollector(Node(listen="127.0.0.1:0").start())
+        atexit.register(lambda: print(*(metric.name for metric in collector.collect())))
+    """
+    variables = {**os.environ, "TMPDIR": tempfile.gettempdir()}
+    with Node(listen="127.0.0.1:0", cluster="other"):
+        eventually(nodes)
+        ended = subprocess.run([sys.executable, "-c", job], env=variables, capture_output=True, text=True, check=True)
+    assert "crdtcache_workers_missing" in ended.stdout.split(), ended.stderr
+
+
 def test_each_forked_worker_of_a_service_can_be_asked(run):
     service = subprocess.Popen(
         [sys.executable, "-c", SERVICE],
