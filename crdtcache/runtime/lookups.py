@@ -26,6 +26,8 @@ from crdtcache.runtime.roles import Roles
 _TAGS_S: Final = 10.0  # how long a write with tags waits for a silent replica; the same as the default of `fetch`
 # If no call went unanswered for this long, the next one that does begins a new outage, and so waits its full timeout.
 _QUIET_S: Final = 5.0
+# How often a fetch is repeated because other threads may have evicted the value again before the caller woke.
+_MOST_REFETCHES: Final = 4
 
 
 class Patience(NamedTuple):
@@ -162,11 +164,16 @@ class Lookups:
             state.usage.note_fetch(key)
         return value
 
+    def _evictions(self) -> int:
+        """How many values the replica in this process has evicted so far; 0 in a follower."""
+        replica = self._roles.replica
+        return replica.report.journal.evicted if replica is not None else 0
+
     def _after_miss(
         self, key: Any, default: object, patience: Patience, end_s: float, prefetch: Prefetch
     ) -> StepsTo[object]:
         loads, far_s, is_sure = self._loads, patience.far_s, partial(self.is_sure, strict=patience.strict)
-        asked_s = now()
+        asked_s, refetches = now(), 0
 
         def is_known() -> bool:
             return is_sure() and self._knows(key)
@@ -179,6 +186,7 @@ class Lookups:
                 if not (yield from self.outlast(patience, end_s)) and patience.strict:
                     break
                 asked_s = now()
+            evictions = self._evictions()
             asked = loads.begin_fetch(key, far_s)
             with span("fetch" if asked else "") as traced:
                 if asked:
@@ -193,7 +201,11 @@ class Lookups:
                 self._state.usage.note_fetch(key)
                 return value
             if value is MISSING and was_known and is_known():
-                return default
+                # A value that has arrived is evicted last, so it can be gone only if most other values are, too.
+                may_have_come = 2 * (self._evictions() - evictions) > self._state.table.budget.live
+                if not may_have_come or refetches == _MOST_REFETCHES or gives_up():
+                    return default
+                refetches += 1
             if gives_up():
                 break
             yield self._until(lambda: False, 0.001)  # sleep for a millisecond before the next attempt

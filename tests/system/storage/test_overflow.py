@@ -74,3 +74,17 @@ def test_a_node_that_leaves_a_cluster_warns_of_the_values_on_its_disk(tmp_path, 
         assert new.wait_ready(60)
         old.close()
     assert f"closing with up to 250 evicted values only in {tmp_path / 'old'}" in caplog.text
+
+
+def test_a_value_that_is_evicted_again_before_its_caller_wakes_is_fetched_again(tmp_path, monkeypatch):
+    large, peek, floods = bytes(100_000), Node.peek, [dict.fromkeys(range(50), "again")]
+
+    def peek_after_other_threads(node, *arguments):
+        node.update(floods.pop() if floods else {})
+        return peek(node, *arguments)
+
+    with Node(listen=None, path=tmp_path, maxsize=10) as node:
+        node.update({"key": large, **dict.fromkeys(range(50), "first")})
+        monkeypatch.setattr(Node, "peek", peek_after_other_threads)
+        assert node.fetch("key", timeout=60) == large
+    assert not floods
