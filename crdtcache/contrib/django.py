@@ -45,7 +45,7 @@ from crdtcache.contrib.django_redis_methods import DjangoRedisMethods
 from crdtcache.contrib.django_responses import plain_response
 from crdtcache.contrib.django_settings import is_session, node_of, node_options, secret_keys, unknown_session
 from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.outages import patience_of
+from crdtcache.contrib.outages import patience_of, strictly
 from crdtcache.contrib.request_writes import Writes
 from crdtcache.contrib.rewrites import slides, was_read
 from crdtcache.process.fork_hooks import in_children
@@ -165,8 +165,8 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
             if spreads and not self._slides:
                 self._wait()
             return True if xx else None
-        if if_present:
-            self._reach(own)
+        if if_present:  # without an answer the write would be dropped, which must fail the request of a session
+            self._first_use.reach([own], strictly(self._patience) if is_session(key) else self._patience)
         if spreads:
             stored = self._confirmed(partial(self._set, own, value, ttl, if_present=if_present))
         else:
@@ -178,6 +178,7 @@ class CrdtCache(DjangoRedisMethods, BaseCache):
         if is_session(key) and is_save(self, own := self.make_and_validate_key(key, version)):
             ttl = self._ttl(timeout)
             if not (is_touched := await self._adecide(own, partial(self._touch_instead, own, value, ttl))):
+                await self._first_use.areach([own], strictly(self._patience))
                 await self._adecide(own, partial(self._set, own, value, ttl, if_present=True))
             if not (is_touched and self._slides):
                 await self._await()

@@ -68,6 +68,24 @@ def test_no_condition_succeeds_on_a_guess(host):
         assert replica("[cache['key'], cache.ttl('key') > 0]") == [5, True]
 
 
+def test_djangos_save_of_a_session_raises_if_the_replica_falls_silent_after_the_lookup(host, monkeypatch):
+    cache = needed("crdtcache.contrib.django").CrdtCache("", {})
+    monkeypatch.setattr("crdtcache.contrib.django_log_outs._SAVE_S", 600)
+    key = "django.contrib.sessions.cachek3Vq8"
+    with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
+        cache._first_use = FirstUse(node, 20)
+        cache.set(key, "old")
+        assert cache.get(key) == "old"
+        cache._patience = cache._patience._replace(outage_s=0.1)
+        replica.freeze()
+        eventually(lambda: not node.wait_ready(0))
+        with pytest.raises(NoAnswer):
+            asyncio.run(cache.aset(key, "new"))
+        with pytest.raises(NoAnswer):
+            cache.set(key, "new")
+        replica.process.send_signal(signal.SIGCONT)
+
+
 def test_no_tag_is_created_on_a_guess(host, monkeypatch):
     monkeypatch.setattr("crdtcache.runtime.lookups._TAGS_S", 0.1)
     with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
