@@ -69,12 +69,15 @@ def derived_attributes(kind: type) -> tuple[str, ...]:
 def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
     """The codec for the `__dict__` and the slots of an object."""
     has_dict = kind.__dictoffset__ != 0
+    dicts = [vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)]
+    # Some classes make `__dict__` a property, to shape their JSON. Its result is not where the attributes are kept.
+    hides_dict = has_dict and any(isinstance(each, property) for each in dicts)
     slots = [name for name in dir(kind) if inspect.ismemberdescriptor(inspect.getattr_static(kind, name, None))]
     derived, missing = derived_attributes(kind), MissingFields(kind, fields)
     blank = (_CACHED_HASH,) if _CACHED_HASH in (*slots, *_names_in_hash(kind)) else ()
 
     def take_apart(obj: Any) -> dict[str, object]:
-        state: dict[str, object] = obj.__dict__.copy() if has_dict else {}
+        state: dict[str, object] = _hidden_attributes(obj) if hides_dict else obj.__dict__.copy() if has_dict else {}
         for name in slots:
             # Avoid `getattr` here. For an empty slot, it would make attrs compute the `cached_property` of that name.
             try:
@@ -90,22 +93,27 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
         for name in blank:
             state.setdefault(name, None)
         obj = object.__new__(kind)
-        for name in slots:
+        for name in [*state] if hides_dict else slots:
             if name in state:
                 object.__setattr__(obj, name, state.pop(name))
-        if has_dict:
+        if has_dict and not hides_dict:
             obj.__dict__.update(state)
         return obj
 
     descriptors = tuple(inspect.getattr_static(kind, name) for name in slots)
     layout = Layout(ATTRIBUTES, kind, missing.expected, descriptors, derived, blank, computed=missing.computed)
-    dicts = [vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)]
     is_usual = (
         kind.__getattribute__ is object.__getattribute__
         and all(map(inspect.isgetsetdescriptor, dicts))
         and slots == [getattr(slot, "__name__", None) for slot in layout.slots]
     )
     return Codec(take_apart, rebuild, layout if is_usual else None)
+
+
+def _hidden_attributes(obj: object) -> dict[str, object]:
+    """A copy of the real `__dict__` of an object whose class has a property of that name."""
+    state: Any = object.__getstate__(obj)  # a pair of the dict and the slots, if the object has slots
+    return dict((state[0] if isinstance(state, tuple) else state) or {})
 
 
 def _names_in_hash(kind: type) -> list[str]:

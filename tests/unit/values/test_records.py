@@ -336,6 +336,19 @@ def test_a_field_that_a_descriptor_keeps_under_another_name_makes_no_miss(each_e
     assert decode(encode(Stock(12))).count == 9
 
 
+def test_a_property_named_dict_hides_no_field(each_encoder):
+    @register
+    @dataclasses.dataclass
+    class Visit:
+        count: int = 0
+
+        @property
+        def __dict__(self):
+            return {"count": str(self.count)}
+
+    assert decode(encode(Visit(5))).count == 5
+
+
 def test_a_new_field_that_a_validator_computes_makes_a_miss(cache):
     pydantic = pytest.importorskip("pydantic")
 
