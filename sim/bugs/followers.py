@@ -27,7 +27,7 @@ def _nothing(*_: Any, **__: Any) -> int:
 def pending_writes_are_not_merged() -> list[Patch]:
     """N1: the upstream's word replaces a write of the follower that it has not applied yet."""
 
-    def broken(_: Queue, _key: Any, reported: Any, _wall_ms: int) -> Any:
+    def broken(_: Queue, _key: Any, reported: Any, _wall_ms: int, **_options: bool) -> Any:
         return reported
 
     return [Patch(Queue, "over", broken)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache.core.entry import EXPIRES
 from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.tuning import Tuning
 from tests.protocol.following import cluster
@@ -71,6 +72,17 @@ def test_the_latest_of_all_queued_touches_wins(world, order):
         processes[number].attach("a")
     world.run(11_000, 100)
     assert world.everywhere("session") == ["Ada"] * 3
+
+
+def test_a_follower_shows_its_touch_of_a_counter_over_a_sum_that_was_on_its_way(world):
+    process = world.follower("a")
+    assert process.get("n") is None
+    process.incr("n", 10_000)
+    process.send()
+    process.report()
+    touch(process, HOUR_MS, "n")
+    assert process.read()
+    assert process.follower.entry("n", process.now)[EXPIRES] == process.now.wall_ms + HOUR_MS
 
 
 @pytest.mark.parametrize(("is_reset", "left"), [(True, 42), (False, None)])

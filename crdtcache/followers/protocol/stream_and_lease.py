@@ -325,13 +325,13 @@ class Attachment:
         The upstream may have evicted a value, or collected a tombstone, that is still cached here.
         """
         cached = self.follower.table.entries.get(key)
-        if reported[STATE] == COUNT:
+        if is_sum := reported[STATE] == COUNT:
             reported = (*reported[:STATE], LIVE, reported[-1])
         elif cached is not None and reported[STATE] == GHOST and cached[:2] == reported[:2]:
             reported = (*reported[:STATE], *cached[STATE:])
         elif cached is not None and cached[STATE] == DEAD and not reported[ORIGIN] and cached[AS_OF] > reported[AS_OF]:
             reported = cached
-        return self.follower.queue.over(key, reported, reading.wall_ms)
+        return self.follower.queue.over(key, reported, reading.wall_ms, is_sum=is_sum)
 
     def _sync_clock(self, wall_ms: int, clock: int, age_ms: int, reading: Reading) -> Reading:
         """N1: adopt the upstream's time if the local clock differs. Returns the corrected reading."""

@@ -65,8 +65,11 @@ class QueuedWrite:
             return ADD, self.stamp, self.key, entry[VALUE], entry[EXPIRES]
         return TOUCH, self.key, *entry[:2], entry[EXPIRES], self.stamp
 
-    def over(self, known: Entry, wall_ms: int) -> Entry:
-        """The entry of the key once this write is applied to `known` (N1)."""
+    def over(self, known: Entry, wall_ms: int, *, is_sum: bool = False) -> Entry:
+        """The entry of the key once this write is applied to `known` (N1).
+
+        `is_sum` says that `known` is the sum of a counter. A touch applies to any version of that (N5).
+        """
         own = self.entry
         assert own is not None, "a clear has no key"
         if self.code == WRITE:
@@ -74,7 +77,7 @@ class QueuedWrite:
         if not is_visible(known, wall_ms):
             return own if self.code == ADD else known
         if self.code == TOUCH:
-            return (*known[:2], *own[2:AS_OF], *known[AS_OF:]) if known[:2] == own[:2] else known
+            return (*known[:2], *own[2:AS_OF], *known[AS_OF:]) if is_sum or known[:2] == own[:2] else known
         number = number_of(known[VALUE])
         return known if number is None else (*known[:STATE], LIVE, number + (number_of(own[VALUE]) or 0))
 
@@ -158,10 +161,10 @@ class Queue:
         self.of_key.setdefault(write.key, []).append(write)
         self.bytes += write.size
 
-    def over(self, key: Key, reported: Entry, wall_ms: int) -> Entry:
+    def over(self, key: Key, reported: Entry, wall_ms: int, *, is_sum: bool) -> Entry:
         """The upstream's entry `reported`, with the writes on top that the upstream had not applied when it sent it."""
         for write in self.of_key.get(key, ()):
-            reported = write.over(reported, wall_ms)
+            reported = write.over(reported, wall_ms, is_sum=is_sum)
         return reported
 
     def counts(self, key: Key) -> bool:
