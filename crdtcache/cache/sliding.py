@@ -17,7 +17,7 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import MAX_MS
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, Entry
+from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, TOUCH, Entry, is_pinned
 
 _WRITES_PER_TTL: Final = 30
 
@@ -38,17 +38,23 @@ class Sliding:
 
     def is_due(self, key: Any, ttl_ms: int) -> bool:
         """Whether a read of `key` must extend it."""
-        return self._is_due(self._reader.shown(key), ttl_ms, self._state.wall_ms())
+        return self._is_due(key, self._reader.shown(key), ttl_ms, self._state.wall_ms())
 
-    def _is_due(self, entry: Entry | None, ttl_ms: int, now_ms: int) -> bool:
-        """Whether `entry` has less than `ttl_ms` left, and may be extended.
+    def _is_due(self, key: Any, entry: Entry | None, ttl_ms: int, now_ms: int) -> bool:
+        """Whether `entry`, that of `key`, has less than `ttl_ms` left, and may be extended."""
+        return entry is not None and 0 < entry[EXPIRES] < now_ms + ttl_ms and not self._ends_early(key, entry, ttl_ms)
 
-        A loaded result that was deliberately stored for less than the TTL, as with `negative_ttl`, is never extended.
-        """
-        if entry is None or not 0 < entry[EXPIRES] < now_ms + ttl_ms:
+    def _ends_early(self, key: Any, entry: Entry, ttl_ms: int) -> bool:
+        """Whether `entry` is a loaded result that was stored for less than `ttl_ms`, and was not touched since."""
+        state = self._state
+        if entry[AS_OF] == entry[STAMP] or entry[TOUCH] > entry[STAMP]:
             return False
-        is_loaded = entry[AS_OF] < entry[STAMP]
-        return not is_loaded or entry[EXPIRES] - stamp_ms(entry[AS_OF]) >= ttl_ms * (1 - self._forms.ttl_jitter)
+        # A confirmed `add` and the sum of a counter also have an `as_of` before their stamp, but they are no loads.
+        if is_pinned(entry) or state.remote.is_counter(self._forms.as_key(key), state.table):
+            return False
+        # The stamp may be up to `max_drift_ms` ahead of the clock from which the expiry was computed.
+        stored_ms = max(stamp_ms(entry[AS_OF]), stamp_ms(entry[STAMP]) - state.backend.tuning.max_drift_ms)
+        return entry[EXPIRES] - stored_ms < ttl_ms * (1 - self._forms.ttl_jitter)
 
     def is_settled(self, entry: Entry, ttl_ms: int) -> bool:
         """Whether the time left to `entry` is between `ttl_ms` and a 30th more, so that it needs no new expiry."""
@@ -64,7 +70,7 @@ class Sliding:
 
         def extend(reading: Reading) -> bool:
             entry = presence.present(state.backend, own, reading)
-            if shortens or self._is_due(entry, ttl_ms, reading.wall_ms):
+            if shortens or self._is_due(own, entry, ttl_ms, reading.wall_ms):
                 before = self.last_other_write()
                 presence.touch(state.backend, own, min(reading.wall_ms + with_margin(ttl_ms), MAX_MS), reading)
                 self._last = state.backend.written.stamp, before

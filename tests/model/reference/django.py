@@ -48,8 +48,8 @@ class Django:
         return not self._cache._present(key) if timeout == 0 else self._cache.add(key, value, timeout, "region")
 
     def get_or_set(self, key, value, timeout=TIMEOUT):
-        if timeout != 0:
-            self._cache.add(key, value, timeout)
+        if timeout != 0 and self._cache.add(key, value, timeout):
+            self._world.update(self._cache._slot(key), loaded=True)
         return self.get(key, value)
 
     def incr(self, key, delta=1, ignore_key_check=False):

@@ -52,7 +52,7 @@ class Entry(NamedTuple):
     #: A "kept" value was invalidated with `keep_stale`. Only a cached function whose source fails shows it.
     status: Literal["valid", "kept", "invalidated"] = "valid"
     pinned: bool = False
-    loaded: bool = False  # it is the result of a function
+    loaded: bool = False  # it is the result of a function, and was neither touched nor incremented since
     outlived_renewal: bool = False  # one in the background, which stored nothing
     evicted_for: frozenset[str] = frozenset()  # the callers whose node may lack the value
     evicted_by: frozenset[str] = frozenset()  # those that have evicted it themselves, and not fetched it since
@@ -91,6 +91,8 @@ class World:
     # ---- entries ----------------------------------------------------------------------------------------------------
 
     def update(self, slot: Slot, **fields) -> None:
+        if fields.keys() & {"value", "expires"}:
+            fields["loaded"] = False
         self.state.entries[slot] = self.state.entries[slot]._replace(**fields)
 
     def store(self, slot: Slot, value, expires: float, tags=(), **flags: bool) -> None:

@@ -83,6 +83,30 @@ def test_a_loaded_value_slides_unless_it_was_meant_to_end_early(clock):
     assert (users.get("ada"), users.ttl("ada")) == (1, 310)
 
 
+SHORT_WRITES = {
+    "set": lambda space: space.set("k", 2, ttl=10),
+    "one increment": lambda space: space.incr("k", 2, ttl=10),
+    "two increments": lambda space: (space.incr("k", ttl=10), space.incr("k")),
+    "confirmed add": lambda space: space.add("k", 2, ttl=10, confirm="region"),
+    "touch of a loaded result": lambda space: (space.get_or_set("k", 2), space.touch("k", 10)),
+}
+
+
+@pytest.mark.parametrize("write", SHORT_WRITES.values(), ids=SHORT_WRITES)
+def test_a_short_ttl_that_no_load_has_given_is_extended(node, write):
+    space = node.namespace("space", ttl=300, sliding=True)
+    write(space)
+    assert (space.ttl("k"), space.get("k"), space.ttl("k")) == (10, 2, 310)
+
+
+def test_the_time_that_a_load_takes_does_not_make_its_negative_ttl_slide(node, clock):
+    def find_nothing(_key):
+        clock.tick(25)
+
+    users = node.namespace("user", ttl=30, sliding=True, loader=find_nothing, negative_ttl=10)
+    assert (users["nobody"], users.get("nobody"), users.ttl("nobody")) == (None, None, 10)
+
+
 @pytest.mark.parametrize(("options", "cause"), [({}, "needs a ttl="), ({"ttl": 5, "stale_ttl": 5}, "stale_ttl")])
 def test_options_that_cannot_slide(node, options, cause):
     with pytest.raises(ConfigError, match=cause):
