@@ -426,6 +426,8 @@ class Saver:
             continues = self._replica.persistence.track()
             if entries and not (whole and saved is not None and saved.isolated):
                 self._replica.persistence.inherit_members()
+            if any(clear_mark):  # the clear may have left no entry, and then no batch below would restore its mark
+                self._replica.persistence.restore((), self._clock.reading(), clear_mark, stamp)
         in_use = ((key, entries.pop(key, None)) for key in reversed(used))
         for were_used, pairs in ((True, in_use), (False, entries.items())):
             stored = ((key, entry) for key, entry in pairs if entry is not None)

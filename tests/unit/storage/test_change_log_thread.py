@@ -11,11 +11,13 @@ import threading
 
 import pytest
 
+from crdtcache import Node
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
 from crdtcache.storage import change_log_file
 from crdtcache.storage import change_log_thread as saver
+from crdtcache.testing import FakeClock
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
 
@@ -335,3 +337,13 @@ def test_changes_while_the_entries_are_copied_for_a_new_file_are_in_it(tmp_path,
         assert first.values()["key 0"] == "copied before"
         assert dict(second.replica.table.entries) == dict(first.replica.table.entries)
         assert second.continues
+
+
+def test_a_clear_that_has_left_no_entry_outlives_a_restart(tmp_path):
+    settings = {"listen": None, "control": False, "path": tmp_path, "clock": FakeClock()}
+    with Node(**settings) as node:
+        node["price"] = 1
+        node.clear()
+    with Node(**settings, source_lag=30) as node:
+        assert node.get_or_set("price", 1, ttl="1h") == 1
+        assert node.ttl("price") == 30
