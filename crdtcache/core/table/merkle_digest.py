@@ -9,6 +9,10 @@ the buckets.
 
 Decision: sums, not XOR, so that a change that is applied twice shows. Refused: values and tombstones in the checksum.
 Replicas evict and forget them at different times. Members are authenticated, so the hash need not be cryptographic.
+
+Limit: the version is the seed of XXH3, and for keys of a few bytes a difference between two seeds can cancel that
+between two keys. Two maps that differ only in such a pair look equal. A better hash needs a new `_VERSION`, and nodes
+with different versions cannot compare their trees in a rolling upgrade.
 """
 # ruff: noqa: D102 - `Tree` documents the methods
 
