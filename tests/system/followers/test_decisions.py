@@ -10,6 +10,8 @@ from crdtcache import Node
 from crdtcache.node import assembly_of
 from tests.system.followers.support import address_of, eventually, following, led
 
+pytestmark = pytest.mark.usefixtures("patient")
+
 LIMIT, DAY = 200_000, 86_400
 
 
@@ -80,7 +82,6 @@ def test_a_follower_does_not_shorten_a_tag_that_was_extended_meanwhile():
         assert replica.ttl("__tag__:team") > 30 * DAY
 
 
-@pytest.mark.usefixtures("patient")
 def test_a_follower_does_not_take_a_counter_for_a_value_that_was_written_through():
     with led() as (replica, node):
 
