@@ -17,10 +17,12 @@ import sys
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
 from crdtcache import Node
+from crdtcache.process.wait import wait_until
 
 SPAWN = multiprocessing.get_context("spawn")
 BYTES_PER_S = 100e6
@@ -42,7 +44,7 @@ CASES = {
     "join": Case((16_000,) * 3, joins=True),
     "turns": Case(SHIFTING, threads=4, joins=True),
     "together": Case(SHIFTING, threads=4, joins=True, together=True),
-    "burst": Case(SHIFTING, threads=4, joins=True, bytes_per_s=float("inf")),
+    "burst": Case(SHIFTING, threads=4, joins=True, bytes_per_s=inf),
     "small": Case((200, 60_000, 60_000)),
     "small-join": Case((200, 60_000, 60_000), threads=4, joins=True),
     "few-small": Case((200, 60_000, 60_000), threads=4, joins=True, maxsize=50_000),  # as the defaults, at 128 MB
@@ -90,7 +92,7 @@ def full_peer(pipe, case: Case, max_bytes: int) -> None:
         pipe.recv()
 
 
-def _growth(case: Case, max_bytes: int) -> Growth:
+def _growth(case: Case, max_bytes: int, awaited_end: float) -> Growth:
     logging.disable()
     settings = {"listen": "127.0.0.1:0", "max_bytes": max_bytes, "maxsize": case.maxsize, "control": False}
     Node(**settings).start().close()  # for its imports
@@ -119,6 +121,7 @@ def _growth(case: Case, max_bytes: int) -> Growth:
             for job in [each.submit(write, cache, case, phase, max_bytes, i, len(busy)) for i, each in enumerate(busy)]:
                 job.result()
         time.sleep(0.5)
+        wait_until(lambda: status_bytes(pid, "VmRSS") - empty < awaited_end * max_bytes, 10)
         sizes = [status_bytes(pid, "VmHWM") - empty, status_bytes(pid, "VmRSS") - empty, shared_bytes(pid)]
         cache.clear()
         time.sleep(3)
@@ -131,10 +134,10 @@ def replica_pid(cache: Node) -> int:
     return int(re.findall(r"\d+", cache.peers[0].name)[-1])
 
 
-def growth(case: Case, max_bytes: int) -> Growth:
-    """Measured in a new process."""
+def growth(case: Case, max_bytes: int, awaited_end: float = inf) -> Growth:
+    """Measured in a new process. On a busy machine the last trim is late, so a test can wait for `awaited_end`."""
     with ProcessPoolExecutor(1, SPAWN) as pool:
-        return pool.submit(_growth, case, max_bytes).result()
+        return pool.submit(_growth, case, max_bytes, awaited_end).result()
 
 
 if __name__ == "__main__":

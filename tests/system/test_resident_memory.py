@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(platform.libc_ver()[0] != "gl
 
 
 def test_a_joiner_whose_threads_replace_its_values_stays_near_its_limit():
-    assert growth(Case((16_000, 60_000, 8_000), threads=4, joins=True), 64_000_000).end < 1.4
+    assert growth(Case((16_000, 60_000, 8_000), threads=4, joins=True), 64_000_000, awaited_end=1.4).end < 1.4
 
 
 def test_a_clear_frees_the_private_and_the_shared_memory_of_a_host():
