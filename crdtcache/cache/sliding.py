@@ -38,7 +38,8 @@ class Sliding:
 
     def is_due(self, key: Any, ttl_ms: int) -> bool:
         """Whether a read of `key` must extend it."""
-        return self._is_due(key, self._reader.shown(key), ttl_ms, self._state.wall_ms())
+        entry = self._reader.shown(key) or self._reader.visible(key)  # `setdefault` also finds an evicted entry
+        return self._is_due(key, entry, ttl_ms, self._state.wall_ms())
 
     def _is_due(self, key: Any, entry: Entry | None, ttl_ms: int, now_ms: int) -> bool:
         """Whether `entry`, that of `key`, has less than `ttl_ms` left, and may be extended."""

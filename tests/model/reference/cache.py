@@ -193,7 +193,7 @@ class Cache:
 
     def setdefault(self, key, value, ttl=DEFAULT):
         if self._present(key):
-            return self.get(key, value)
+            return self._read(key, self.peek(key, value))
         if self._options.regional:  # it counts as a load
             exact = {} if ttl is DEFAULT else {"ttl": ttl, "stale_ttl": 0, "negative_ttl": None}
             return self._load(key, lambda: value, self._options._replace(tags=(), **exact))

@@ -99,6 +99,15 @@ def test_a_short_ttl_that_no_load_has_given_is_extended(node, write):
     assert (space.ttl("k"), space.get("k"), space.ttl("k")) == (10, 2, 310)
 
 
+def test_setdefault_extends_an_entry_whose_value_was_evicted(tmp_path, clock):
+    with Node(listen=None, control=False, path=tmp_path, clock=clock) as node:
+        space = node.namespace("space", ttl=300, sliding=True)
+        space.set("k", "Ada", ttl=10)
+        space.evict("k")
+        space.setdefault("k", "other")
+        assert (space.ttl("k"), space.fetch("k")) == (310, "Ada")
+
+
 def test_the_time_that_a_load_takes_does_not_make_its_negative_ttl_slide(node, clock):
     def find_nothing(_key):
         clock.tick(25)
