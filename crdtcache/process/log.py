@@ -89,6 +89,10 @@ def span(what: str, function: str = "", *, nested: bool = False) -> AbstractCont
         return _NO_SPAN
     if not what or (nested and not trace.get_current_span().is_recording()):
         return _NO_SPAN
+    # A library such as redis-py imports OpenTelemetry in programs that never set it up. Its spans record nothing then,
+    # but one would still double the time of a miss.
+    if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
+        return _NO_SPAN
     found: AbstractContextManager[Any] = trace.get_tracer("crdtcache").start_as_current_span(
         f"crdtcache {what} {function}".rstrip(),
         attributes={"crdtcache.function": function} if function else None,

@@ -118,3 +118,13 @@ def test_it_may_be_imported_just_now_by_another_thread(monkeypatch):
     half.__spec__ = SimpleNamespace(_initializing=True)
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", half)
     assert Node(listen=None).get_or_set("a", 1) == 1
+
+
+def test_no_span_is_begun_until_a_provider_is_set(spans, monkeypatch):
+    node = Node()
+    with monkeypatch.context() as before:
+        before.setattr(trace, "get_tracer_provider", trace.ProxyTracerProvider)
+        before.delattr(trace, "get_tracer")
+        assert node.get_or_set("first", 1) == 1
+    assert node.get_or_set("second", 2) == 2
+    assert len(spans()) == 1
