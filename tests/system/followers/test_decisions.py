@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.core.operations import Operations
 from crdtcache.node import assembly_of
 from tests.system.followers.support import address_of, eventually, following, led
 
@@ -93,3 +95,19 @@ def test_a_follower_does_not_take_a_counter_for_a_value_that_was_written_through
         replica.incr("visits")
         replica.incr("visits")
         assert (load("other"), load("visits")) == ("loaded", 2)
+
+
+def test_an_own_increment_that_the_upstream_stamps_later_is_no_change_during_a_load(monkeypatch):
+    add = Operations.add
+
+    def add_later(operations, key, delta, expires_at, reading, **options):
+        time.sleep(0.05)
+        return add(operations, key, delta, expires_at, reading._replace(wall_ms=reading.wall_ms + 50), **options)
+
+    monkeypatch.setattr(Operations, "add", add_later)
+    with led() as (replica, follower):
+        load = follower.cached(key="visits")(lambda: follower.wait_replicated(timeout=30) and 100)
+        follower.incr("visits")
+        assert load.refresh() == 100
+        assert follower.wait_replicated(timeout=30)
+        assert [follower["visits"], replica["visits"]] == [100, 100]
