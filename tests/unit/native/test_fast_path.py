@@ -20,11 +20,12 @@ import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import fast_path
+from crdtcache.cache.state import State
 from crdtcache.cache.writing import Writer
 from crdtcache.node import assembly_of
 from crdtcache.process.fork_hooks import same_process
 from tests.unit.native import needs_extension
-from tests.waiting import eventually
+from tests.waiting import LIMIT_S, eventually
 
 pytestmark = needs_extension
 
@@ -398,3 +399,31 @@ def test_a_run_of_writes_outlasts_a_short_permit_and_single_writes_give_up(monke
     assert python_writes(100) == 32
     assert python_writes(1, 100, 1, 100) == 0
     assert python_writes(*[1] * 30) == 25
+
+
+def test_len_keeps_maxsize_while_another_thread_is_between_its_write_and_its_eviction(monkeypatch):
+    make_room, keep_house = fast_path.Shortcuts._make_room, State.keep_house
+    has_written, has_counted = threading.Event(), threading.Event()
+
+    def make_room_late(self):
+        has_written.set()
+        has_counted.wait(LIMIT_S)
+        make_room(self)
+
+    def keep_house_and_let_the_other_write(self):
+        keep_house(self)
+        writer.start()
+        assert has_written.wait(LIMIT_S)
+
+    monkeypatch.setattr(fast_path.Shortcuts, "_make_room", make_room_late)
+    node, evicted = Node(maxsize=2), []
+    node.update(a="x", b="x")
+    writer = threading.Thread(target=node.set, args=["c", "x"])
+    with node.on("evicted", call=lambda event: evicted.append(event.key)):  # so the C code leaves eviction to Python
+        with monkeypatch.context() as patch:
+            patch.setattr(State, "keep_house", keep_house_and_let_the_other_write)
+            count = len(node)
+        has_counted.set()
+        writer.join()
+        eventually(lambda: evicted)
+    assert (count, evicted, sorted(node)) == (2, ["a"], ["b", "c"])
