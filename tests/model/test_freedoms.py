@@ -9,11 +9,15 @@ from functools import partial
 
 import pytest
 
+from crdtcache import MISSING
 from crdtcache.cache.listing import Listing
+from crdtcache.cache.loader_api import Loads
 from crdtcache.cache.reading import Items, Reader
 from crdtcache.cache.writing import Writer
 from crdtcache.core.clock import COUNTER_BITS
+from tests.model.application import Application, Design, Source
 from tests.model.reference.cache import Cache
+from tests.model.reference.functions import Node
 from tests.model.reference.world import Freedom, World
 from tests.model.set_ups import SetUp
 from tests.model.timeouts import stretch_timeouts
@@ -128,3 +132,42 @@ def test_the_model_finds_bugs_in_the_listing_of_a_real_follower(plant, step, mon
         set_up.start()
         plant(monkeypatch)
         assert first_difference(set_up) == step
+
+
+# ---- a bug that is planted in the product, where `DISTRUST_RECENT` applies to an inner function ----
+
+
+def keep_the_former_result_if_a_refresh_stores_nothing(monkeypatch):
+    monkeypatch.setattr(Loads, "version_of", lambda self, key: None)
+
+
+def refreshed_page(first, second, turn_to):
+    """Refresh a page whose item adds a tag that the other node has just written. Returns what is cached then."""
+    design = Design("item", "page", {}, ["red"], has_loader=False, is_sliding=False)
+    for node, answer in (second, "old"), (first, "new"):
+        turn_to(node)
+        application = Application(node, design)
+        application.source = Source(answer)
+        if node is second:
+            node.invalidate_tags(["red"])
+        application.item.invalidate("key")
+        assert application.page.refresh("key") == [answer]
+    return application.page.peek("key")
+
+
+@pytest.mark.parametrize(
+    ("plant", "cached", "is_allowed"),
+    [(no_bug, MISSING, True), (keep_the_former_result_if_a_refresh_stores_nothing, ["old"], False)],
+)
+def test_a_refresh_that_distrusts_an_inner_result_leaves_no_former_one(
+    plant, cached, is_allowed, monkeypatch, tmp_path
+):
+    stretch_timeouts(monkeypatch.setattr)
+    with closing(SetUp("replicas", tmp_path, clock=None)) as set_up:
+        set_up.start()
+        plant(monkeypatch)
+        assert refreshed_page(*set_up.clients, set_up.turn_to) == cached
+    world = World(0.0, ["item:key", "page:key"], ["red"])
+    models = [Node(world, name, "eu") for name in ("first", "second")]
+    outcomes = world.outcomes(world.state, lambda: refreshed_page(*models, lambda node: None))
+    assert any(result == cached for result, _ in outcomes) == is_allowed

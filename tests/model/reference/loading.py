@@ -126,17 +126,17 @@ class Loader:
             world.runs.pop()
         tags, changed = {*self._options.tags, *run.inherited, *run.added}, set(world.changes[began:])
         is_distrusted = self._distrusts(map(Tag, run.added))
-        is_outdated = run.is_outdated or bool(changed & {*map(Tag, tags)}) or is_distrusted
+        is_outdated = run.is_outdated or bool(changed & {*map(Tag, tags)})
         if 0 < run.trusted_until < inf:
             tags.add(PROVISIONAL)
         for key, value in results.items():
             slot = self._space._slot(key)
             subjects = {slot.key, *map(Tag, tags)}
-            trusted_until = min(run.trusted_until, self._end_of_lag(subjects))
+            trusted_until = 0 if is_distrusted else min(run.trusted_until, self._end_of_lag(subjects))
             self._pass_on(tags, trusted_until, is_outdated=is_outdated)
             if slot.key in changed or self._is_private(slot, subjects):
                 continue
-            if is_distrusted or not (self.accepts(value) and trusted_until):
+            if not (self.accepts(value) and trusted_until):
                 if replaces and (self._space._present(key) or self._space._lingers(key)):
                     world.remove(slot)
             elif not is_outdated:
