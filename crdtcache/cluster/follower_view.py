@@ -7,9 +7,7 @@ from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
 from crdtcache.cache.listing import Listing
-from crdtcache.cluster.confirmed_add import add_here
 from crdtcache.cluster.repair_on_request import RepairReport
-from crdtcache.cluster.replica_view import Changer
 from crdtcache.cluster.view import Cluster, Readiness, Trace
 from crdtcache.cluster.wait_ready import BOOTSTRAP_S
 from crdtcache.cluster.wait_replicated import Reach, Replicated, check_reach, report_losses
@@ -39,13 +37,13 @@ class FollowerView:
     there.
     """
 
-    def __init__(self, connection: Connection, run: Run, change: Changer) -> None:
+    def __init__(self, connection: Connection, run: Run) -> None:
         self.successor: Cluster | None = None
         self.was_ready = False
         #: Whether the upstream is the replica process of this host.
         self.follows_process = False
         self.connection, self.lock, self.clock = connection, connection.lock, connection.clock
-        self._run, self._change = run, change
+        self._run = run
         self._unsure_s: float | None = None  # since when this follower has had no ready upstream that answers
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
@@ -234,7 +232,7 @@ class FollowerView:
         version = version if version is not None and version.origin != follower.logged.origin else None
         reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
-        def result(reply: Any, _sent: bool) -> Replicated:
+        def result(reply: Any) -> Replicated:
             upstream = [peer.name for peer in self.connection.attachment.peers[:1]]
             if reply is not None:
                 ok, acked, missing, _, why = reply[:5]
@@ -262,15 +260,13 @@ class FollowerView:
         logged = self.connection.follower.logged
         if version.origin == logged.origin and version.stamp <= logged.stamp:
             return Done(True)
-        return _Asking(
-            self, "seen", version, seconds, lambda reply, _: bool(reply), lambda to: to.seen(version, seconds)
-        )
+        return _Asking(self, "seen", version, seconds, bool, lambda to: to.seen(version, seconds))
 
     def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
         """Let the upstream run a repair."""
         began = now()
 
-        def result(reply: Any, _sent: bool) -> RepairReport:
+        def result(reply: Any) -> RepairReport:
             return RepairReport(*reply[:5]) if reply is not None else RepairReport(False, 0, 0, 0, now() - began)
 
         return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
@@ -279,29 +275,20 @@ class FollowerView:
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
     ) -> Wait[bool]:
         """Ask the upstream to run a confirmed `add` for this follower. If no reply comes, the result is False."""
-        follower = self.connection.follower
-
-        def result(reply: Any, sent: bool) -> bool:
-            if reply is not None or sent or self._run.driver is not None:
-                return bool(reply)
-            return self._change(
-                lambda at: add_here(follower, key, value, expires_at, at, counter=counter, pin=pin), False
-            )
 
         def again(cluster: Cluster) -> Wait[bool]:
             return cluster.elect(key, value, expires_at, seconds, counter=counter, pin=pin)
 
         arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
-        return _Asking(self, "elect", arguments, seconds, result, again, skips=True, once=True)
+        return _Asking(self, "elect", arguments, seconds, bool, again, skips=True, once=True)
 
 
 class _Asking(Generic[T]):
     """A wait that a follower asks its upstream to carry out, by the remote call `name`.
 
-    `result` computes the outcome from the reply (or None) and from whether the call was sent. If this process becomes a
-    replica meanwhile, `again` begins the same wait on that replica. With `skips`, the wait ends at once while the
-    upstream is stalled. `once` marks a call with side effects, which is reverted if its reply is too late
-    (`Calls.end`).
+    `result` computes the outcome from the reply, or from None. If this process becomes a replica meanwhile, `again`
+    begins the same wait on that replica. With `skips`, the wait ends at once while the upstream is stalled. `once`
+    marks a call with side effects, which is reverted if its reply is too late (`Calls.end`).
     """
 
     def __init__(
@@ -310,7 +297,7 @@ class _Asking(Generic[T]):
         name: str,
         arguments: Sequence[object],
         seconds: float,
-        result: Callable[[Any, bool], T],
+        result: Callable[[Any], T],
         again: Callable[[Cluster], Wait[T]],
         *,
         skips: bool = False,
@@ -360,7 +347,7 @@ class _Asking(Generic[T]):
                 self._connection.follower.calls.abandon(call)
         if call.error:
             raise ConfigError(call.error)
-        return self._result(result, call.sent)
+        return self._result(result)
 
     def cancel(self) -> None:
         if self._next is not None:

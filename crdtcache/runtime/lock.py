@@ -52,7 +52,7 @@ class LockEntry:
             yield (attempt := _Attempt(self._waiting, self.key, token, ttl, self._wait_s))
             if attempt.has_won or self._loads.is_disabled:
                 return True
-            if now() + pause_s > end_s:
+            if now() + pause_s > end_s or self._waiting.is_closed_follower():
                 return False
             yield _Pause(self._loads.waiters, lambda: False, pause_s)
 
@@ -123,7 +123,7 @@ class Lock:
         if not (yield from self._entry.acquire(token, self._ttl, _PAUSE_S, self._timeout_s)):
             raise LockError(
                 f"the lock {self._entry.key!r} was not acquired within timeout={self._timeout_s:g} s: it is held "
-                "elsewhere, or this node is not ready"
+                "elsewhere, or this node is not ready, or is closed"
             )
         self._tokens.append(token)
 

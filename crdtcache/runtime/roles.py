@@ -220,7 +220,7 @@ class Roles:
         follower.inherit(writes)
         identity = identity_of(self.settings, state.clock.reading())
         self.connection = connection = Connection(follower, identity, state.lock, state.clock, arrived)
-        self.cluster = view = FollowerView(connection, components.run, state.change)
+        self.cluster = view = FollowerView(connection, components.run)
         self.replica, self._replica_view = None, None
         self._adopt(follower, connection, None, None)
 

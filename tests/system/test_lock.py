@@ -108,3 +108,21 @@ def test_a_plain_with_is_refused_in_an_event_loop():
 
     with pytest.raises(WouldBlock, match="async with"):
         asyncio.run(main())
+
+
+def test_a_closed_follower_grants_no_held_lock_and_no_used_code(nodes):
+    with Node([nodes[0].status()["address"]], follow=True) as follower:
+        assert follower.wait_ready(LIMIT_S)
+        assert follower.add("used code", True, "1h", confirm="region", timeout=LIMIT_S)
+    assert not follower.add("used code", True, "1h", confirm="region")
+    with nodes[0].lock("held"), pytest.raises(LockError, match="closed"), follower.lock("held"):
+        pass
+
+
+def test_a_follower_that_was_never_started_decides_alone(nodes, caplog):
+    follower = Node([nodes[0].status()["address"]], follow=True)
+    assert [follower.add("own code", True, "1h", confirm="region") for _ in range(2)] == [True, False]
+    with follower.lock("own"), pytest.raises(LockError), follower.lock("own", timeout=0):
+        pass
+    assert "own" not in follower
+    assert "a bug" not in caplog.text
