@@ -34,7 +34,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from crdtcache.assembly import Assembly
 from crdtcache.cache import fast_path
@@ -75,7 +75,7 @@ from crdtcache.loading.deferred import Deferred
 from crdtcache.loading.failure_backoff import Errors, checked_errors
 from crdtcache.loading.function_names import Names
 from crdtcache.loading.loader import Loader
-from crdtcache.loading.namespace import Namespace, RegionalNamespace
+from crdtcache.loading.namespace import K, Namespace, RegionalNamespace, V
 from crdtcache.loading.read_extension import ReadExtension
 from crdtcache.loading.readers import Readers
 from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
@@ -93,17 +93,6 @@ from crdtcache.runtime.node_status import status_of
 from crdtcache.tuning import Tuning
 from crdtcache.values.custom_codec import Codec
 from crdtcache.values.format import PLAIN
-
-# For type checkers, K and V default to Any, so that `Node()` needs no annotation. At run time they are plain type
-# variables, because `typing.TypeVar` accepts a default only from Python 3.13 on.
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar as DefaultTypeVar
-
-    K = DefaultTypeVar("K", bound=Hashable, default=Any)
-    V = DefaultTypeVar("V", default=Any)
-else:
-    K = TypeVar("K")
-    V = TypeVar("V")
 
 __all__ = ["MISSING", "Node", "assembly_of"]
 

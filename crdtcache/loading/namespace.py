@@ -29,7 +29,7 @@ from collections.abc import (
 )
 from datetime import datetime
 from itertools import islice
-from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
 from crdtcache.cache.arguments import several
 from crdtcache.cache.backend import KeyLock
@@ -51,8 +51,16 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
 from crdtcache.values.subclasses import plain_key
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
+# For type checkers, K and V default to Any, so that `Node` and `Namespace` need no type arguments. At run time they are
+# plain type variables, because `typing.TypeVar` accepts a default only from Python 3.13 on.
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar as DefaultTypeVar
+
+    K = DefaultTypeVar("K", bound=Hashable, default=Any)
+    V = DefaultTypeVar("V", default=Any)
+else:
+    K = TypeVar("K")
+    V = TypeVar("V")
 
 #: The limit on a namespace's name, in bytes. A shortened key keeps only this much, and peers refuse to clear a longer
 #: name.
