@@ -261,3 +261,13 @@ assert_type(cache.cache_info(), CacheInfo)
 assert_type(cache.lock("a"), Lock)
 cache.namespace("n").set("a", 1, if_absnt=True)  # type: ignore[call-arg]
 crdtcache.Nod()  # type: ignore[attr-defined]
+
+shared_options: dict[str, Any] = {"ttl": "1m", "stale_ttl": "1h"}
+
+
+@cache.cached(**shared_options)
+def motto() -> str:
+    return "tea first"
+
+
+assert_type(motto(), str)
