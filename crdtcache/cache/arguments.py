@@ -194,7 +194,9 @@ class ArgumentConverter:
                 raise ConfigError("give ttl= or expires_at=, not both")
             expires = moment_ms(expires_at, "expires_at")
             if expires <= now_ms:
-                raise ConfigError(f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key)")
+                raise ConfigError(
+                    f"expires_at={expires_at!r}: {now_ms - expires} ms ago; use delete(key), or ttl= for a duration"
+                )
             return expires
         if ttl is None:
             return 0

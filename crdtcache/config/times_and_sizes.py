@@ -189,7 +189,10 @@ def moment_ms(moment: object, name: str) -> int:
         if moment.tzinfo is None:
             raise ConfigError(f"{name}={moment!r}: has no time zone; use datetime.now(timezone.utc) + ...")
         return milliseconds(moment.timestamp(), name)
-    return milliseconds(moment, name)
+    try:
+        return milliseconds(moment, name)
+    except (ConfigError, ArgumentTypeError) as error:  # their messages describe a duration
+        raise type(error)(f"{name}={moment!r}: a datetime with a time zone is needed, or Unix seconds") from None
 
 
 def moment(ms: int) -> datetime:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from datetime import date
 
 import pytest
 
@@ -46,3 +47,17 @@ def test_a_mistake_has_one_error_and_writes_nothing(mistake):
 def test_the_result_of_a_set_that_wrote_nothing_is_no_mistake_in_wait_seen():
     cache = Node(listen=None)
     assert cache.wait_seen(cache.set("a", 1, if_present=True), timeout=0)
+
+
+@pytest.mark.parametrize(
+    ("given", "kind", "advice"),
+    [
+        ("2030-01-01", ValueError, "a datetime with a time zone"),
+        (date(2030, 1, 1), TypeError, "a datetime with a time zone"),
+        ("1h", ValueError, "ttl= for a duration"),
+    ],
+)
+def test_a_wrong_expires_at_is_told_what_it_takes(given, kind, advice):
+    with pytest.raises(kind, match=advice) as raised:
+        Node().set("key", 1, expires_at=given)
+    assert isinstance(raised.value, CrdtCacheError)
