@@ -17,14 +17,12 @@ from contextlib import suppress
 from math import inf
 from queue import Empty, SimpleQueue
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.errors import WouldBlock
 from crdtcache.process.conditions import Condition
 from crdtcache.process.exit_hooks import at_exit, not_at_exit
 from crdtcache.process.wait import Waiters
 
-_IDLE_S = 1.0
-#: A handler that runs for longer than this is reported in `status()`.
-_SLOW_S = 1.0
 #: How long `status()` reports dropped events after the last drop.
 _SHOWN_S = 60.0
 #: The longest time that an exiting process waits for its queued events to be handled.
@@ -137,7 +135,7 @@ class HandlerThread:
         while self._thread is threading.current_thread():
             try:
                 try:
-                    call = calls.get(timeout=_IDLE_S)
+                    call = calls.get(timeout=TIMEOUTS.handler_idle_s)
                 except Empty:
                     call = None
                 if call is not None:
@@ -171,7 +169,7 @@ class HandlerThread:
         finally:
             self._running = None
             took_s = time.monotonic() - began
-            if took_s > _SLOW_S:
+            if took_s > TIMEOUTS.slow_handler_s:
                 log.warning("the event handler %r took %.1f s; other handlers waited", name, took_s)
         return True
 
@@ -203,7 +201,7 @@ class HandlerThread:
         if time.monotonic() - last_s < _SHOWN_S:
             text = f"the event handler {name} is too slow: {count} events were dropped so far"
             lines.append(Condition("slow-handler", name, text))
-        if running is not None and time.monotonic() - running[1] > _SLOW_S:
+        if running is not None and time.monotonic() - running[1] > TIMEOUTS.slow_handler_s:
             waiting, since_s = self._calls.qsize(), time.monotonic() - running[1]
             text = f"the event handler {running[0]!r} has run for {since_s:.0f} s; {waiting} events wait for it"
             lines.append(Condition("slow-handler", repr(running[0]), text))

@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final, NamedTuple, TypeAlias
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.errors import ConfigError
 
 Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
 
-_FIRST_MS: Final = 1_000
-_LONGEST_MS: Final = 30_000
 _KEYS_OF_OUTAGE: Final = 3  # so many different keys that fail in a row mean that the source is down
 _MOST_KEYS: Final = 10_000
 _MOST_CAUSES: Final = 10
@@ -33,7 +32,7 @@ class _Pause(NamedTuple):
         # do not double its length.
         if self.lasts(now_ms):
             return _Pause(now_ms + self.length_ms, self.length_ms)
-        length = min(2 * self.length_ms, _LONGEST_MS) or _FIRST_MS
+        length = min(2 * self.length_ms, TIMEOUTS.longest_backoff_ms) or TIMEOUTS.first_backoff_ms
         return _Pause(now_ms + length, length)
 
 
@@ -67,7 +66,7 @@ class Outages:
             return True
         if self._all.lasts(now_ms) or self._trial.lasts(now_ms):
             return False
-        self._trial, self._trial_key = _Pause(now_ms + _LONGEST_MS, _LONGEST_MS), key
+        self._trial, self._trial_key = _Pause(now_ms + TIMEOUTS.longest_backoff_ms, TIMEOUTS.longest_backoff_ms), key
         return True
 
     def tried(self, key: Hashable) -> None:

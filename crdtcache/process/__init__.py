@@ -1,1 +1,1 @@
-"""The cache and its process: event loops, forks, reloaded code, finalizers and clocks."""
+"""The cache and its process: event loops, forks, reloaded code, finalizers, clocks and timeouts."""

@@ -28,10 +28,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.platforms import now
 
 _LAST_S: Final = 1.0
-_EXIT_S: Final = 10.0  # the longest that `os._exit` waits for nodes to close, which usually takes some ms
 # The cleanup calls, each with the pid that registered it. They run in reverse order.
 _calls: Final[dict[Callable[[], object], int]] = {}
 _locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # the locks that the cleanup calls take
@@ -114,7 +114,7 @@ def _hook_into_os() -> None:
         try:
             operator.index(status)  # an invalid status makes `os._exit` raise, so leave the nodes open
             if _can_make_calls():
-                _make_calls_within(_EXIT_S)
+                _make_calls_within(TIMEOUTS.exit_s)
         finally:
             exit_now(status)
 

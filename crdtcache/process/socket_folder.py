@@ -14,10 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.platforms import unix_user
 
-RECHECK_S: Final = 3.0
-"""The interval between checks that the files of a running node are still in the folder."""
 
 
 def directory() -> Path:
@@ -60,7 +59,7 @@ def remove_if_left(path: Path, *, refused: bool) -> None:
     created socket is removed only if its process no longer exists.
     """
     with suppress(FileNotFoundError):
-        old = refused and time.time() - path.stat().st_mtime > RECHECK_S
+        old = refused and time.time() - path.stat().st_mtime > TIMEOUTS.socket_check_s
         if (old or not _exists(path.name.partition("-")[0])) and is_stale(path):
             path.unlink()
 

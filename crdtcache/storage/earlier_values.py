@@ -12,12 +12,11 @@ import contextlib
 import sqlite3
 import threading
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.core.entry import Entry, Key
 from crdtcache.storage.overflow_file import ValueFile, has_values, remove_values
 from crdtcache.storage.overflow_thread import Overflow
 
-_ROUND_S = 0.5
-_PASS_S = 1_800.0  # a check of all values on disk for outdated ones is spread over this time
 
 
 class EarlierValues(Overflow):
@@ -55,11 +54,11 @@ class EarlierValues(Overflow):
         begun.set()
         self._conditions.end("disk evicted", f"evicted values are read from {self._folder} again")
         while file.count() and not closing.is_set():
-            self._wake.wait(_ROUND_S)
+            self._wake.wait(TIMEOUTS.earlier_round_s)
             self._wake.clear()
             self._give_way(file)
             if loaded.is_set():
-                file.sweep(self._current, round(_PASS_S / _ROUND_S))
+                file.sweep(self._current, round(TIMEOUTS.earlier_pass_s / TIMEOUTS.earlier_round_s))
         self._is_empty = not file.count()
         closing.set()
 

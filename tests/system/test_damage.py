@@ -10,6 +10,7 @@ import threading
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.storage import change_log_thread as saver
 from crdtcache.storage import overflow_thread
@@ -25,10 +26,10 @@ _SCHEMA = range(4_096 - 90, 4_096, 6)  # the text that defines the table
 
 @pytest.fixture(autouse=True)
 def _quick_retries(monkeypatch):
-    monkeypatch.setattr(saver, "_SAVE_S", 0.01)
-    monkeypatch.setattr(overflow_thread, "_SAVE_S", 0.01)
-    for module in saver, overflow_thread:  # damage is repaired at once, not by the retry for a failing disk
-        monkeypatch.setattr(module, "_RETRY_S", 600)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.01)
+    monkeypatch.setattr(TIMEOUTS, "values_save_s", 0.01)
+    for retry in "log_retry_s", "values_retry_s":  # damage is repaired at once, not by the retry for a failing disk
+        monkeypatch.setattr(TIMEOUTS, retry, 600)
 
 
 def node(folder, **settings):
@@ -75,7 +76,7 @@ def test_a_damaged_file_of_evicted_values_is_replaced(tmp_path, place):
 
 def test_a_disk_that_hangs_is_a_condition_until_it_answers(tmp_path, monkeypatch):
     answers, save = threading.Event(), Database.save
-    monkeypatch.setattr(saver, "_HUNG_S", 0.3)
+    monkeypatch.setattr(TIMEOUTS, "hung_disk_s", 0.3)
     monkeypatch.setattr(Database, "save", lambda *given, **named: answers.wait(60) and save(*given, **named))
     with node(tmp_path) as cache:
         cache["a"] = 1

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import CrdtCacheError
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.both import Both
@@ -15,8 +16,6 @@ from crdtcache.contrib.bridge.sides import Record
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000
 _WAIT_S: Final = 30.0
-#: The time allowed between a bridge's change of Redis and the arrival of its change of crdtcache here.
-_BETWEEN_S: Final = 1.0
 
 
 class CopyFailed(CrdtCacheError):
@@ -78,7 +77,7 @@ def copy_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
         outcomes: Counter[str] = Counter()
         created: dict[str, Record] = {}
         before = both.redis.records(some)
-        time.sleep(_BETWEEN_S)
+        time.sleep(TIMEOUTS.bridge_lag_s)
         for name, old in zip(some, before, strict=True):
             if old.data and both.redis.value(old) is MISSING:
                 outcomes["unreadable"] += 1
@@ -91,7 +90,7 @@ def copy_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
             outcomes["copied" if new.data else "deleted"] += 1
             if not old.data:
                 created[name] = new
-        time.sleep(_BETWEEN_S if created else 0)
+        time.sleep(TIMEOUTS.bridge_lag_s if created else 0)
         for name, record in created.items():
             if not both.ours.has(name):
                 both.redis.replace(name, record, Record())

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.report import Report
@@ -42,7 +43,7 @@ class Site(ExitStack):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(listen_and_dial, "_ENDING_S", 4.0)  # a pause would end the probe of a sibling's port
+    monkeypatch.setattr(TIMEOUTS, "port_release_s", 4.0)  # a pause would end the probe of a sibling's port
     with Site() as made:
         yield made
 

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node, Tuning
 from crdtcache.process import wait
 from crdtcache.testing import LocalCluster
@@ -80,7 +81,7 @@ async def test_all_of_twenty_four_confirm_a_write() -> None:
 
 
 def test_the_ack_wakes_the_writer(monkeypatch):
-    monkeypatch.setattr(wait, "_WOKEN_S", LONG_S)  # only a frame ends a pause in time
+    monkeypatch.setattr(TIMEOUTS, "woken_poll_s", LONG_S)  # only a frame ends a pause in time
     with LocalCluster(2) as (writer, peer):
         began = wait.now()
         for number in range(10):

@@ -17,6 +17,7 @@ from flask import Flask
 from flask_caching import Cache
 from redis import RedisError
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, Node
 from crdtcache.contrib.bridge import copying
 from crdtcache.contrib.bridge.__main__ import copy, report
@@ -56,7 +57,7 @@ def bridge(server, cluster, monkeypatch):
     """Makes the bridge of one of two processes."""
     holder = UserSettingsHolder(global_settings)
     holder.SECRET_KEY = "tests only"
-    monkeypatch.setattr(copying, "_BETWEEN_S", 0)
+    monkeypatch.setattr(TIMEOUTS, "bridge_lag_s", 0)
     server.client.flushall()
 
     def make(read="redis", node=cluster[0], backend=DJANGOS, url=server.url, options=(), **shared):

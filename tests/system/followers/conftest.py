@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import assembly
 from crdtcache.followers import connection
 from tests.system.followers.support import eventually, replicas_in
@@ -24,5 +25,5 @@ def host() -> Iterator[Path]:
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, an answer may take more than a second. That would be a miss, or an election passed over."""
-    monkeypatch.setattr(connection, "_THREAD_NS", 8 * 10**9)
-    monkeypatch.setattr(assembly, "_ELECTION_S", 8.0)
+    monkeypatch.setattr(TIMEOUTS, "upstream_ns", 8 * 10**9)
+    monkeypatch.setattr(TIMEOUTS, "election_s", 8.0)

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.followers import connection
 from tests.ports import free_port
@@ -112,7 +113,7 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
 
 @pytest.mark.parametrize("call", [lambda node: node.set("k", 1, 60, pin=True), lambda node: node.on("set", call=id)])
 def test_only_a_scan_waits_long_for_a_silent_replica(host, monkeypatch, call):
-    monkeypatch.setattr(connection, "_LIST_NS", 2 * int(LIMIT_S) * 10**9)
+    monkeypatch.setattr(TIMEOUTS, "upstream_scan_ns", 2 * int(LIMIT_S) * 10**9)
     with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as follower:
         replica.freeze()
         with ThreadPoolExecutor(1) as pool:

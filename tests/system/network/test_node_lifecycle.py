@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 import trio
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
@@ -918,7 +919,7 @@ def test_a_network_that_fails_is_started_again_and_the_block_never_notices(threa
 
 
 def test_a_block_that_is_closed_while_its_network_waits_for_the_next_start_stays_closed(monkeypatch):
-    monkeypatch.setattr("crdtcache.runtime.lifecycle._FIRST_PAUSE_S", 0.1)
+    monkeypatch.setattr(TIMEOUTS, "first_restart_s", 0.1)
 
     async def main():
         async with make() as node:

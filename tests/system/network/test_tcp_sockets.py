@@ -10,6 +10,7 @@ import time
 import pytest
 import trio
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
 from crdtcache.network import seed_lookup, tcp_sockets
@@ -228,7 +229,7 @@ async def test_what_goes_wrong_in_a_callable_is_a_failure_and_the_last_answer_st
 
 
 async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threads(names, monkeypatch):
-    monkeypatch.setattr(seed_lookup, "RESOLVE_S", 0.2)
+    monkeypatch.setattr(TIMEOUTS, "resolve_s", 0.2)
     release = threading.Event()
     asked = []
 
@@ -250,7 +251,7 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
 
 
 async def test_resolving_is_cancelled_at_once(names, monkeypatch):
-    monkeypatch.setattr(seed_lookup, "RESOLVE_S", 60)
+    monkeypatch.setattr(TIMEOUTS, "resolve_s", 60)
     release = threading.Event()
     names["slow"] = lambda: release.wait(60) and ["10.0.0.1"]
     began = time.monotonic()

@@ -125,15 +125,16 @@ def test_a_fork_that_ends_by_os_exit_delivers_its_writes_and_leaves(ending):
 STUCK = """
 from crdtcache import Node
 from crdtcache.process import exit_hooks
+from crdtcache.process.timeouts import TIMEOUTS
 cache = Node(listen=None).start()
 exit_hooks.at_exit(threading.Event().wait)
-exit_hooks._EXIT_S = 3600
+TIMEOUTS.exit_s = 3600
 """
 AT_ONCE = {
     "in the middle of a change": "with cache._assembly.state.lock:\n    os._exit(7)",
     "in a watchdog": "threading.Thread(target=os._exit, args=(7,)).start()\ntime.sleep(3600)",
     "in a child that used no node": "status = fork(lambda: os._exit(7))\nexit_hooks._calls.clear()\nsys.exit(status)",
-    "after its time limit": "exit_hooks._EXIT_S = 0.05\nos._exit(7)",
+    "after its time limit": "TIMEOUTS.exit_s = 0.05\nos._exit(7)",
 }
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.followers import server
 from crdtcache.network import control_socket
@@ -37,8 +38,7 @@ def test_the_kernel_lists_the_sockets_under_their_names_so_that_systemd_spares_t
 
 
 def test_a_node_makes_its_files_again(monkeypatch):
-    monkeypatch.setattr(control_socket, "RECHECK_S", 0.02)
-    monkeypatch.setattr(server, "RECHECK_S", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "socket_check_s", 0.02)
     with Node(listen="127.0.0.1:0", one_copy_per_host=True) as full:
         files = set(directory().iterdir())
         for turn in range(2):

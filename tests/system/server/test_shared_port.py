@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import serialization
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, Node
 from crdtcache.process.platforms import is_marked
 from tests.ports import free_port
@@ -20,7 +21,7 @@ from tests.waiting import eventually
 @pytest.mark.parametrize(("argument", "scheme"), [("resp", "rediss"), ("http", "https")])
 @pytest.mark.parametrize("mishap", ["old key", "no key", "half a certificate"])
 def test_a_renewal_takes_effect_only_when_it_is_complete(tmp_path, monkeypatch, argument, scheme, mishap):
-    monkeypatch.setattr("crdtcache.server.shared_port._RELOAD_S", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "certificate_reload_s", 0.02)
     (tmp_path / "next").mkdir()
     own, renewed = (Authority(folder).issue("localhost") for folder in (tmp_path, tmp_path / "next"))
     cert, key, new_cert, new_key = map(Path, (own.cert, own.key, renewed.cert, renewed.key))
@@ -49,8 +50,7 @@ def test_an_encrypted_key_is_refused_without_a_prompt(tmp_path):
 
 @pytest.fixture
 def quick_retries(monkeypatch):
-    for module in ("shared_port", "http.listener", "redis.listener"):
-        monkeypatch.setattr(f"crdtcache.server.{module}.RETRY_S", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "port_retry_s", 0.02)
 
 
 def unserved(node):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.storage import change_log_thread as saver
@@ -39,8 +40,8 @@ def fill(path: Path) -> None:
 
 
 def test_a_full_disk_is_one_warning_and_one_condition_until_there_is_room(small_disk, monkeypatch, caplog):
-    monkeypatch.setattr(saver, "_RETRY_S", 0.05)
-    monkeypatch.setattr(overflow_thread, "_RETRY_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "values_retry_s", 0.05)
     caplog.set_level(logging.INFO, "crdtcache")
     with Node(listen=None, path=small_disk / "cache", maxsize=300) as node:
         node["before"] = 1
@@ -128,7 +129,7 @@ def test_only_the_oldest_evicted_values_give_way(small_disk):
 
 def test_evicted_values_that_still_wait_do_not_crowd_the_entries_out_of_their_own_file(small_disk, monkeypatch):
     """They filled the journal, which could then never be copied into the file."""
-    monkeypatch.setattr(overflow_thread, "_SAVE_S", 60.0)
+    monkeypatch.setattr(TIMEOUTS, "values_save_s", 60.0)
     with Node(listen=None, path=small_disk / "cache", maxsize=100, durability="safe") as node:
         for turn in range(2):
             node.update({f"page {turn} {number}": bytes(3_000) for number in range(600)})

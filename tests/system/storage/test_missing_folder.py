@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.storage import change_log_thread as saver
 from tests.waiting import eventually
@@ -11,7 +12,7 @@ from tests.waiting import eventually
 
 @pytest.mark.slow
 def test_saving_goes_on_after_a_file_stood_in_the_place_of_the_folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(saver, "_RETRY_S", 0.1)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.1)
     link, file = tmp_path / "link", tmp_path / "file"
     (tmp_path / "volume").mkdir()
     link.symlink_to(tmp_path / "volume")

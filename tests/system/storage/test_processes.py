@@ -8,6 +8,7 @@ from multiprocessing import get_context
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.node import Node
 from crdtcache.storage import change_log_thread as saver
 from tests.unit.storage.support import Process
@@ -56,7 +57,7 @@ while True:
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr(saver, "_RETRY_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.05)
 
 
 def test_no_second_process_writes_if_somebody_removes_the_lock(tmp_path):

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, Node
 from crdtcache.node import assembly_of
 from crdtcache.storage import earlier_values, evicted_values, store_client, store_threads
@@ -22,14 +23,14 @@ OLD, NEW = "the old secret of these tests", "the new secret of these tests"
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(store_client, "_TIMEOUT_S", 30)
-    monkeypatch.setattr(store_threads, "_SLOW_S", 30)
+    monkeypatch.setattr(TIMEOUTS, "store_answer_s", 30)
+    monkeypatch.setattr(TIMEOUTS, "slow_store_s", 30)
 
 
 @pytest.fixture
 def server(monkeypatch):
-    monkeypatch.setattr(store_threads, "_ROUND_S", 0.02)
-    monkeypatch.setattr(store_threads, "_RETRY_S", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "store_round_s", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "store_retry_s", 0.02)
     with RedisServer(password="sesame") as running:
         yield running
 
@@ -93,8 +94,8 @@ def test_with_a_disk_values_outlive_a_restart_and_a_change_of_the_secret(server,
 
 
 def test_values_that_the_disk_had_before_the_store_stay_until_they_are_deleted(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(earlier_values, "_ROUND_S", 0.02)
-    monkeypatch.setattr(earlier_values, "_PASS_S", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "earlier_round_s", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "earlier_pass_s", 0.02)
     values = {number: os.urandom(50_000 if number % 2 else 50) for number in range(10)}
     with lone(server, path=tmp_path, overflow=None) as node:
         node.update(values)
@@ -134,7 +135,7 @@ def test_records_follow_touches_rewrites_deletes_and_clears(server):
 
 
 def test_the_record_of_an_entry_without_a_ttl_is_renewed(server, monkeypatch):
-    monkeypatch.setattr(store_threads, "_SWEEP_S", 0)
+    monkeypatch.setattr(TIMEOUTS, "store_sweep_s", 0)
     with lone(server) as node:
         fill(node)
         server.client.expire(name := record_of(server, node, "key:0"), 1_000)

@@ -16,6 +16,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import MISSING
 from crdtcache.loading import after_commit, failure_backoff, run_and_store
 from crdtcache.testing import LocalCluster
@@ -83,7 +84,7 @@ def main(kind, folder, seconds, blind=None):
     import psycopg
 
     database = {"django": Django, "sqlalchemy": SqlAlchemy}[kind](folder)
-    failure_backoff._FIRST_MS = failure_backoff._LONGEST_MS = 5  # or nearly all calls would fall into a pause
+    TIMEOUTS.first_backoff_ms = TIMEOUTS.longest_backoff_ms = 5  # or nearly all calls would fall into a pause
     if blind:
         run_and_store.has_broken = lambda *_: False
     database.run("drop table if exists item, orders")

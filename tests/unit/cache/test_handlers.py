@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node, WouldBlock
 from crdtcache.cache import event_handler_thread, subscriptions
 from tests.memory import MemoryCluster
@@ -30,7 +31,7 @@ def blocked(node):
 
 
 def test_a_handler_that_blocks_delays_no_write_and_no_watch_and_is_a_condition(node, blocked, monkeypatch):
-    monkeypatch.setattr(event_handler_thread, "_SLOW_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "slow_handler_s", 0.05)
     with node.watch("set") as watch:
         node["block"] = 1
         node["a"] = 1
@@ -174,7 +175,7 @@ def test_without_a_thread_events_wait_and_the_next_one_tries_again(node, monkeyp
 
 
 def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monkeypatch):
-    monkeypatch.setattr(event_handler_thread, "_IDLE_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "handler_idle_s", 0.05)
 
     def alive():
         return [
@@ -185,7 +186,7 @@ def test_the_thread_ends_when_it_is_idle_and_when_the_node_is_closed(node, monke
     node.on("set", call=lambda event: reported.append(event.key))
     node["a"] = 1
     eventually(lambda: not alive())
-    monkeypatch.setattr(event_handler_thread, "_IDLE_S", 60)
+    monkeypatch.setattr(TIMEOUTS, "handler_idle_s", 60)
     node["b"] = 1
     node.close()
     assert not alive()

@@ -7,6 +7,7 @@ import threading
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process import wait
 from crdtcache.process.wait import Waiters
 from tests.memory import MemoryCluster
@@ -18,7 +19,7 @@ LONG_S = 60
 @pytest.fixture
 def no_polling(monkeypatch):
     """Only a frame ends a pause in time."""
-    monkeypatch.setattr(wait, "_WOKEN_S", LONG_S)
+    monkeypatch.setattr(TIMEOUTS, "woken_poll_s", LONG_S)
 
 
 @pytest.mark.usefixtures("no_polling")

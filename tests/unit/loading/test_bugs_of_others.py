@@ -25,6 +25,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import single_flight, sync_and_async
@@ -641,7 +642,7 @@ def test_an_exception_with_slots_reaches_each_waiter_whole(node):
 
 
 def test_a_thread_that_holds_a_lock_does_not_wait_for_ever_for_a_function_that_needs_it(node, monkeypatch):
-    monkeypatch.setattr(single_flight, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     database = threading.RLock()
 
     @node.cached
@@ -662,7 +663,7 @@ def test_a_thread_that_holds_a_lock_does_not_wait_for_ever_for_a_function_that_n
 
 
 def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
-    monkeypatch.setattr(single_flight, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     runs = []
 
     @node.cached
@@ -677,7 +678,7 @@ def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
 
 
 def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_another_run_has_ended(node, monkeypatch):
-    monkeypatch.setattr(single_flight, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     answer, runs = threading.Event(), []
     # The patience ends once. By a real clock, a second run that is slow would be followed by a third.
     monkeypatch.setattr(single_flight, "now", lambda: 0.05 if waiters(node) == 20 else 0.0)
@@ -700,7 +701,7 @@ def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_ano
 
 def test_tasks_that_hold_what_the_function_needs_do_not_wait_for_ever(node, monkeypatch):
     """Tasks in a transaction have taken all connections, and the task that runs the function needs one."""
-    monkeypatch.setattr(single_flight, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     connected = ContextVar("connected", default=False)
 
     async def main():

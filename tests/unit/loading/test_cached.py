@@ -14,6 +14,7 @@ from uuid import UUID
 import pytest
 import trio
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError, EncodeError, KeyTypeError, ValueTooLarge, WouldBlock
 from crdtcache.loading import single_flight
@@ -569,7 +570,7 @@ def test_an_interrupted_leader_hands_over(node, runs):
 
 
 def test_callers_go_on_although_their_leader_is_interrupted_while_it_wakes_them(node, monkeypatch):
-    monkeypatch.setattr(single_flight, "PATIENCE_S", 0.3)
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 0.3)
     monkeypatch.setattr(single_flight, "now", lambda: 0.0)  # they look that often, and none runs the function itself
 
     def interrupt() -> None:

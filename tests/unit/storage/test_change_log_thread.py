@@ -11,6 +11,7 @@ import threading
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
@@ -24,7 +25,7 @@ from tests.waiting import eventually
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(saver, "_RETRY_S", 0.05)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.05)
 
 
 def test_the_next_process_goes_on_from_the_file(tmp_path):
@@ -256,7 +257,7 @@ def test_a_folder_that_cannot_be_made_is_a_condition(tmp_path):
 
 def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
     monkeypatch.setattr(change_log_file, "_SPARE_BYTES", 20_000)
-    monkeypatch.setattr(saver, "_SAVE_S", 0.001)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.001)
     with Process(tmp_path) as first:
         for i in range(100):
             first.put(x=f"{i}" * 1_000)
@@ -277,7 +278,7 @@ def test_entries_of_a_folder_that_is_read_only_are_there_all_the_same(tmp_path):
 
 
 def test_a_safe_change_returns_when_it_is_on_disk(tmp_path, monkeypatch):
-    monkeypatch.setattr(saver, "_SAVE_S", 60)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 60)
     with Process(tmp_path) as first:
         first.put(x=1)
         first.saver.wait()
@@ -296,7 +297,7 @@ def test_a_safe_change_that_cannot_be_saved_raises(tmp_path):
 
 
 def test_another_process_takes_over_the_folder_within_a_second(tmp_path, monkeypatch):
-    monkeypatch.setattr(saver, "_RETRY_S", 60)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 60)
     with Process(tmp_path) as first, Process(tmp_path) as second:
         assert second.saver.state == "standby"
         first.saver.close()

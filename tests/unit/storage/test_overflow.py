@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
@@ -26,7 +27,7 @@ _SMALL: dict[str, Any] = {"listen": None, "control": False, "maxsize": 50}
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overflow_thread, "_SAVE_S", 0.01)
+    monkeypatch.setattr(TIMEOUTS, "values_save_s", 0.01)
 
 
 def filled(path: Path, **more: Any) -> Node[str, Any]:
@@ -82,7 +83,7 @@ def test_evicted_values_are_there_after_a_restart(tmp_path):
 
 def test_a_value_is_on_disk_also_in_the_moment_after_its_eviction(tmp_path, monkeypatch):
     """The file of the entries forgot it before the file of the evicted values had it. Then the process was killed."""
-    monkeypatch.setattr(overflow_thread, "_SAVE_S", 60)
+    monkeypatch.setattr(TIMEOUTS, "values_save_s", 60)
     with Node(path=tmp_path / "first", durability="safe", **_SMALL) as node:
         node["first"] = 0  # the file of the evicted values is written now, and then in a minute
         node.update({f"key {number}": number for number in range(100)})

@@ -1,0 +1,140 @@
+"""The timeouts and intervals outside the protocol that tests shorten or stretch. `Tuning` has those of the protocol.
+
+Code reads a field at each use, so a test replaces it in this one place, wherever that code lives:
+
+    monkeypatch.setattr(TIMEOUTS, "store_retry_s", 0.02)
+
+The record has slots, so assigning a field that no longer exists raises.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(slots=True)
+class Timeouts:
+    """The name of each field ends with its unit."""
+
+    # ---- calls -------------------------------------------------------------------------------------------------------
+
+    evicted_value_s: float = 1.0
+    """How long a decision waits for an evicted value with tags. Without it, the key counts as absent."""
+
+    settle_s: float = 1.0
+    """How long a conditional write, such as `add`, waits for a replica that is being replaced."""
+
+    tags_s: float = 10.0
+    """How long a write with tags waits for a silent replica; the same as the default of `fetch`."""
+
+    election_s: float = 1.0
+    """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default."""
+
+    bootstrap_s: float = 10.0
+    """How long lookups and clients of the ports wait for a bootstrap."""
+
+    woken_poll_s: float = 0.002
+    """The shortest poll interval of a wait that events also wake, which needs fewer polls."""
+
+    upstream_ns: int = 1_000_000_000
+    """How long a thread of a follower waits for its upstream, which then counts as stalled."""
+
+    upstream_in_loop_ns: int = 20_000_000
+    """The same for a plain call that blocks an event loop."""
+
+    upstream_scan_ns: int = 30_000_000_000
+    """The same for a call that scans all keys. The upstream sends nothing while it scans."""
+
+    # ---- loads and events --------------------------------------------------------------------------------------------
+
+    flight_s: float = 5.0
+    """After this time, one caller that waits for a load of this process runs the function itself."""
+
+    remote_load_s: float = 10.0
+    """How long a caller waits for the load of another node."""
+
+    first_backoff_ms: int = 1_000
+    """The pause after the first failure of a source. Each further failure doubles it."""
+
+    longest_backoff_ms: int = 30_000
+    """The limit of that pause."""
+
+    handler_idle_s: float = 1.0
+    """How long the thread of the event handlers waits for an event before it ends."""
+
+    slow_handler_s: float = 1.0
+    """A handler that runs for longer than this is reported in `status()`."""
+
+    # ---- processes and ports -----------------------------------------------------------------------------------------
+
+    first_restart_s: float = 0.05
+    """The pause before a restart after a first failure. Each further one doubles it."""
+
+    exit_s: float = 10.0
+    """How long `os._exit` waits for nodes to close, which usually takes some ms."""
+
+    socket_check_s: float = 3.0
+    """The interval between checks that the files of a running node are still in the folder of sockets."""
+
+    resolve_s: float = 5.0
+    """The time limit for one round of name lookups. Late answers are dropped."""
+
+    port_release_s: float = 0.5
+    """A node that ends does not answer any more, and frees its port within this time."""
+
+    worker_report_s: float = 2.0
+    """A worker that takes longer to answer the command is reported as missing."""
+
+    port_retry_s: float = 1.0
+    """The pause between two attempts to take a port over."""
+
+    certificate_reload_s: float = 60.0
+    """The interval at which the files of a port's certificate are read again."""
+
+    # ---- the disk and the store --------------------------------------------------------------------------------------
+
+    log_save_s: float = 0.5
+    """The interval between saves of the change log."""
+
+    log_retry_s: float = 5.0
+    """The pause after such a save has failed."""
+
+    hung_disk_s: float = 20.0
+    """A save without progress for this long is reported as a disk failure."""
+
+    values_save_s: float = 0.5
+    """The interval between saves of evicted values to the disk."""
+
+    values_retry_s: float = 5.0
+    """The pause after such a save has failed."""
+
+    earlier_round_s: float = 0.5
+    """The interval between checks of the values that a folder had before `overflow=` was added."""
+
+    earlier_pass_s: float = 1_800.0
+    """A check of all those values for outdated ones is spread over this time."""
+
+    store_answer_s: float = 1.0
+    """How long a connection or a command waits for the Redis store."""
+
+    store_round_s: float = 0.5
+    """The longest interval between writes to the store."""
+
+    store_retry_s: float = 1.0
+    """The pause after the store has failed."""
+
+    slow_store_s: float = 0.5
+    """A batch of reads that takes longer is reported in `status()`."""
+
+    store_sweep_s: float = 3_600.0
+    """The interval between passes that renew the records of all ghosts."""
+
+    # ---- adapters ----------------------------------------------------------------------------------------------------
+
+    session_save_s: float = 5.0
+    """Django saves a session by a `get` and a `set`. They count as one save if they are closer than this."""
+
+    bridge_lag_s: float = 1.0
+    """The time allowed between a bridge's change of Redis and the arrival of its change of crdtcache here."""
+
+
+TIMEOUTS: Final = Timeouts()
