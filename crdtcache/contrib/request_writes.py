@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 from crdtcache import Node
 from crdtcache.context_variables import assign
 from crdtcache.contrib.first_use import adapted_nodes
-from crdtcache.node import assembly_of
+from crdtcache.contrib.internals import Internals
 
 _current: Final[ContextVar[Writes | None]] = ContextVar("writes of the request", default=None)
 
@@ -50,7 +50,7 @@ class Writes:
         """Wait for the region, if there are writes that were not waited for."""
         self.takes_waits = False
         for node in self._writers():
-            assembly_of(node).waiting.wait_region(self._wait_s)
+            Internals(node).waiting.wait_region(self._wait_s)
 
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
@@ -60,7 +60,7 @@ class Writes:
 
     def _writers(self) -> list[Node[Any, Any]]:
         before, nodes = self._seen, [node for node in self._nodes() if node is not None]
-        self._seen = {node: assembly_of(node).loads.sliding.last_other_write() for node in nodes}
+        self._seen = {node: Internals(node).last_write() for node in nodes}
         return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
 
 

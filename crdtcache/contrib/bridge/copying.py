@@ -7,11 +7,11 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import CrdtCacheError
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.both import Both
 from crdtcache.contrib.bridge.sides import Record
+from crdtcache.process.timeouts import TIMEOUTS
 
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000

@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, time_to_live
+from crdtcache.contrib.internals import Internals
 from crdtcache.core.entry import Value
-from crdtcache.node import assembly_of
 
 # Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
 _REPLACE: Final = """
@@ -102,9 +102,14 @@ class NodeSide:
         """The node, started."""
         return self.adapter._first_use.node()  # noqa: SLF001
 
+    @property
+    def internals(self) -> Internals:
+        """The internals of the node, started."""
+        return Internals(self.node)
+
     def names(self) -> list[str]:
         """The names of all entries, including evicted ones."""
-        keys = assembly_of(self.node).reader.known_keys(self.prefix)
+        keys = self.internals.known_keys(self.prefix)
         return [key.removeprefix(self.prefix) for key in keys if isinstance(key, str) and key.startswith(self.prefix)]
 
     def has(self, name: str) -> bool:
@@ -127,16 +132,16 @@ class NodeSide:
         """The form in which the backend stores `value`. Raises `EncodeError` or `ValueTooLarge`."""
         key = self.prefix + name
         with self.adapter._signing():  # noqa: SLF001
-            return assembly_of(self.node).forms.encoded(self.adapter._prepared(key, value), key=key)  # noqa: SLF001
+            return self.internals.encoded(key, self.adapter._prepared(key, value))  # noqa: SLF001
 
     def begin_load(self, name: str) -> int:
         """Return the start time to pass to `end_load`, so that any change of the key in between beats the copy."""
-        return assembly_of(self.node).loads.began(self.prefix + name)
+        return self.internals.begin_load(self.prefix + name)
 
     def end_load(self, name: str, value: Any, ttl: float | None, began: int) -> bool:
         """Store `value`, unless the key has changed since `began`. Returns whether it was stored."""
         stored = self.encoded(name, value)
-        return assembly_of(self.node).loads.put_loaded(self.prefix + name, stored, time_to_live(ttl), began) is not None
+        return self.internals.end_load(self.prefix + name, stored, time_to_live(ttl), began)
 
     def delete(self, name: str) -> None:
         """Delete the entry everywhere."""
