@@ -17,10 +17,10 @@ from contextlib import suppress
 from math import inf
 from queue import Empty, SimpleQueue
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.errors import WouldBlock
 from crdtcache.process.conditions import Condition
 from crdtcache.process.exit_hooks import at_exit, not_at_exit
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import Waiters
 
 #: How long `status()` reports dropped events after the last drop.

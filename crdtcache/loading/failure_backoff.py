@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final, NamedTuple, TypeAlias
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.errors import ConfigError
+from crdtcache.process.timeouts import TIMEOUTS
 
 Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
 

@@ -28,8 +28,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.platforms import now
+from crdtcache.process.timeouts import TIMEOUTS
 
 _LAST_S: Final = 1.0
 # The cleanup calls, each with the pid that registered it. They run in reverse order.

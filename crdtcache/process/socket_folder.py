@@ -12,11 +12,9 @@ import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.platforms import unix_user
-
+from crdtcache.process.timeouts import TIMEOUTS
 
 
 def directory() -> Path:

@@ -12,11 +12,10 @@ import contextlib
 import sqlite3
 import threading
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.core.entry import Entry, Key
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage.overflow_file import ValueFile, has_values, remove_values
 from crdtcache.storage.overflow_thread import Overflow
-
 
 
 class EarlierValues(Overflow):

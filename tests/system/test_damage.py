@@ -10,10 +10,8 @@ import threading
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
-from crdtcache.storage import change_log_thread as saver
-from crdtcache.storage import overflow_thread
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage.change_log_file import Database
 from crdtcache.storage.sqlite_file import is_damage
 from tests.waiting import eventually

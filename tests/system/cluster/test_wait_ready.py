@@ -11,11 +11,10 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.report import Report
-from crdtcache.network import listen_and_dial
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.cluster.support import Relay
 from tests.waiting import eventually

@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node, Tuning
 from crdtcache.process import wait
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing import LocalCluster
 from tests.unit.cluster.test_confirmed_writes import LONG_S
 from tests.unit.cluster.test_election import PATIENT, at_once

@@ -17,13 +17,13 @@ from flask import Flask
 from flask_caching import Cache
 from redis import RedisError
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, Node
 from crdtcache.contrib.bridge import copying
 from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.django import Bridge
 from crdtcache.contrib.bridge.sides import RedisSide
 from crdtcache.contrib.first_use import FirstUse
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing import LocalCluster
 from tests.extras import needed
 from tests.redis_servers import RedisServer, redis_cluster

@@ -188,7 +188,7 @@ def test_a_log_in_waits_for_nobody_if_all_other_processes_are_down():
         from django.conf import settings
         url = "crdtcache://127.0.0.1:9/shop?listen=127.0.0.1:0"
         backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": url, "READY_TIMEOUT": 0}
-        settings.configure(CACHES={"default": {**backend, "OPTIONS": {"WAIT": 100}}})  # longer than this script may take
+        settings.configure(CACHES={"default": {**backend, "OPTIONS": {"WAIT": 100}}})  # longer than this test may take
         from crdtcache.contrib import django_sessions
         django_sessions.SessionStore().save()
     """)

@@ -9,8 +9,6 @@ from pathlib import Path
 import pytest
 
 from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache import assembly
-from crdtcache.followers import connection
 from tests.system.followers.support import eventually, replicas_in
 
 

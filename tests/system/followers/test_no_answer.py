@@ -12,9 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
-from crdtcache.followers import connection
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, eventually, following
 from tests.waiting import LIMIT_S

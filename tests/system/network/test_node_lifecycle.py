@@ -14,7 +14,6 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 import trio
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
@@ -24,6 +23,7 @@ from crdtcache.network.driver import Driver
 from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
 from crdtcache.node import Node
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.unit.network.test_handshake import HELLO

@@ -10,12 +10,12 @@ import time
 import pytest
 import trio
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
-from crdtcache.network import seed_lookup, tcp_sockets
+from crdtcache.network import tcp_sockets
 from crdtcache.network.seed_lookup import Seeds
 from crdtcache.network.tcp_sockets import bind, call, callable_host
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.ports import free_port
 
 WHY = "anybody there could write: give secret="  # as `config.security.exposed` has it

@@ -9,12 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
-from crdtcache.followers import server
-from crdtcache.network import control_socket
 from crdtcache.network.control_client import nodes
 from crdtcache.process.socket_folder import directory
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")

@@ -11,11 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
-from crdtcache.storage import change_log_thread as saver
-from crdtcache.storage import overflow_file, overflow_thread
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage import overflow_file
 from tests.waiting import eventually
 
 

@@ -4,9 +4,8 @@ import shutil
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
-from crdtcache.storage import change_log_thread as saver
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 

@@ -8,9 +8,8 @@ from multiprocessing import get_context
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.node import Node
-from crdtcache.storage import change_log_thread as saver
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.unit.storage.support import Process
 
 _SECOND = "import sys; from crdtcache import Node; print(Node(listen=None, path=sys.argv[1]).start().status()['disk'])"

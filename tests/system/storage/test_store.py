@@ -10,10 +10,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, Node
 from crdtcache.node import assembly_of
-from crdtcache.storage import earlier_values, evicted_values, store_client, store_threads
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage import evicted_values, store_threads
 from tests.redis_servers import RedisServer, redis_cluster
 from tests.system.contrib.support import script
 from tests.waiting import eventually

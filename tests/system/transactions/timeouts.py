@@ -16,15 +16,15 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import MISSING
-from crdtcache.loading import after_commit, failure_backoff, run_and_store
+from crdtcache.loading import after_commit, run_and_store
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing import LocalCluster
 from tests.system.transactions.contention import Django, SqlAlchemy
 
 ROWS, THREADS = 10, 6
 LEAST_STEPS = 40  # of each thread, however slow the machine is
-TIMEOUTS = [
+FAILING_STATEMENTS = [
     "set local statement_timeout = 5; select pg_sleep(5)",
     "set local lock_timeout = 5; select pg_advisory_xact_lock(1)",
 ]
@@ -47,7 +47,7 @@ class Service:
         if rng.random() < 0.4:
             self.own.has_failed = True
             with self.database.savepoint() if rng.random() < 0.5 else nullcontext():
-                for statement in rng.choice(TIMEOUTS).split(";"):
+                for statement in rng.choice(FAILING_STATEMENTS).split(";"):
                     self.database.run(statement)
         return self.database.run(f"select price from item where id = {row}")
 

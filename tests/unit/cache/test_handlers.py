@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node, WouldBlock
-from crdtcache.cache import event_handler_thread, subscriptions
+from crdtcache.cache import subscriptions
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 

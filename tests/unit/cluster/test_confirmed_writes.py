@@ -7,8 +7,8 @@ import threading
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process import wait
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import Waiters
 from tests.memory import MemoryCluster
 from tests.waiting import eventually

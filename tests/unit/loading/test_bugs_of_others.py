@@ -25,10 +25,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import single_flight, sync_and_async
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually
 

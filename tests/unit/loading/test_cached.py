@@ -14,11 +14,11 @@ from uuid import UUID
 import pytest
 import trio
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError, EncodeError, KeyTypeError, ValueTooLarge, WouldBlock
 from crdtcache.loading import single_flight
 from crdtcache.node import Node
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.values.registry import register
 from tests.node_clock import FakeClock
 from tests.waiting import eventually

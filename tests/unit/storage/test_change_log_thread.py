@@ -11,11 +11,11 @@ import threading
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage import change_log_file
 from crdtcache.storage import change_log_thread as saver
 from crdtcache.testing import FakeClock

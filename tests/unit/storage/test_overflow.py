@@ -12,11 +12,10 @@ from typing import Any
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
-from crdtcache.storage import overflow_thread
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage.overflow_file import ValueFile
 from tests.node_clock import FakeClock
 from tests.waiting import eventually
