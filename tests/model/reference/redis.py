@@ -1,4 +1,4 @@
-"""The model of the Redis port, from redis.md and the manual of Redis. A tuple among the arguments is several words."""
+"""The model of the Redis port, from ports.md and the manual of Redis. A tuple among the arguments is several words."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
-    ("docs/fastapi.md", "FastAPI("): """
+    ("docs/frameworks.md", "FastAPI("): """
         import asyncio
 
         async def ask(path, state):
@@ -43,17 +43,17 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1]
     """,
-    ("docs/flask.md", "cache.wait_ready()"): """
+    ("docs/frameworks.md", "cache.wait_ready()"): """
         assert cache["known"] == 1
     """,
-    ("docs/jobs.md", "Celery("): """
+    ("docs/frameworks.md", "Celery("): """
         assert price(2.0, "USD") == price.apply([2.0, "USD"]).get() == 2.2
         assert cache.stats()["writes"] == 1 and not cache.running
         rate.invalidate("USD")
         with cache:  # as a worker would; a process that never does is warned when it ends
             pass
     """,
-    ("docs/http.md", "cache.web_app("): """
+    ("docs/ports.md", "cache.web_app("): """
         import asyncio
 
         said = []
@@ -66,7 +66,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert said == [200, b"ok\\n"]
         cache.close()
     """,
-    ("docs/flask.md", "# Flask-Caching"): """
+    ("docs/frameworks.md", "# Flask-Caching"): """
         with app.app_context():
             assert cache.cache.node["known"] == 1
             assert cache.set("a", [1]) and cache.get("a") == [1]

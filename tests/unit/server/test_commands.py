@@ -2,16 +2,14 @@
 
 import importlib
 import re
-from pathlib import Path
 
 from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS
+from tests.pages import section
 
-PAGE = Path(__file__).parents[3] / "docs/redis-differences.md"
 
-
-def test_the_page_of_differences_lists_every_command_once():
+def test_the_manual_lists_every_command_once():
     importlib.import_module("crdtcache.server.redis.listener")  # it fills the table
-    rows = re.findall(r"^\|.*", PAGE.read_text().split("## ")[1], re.MULTILINE)
+    rows = re.findall(r"^\|.*", section("docs/ports.md", "### The list of commands"), re.MULTILINE)
     usable = {each.name for each in COMMANDS.values() if "container" not in each.flags or each.arity == -1}
     names = [*usable, *(each.name for each in SUBCOMMANDS.values())]
     assert sorted(re.findall(r"`(.+?)`", "".join(rows))) == sorted(name.upper().replace("|", " ") for name in names)
