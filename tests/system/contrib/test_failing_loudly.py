@@ -46,9 +46,17 @@ def test_a_refusal_in_a_request_is_printed_once_and_the_site_goes_on(tmp_path, r
     assert done.stderr.count("ERROR: this process serves from a cache of its own") == 1
 
 
-def test_a_refusal_in_wsgi_py_fails_the_deploy(tmp_path, refused):
-    (tmp_path / "wsgi.py").write_text("from django.core.cache import cache; cache.get('start')")
-    done = site(tmp_path, "import wsgi", **refused)
+STARTS = {
+    "by name": ("wsgi.py", "cache.get('start')", "import wsgi"),
+    "as uWSGI does": ("wsgi.py", "cache.get('start')", "import runpy; runpy.run_path({!r}, None, 'uwsgi_file')"),
+    "in any file": ("serve.py", "cache.node.start().wait_ready()", "import serve"),
+}
+
+
+@pytest.mark.parametrize(("file", "line", "load"), STARTS.values(), ids=STARTS)
+def test_a_refusal_at_the_start_fails_the_deploy(tmp_path, refused, file, line, load):
+    (tmp_path / file).write_text(f"from django.core.cache import cache; {line}")
+    done = site(tmp_path, load.format(str(tmp_path / file)), **refused)
     assert (done.returncode, "JoinRefused" in done.stderr) == (1, True)
 
 
