@@ -22,6 +22,7 @@ except ImportError as error:
 
 from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.rewrites import forget_reads
 
 __all__ = ["use"]
 
@@ -38,6 +39,7 @@ def use(node: N) -> N:
 
     def wait(**_: object) -> None:
         if works.is_set():
+            forget_reads()
             first_use.node()
 
     def begin() -> None:
