@@ -201,7 +201,7 @@ def own_clock_only(patch: Patch) -> None:
 
 
 def touch_as_a_write(patch: Patch) -> None:
-    def touch(self: LWWMap, key: Key, expires_at: int, reading: Any) -> bool:
+    def touch(self: LWWMap, key: Key, expires_at: int, reading: Any, _kind: int = 0) -> bool:
         old = self.visible(key, reading)
         if old is not None:
             self.put(key, old[VALUE], expires_at, reading.wall_ms)
