@@ -207,9 +207,9 @@ def test_an_announcement_waits_for_the_own_region_and_ends_with_the_value():
     world = linked()
     operations = world["a"].operations
     operations.announce("k", world.wall_ms("a") + 1_000, world.reading("a"))
-    assert (operations.announces("k"), operations.is_announced("k", near=True)) == (True, False)
+    assert (operations.announces("k"), operations.is_announced("k")) == (True, False)
     world.carry()
-    assert operations.is_announced("k", near=True)
+    assert operations.is_announced("k")
     world.put("a", "k", "v")
     assert not operations.announces("k")
 

@@ -12,7 +12,7 @@ from crdtcache.core.inbox import _ENOUGH
 from crdtcache.core.map.delta_slices import make_slice, without_value
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Ahead, Fetch, Pull, Push
+from crdtcache.core.wire.messages import Ahead, Fetch, Pull, Push, Slice
 from crdtcache.core.wire.regional import regional_key
 from sim.engine.manual import FAST, World
 
@@ -112,12 +112,16 @@ def test_a_push_that_was_not_announced_is_declined(world):
     assert Fetch("unknown", 5, 1, 1, 0) in sent(world, "b", "a")
 
 
-def test_an_announced_load_waits_for_other_regions_unless_it_is_near(world):
+def test_other_regions_acknowledge_an_announced_load_only_if_they_are_asked(world):
     operations = world["a"].operations
     operations.announce("k", world.wall_ms("a") + 1_000, world.reading("a"))
     world.carry(("a", "near"), ("near", "a"))
-    assert operations.is_announced("k", near=True)
-    assert not operations.is_announced("k")
+    assert operations.is_announced("k")
+    assert [message.ack for message in sent(world, "a", "b") if isinstance(message, Slice)] == [False]
+    have_answered = operations.ask_regions(1_000, world.reading("a"))
+    assert not have_answered()
+    world.carry()
+    assert have_answered()
 
 
 def test_a_regional_value_that_its_region_has_denied_is_not_asked_for_again(world):
