@@ -18,9 +18,10 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     ("docs/frameworks.md", "FastAPI("): """
         import asyncio
 
-        async def ask(path, state):
+        async def ask(method, state):
             said = []
-            scope = {"type": "http", "method": "GET", "path": path, "headers": [], "query_string": b"", "state": state}
+            scope = {"type": "http", "method": method, "path": "/price/tea", "query_string": b"cents=8"}
+            scope |= {"headers": [], "state": state}
             async def receive():
                 return {"type": "http.request"}
             async def send(message):
@@ -31,9 +32,10 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         async def main():
             async with app.router.lifespan_context(app) as state:
                 assert state["crdtcache"]["known"] == 1
-                return [await ask("/first-visit/ada", state) for _ in range(2)]
+                assert await ask("GET", state) == b"7" and cache["price:tea"] == 7
+                assert await ask("PUT", state) == b"null" and "price:tea" not in cache
 
-        assert asyncio.run(main()) == [b"true", b"false"]
+        asyncio.run(main())
     """,
     ("docs/django.md", '{"default": {"BACKEND"'): """
         from django.conf import settings
