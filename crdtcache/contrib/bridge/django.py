@@ -31,7 +31,9 @@ from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.lock import LockInBoth
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.contrib.django import CrdtCache
+from crdtcache.contrib.django_aliases import namespace_of
 from crdtcache.contrib.django_settings import is_session
+from crdtcache.contrib.first_use import FirstUse
 
 __all__ = ["Bridge"]
 
@@ -61,10 +63,12 @@ class Bridge(BaseCache):
         columns = zip(*(self.make_key(key, version) for version, key in enumerate("abcdefgh")), strict=False)
         common = "".join(column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns))
         self._prefix = common if common.startswith(f"{self.key_prefix}:") else ""
+        ours = CrdtCache(location, params)
+        namespace = namespace_of(params.get("OPTIONS", {}))
         self._both = Both(
             old,
             _redis_side(old, self._prefix),
-            NodeSide(CrdtCache(location, params), self._prefix),
+            NodeSide(ours, f"{namespace}:{self._prefix}" if namespace else self._prefix),
             reads_redis=reads_redis(params.get("READ", "redis"), "READ"),
             share=share_of(params.get("COMPARE", DEFAULT_SHARE), "COMPARE"),
         )
@@ -74,6 +78,11 @@ class Bridge(BaseCache):
         """The node of the crdtcache backend. Calls made directly on it do not reach Redis."""
         node: Node[str, Any] = self._both.new.node
         return node
+
+    @property
+    def _first_use(self) -> FirstUse:
+        """That of the crdtcache backend, so that its node starts with those of the other aliases."""
+        return self._both.ours.adapter._first_use  # noqa: SLF001
 
     def _name(self, key: str, version: int | None) -> str:
         return str(self.make_key(key, version)).removeprefix(self._prefix)

@@ -1,0 +1,142 @@
+"""The aliases of one Django site: they start together, and a NAMESPACE keeps their keys apart."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from crdtcache import Node
+from tests.system.contrib.support import script
+from tests.waiting import LIMIT_S, eventually
+
+
+def site(aliases):
+    return f"""
+    import asyncio, logging, sys
+    from django.conf import settings
+    ours = {{"BACKEND": "crdtcache.contrib.django.CrdtCache", "READY_TIMEOUT": {LIMIT_S}}}
+    settings.configure(SECRET_KEY="k" * 50, CACHES={{name: ours | more for name, more in {aliases!r}.items()}})
+    from django.core.cache import cache, caches
+    """
+
+
+def url_of(peer, cluster, query="listen=127.0.0.1:0"):
+    return f"crdtcache://{peer.status()['address']}/{cluster}?{query}"
+
+
+@pytest.fixture
+def two_clusters():
+    with ExitStack() as stack:
+        peers = {
+            name: stack.enter_context(Node(listen="127.0.0.1:0", cluster=name)) for name in ("default", "sessions")
+        }
+        peers["sessions"][":1:ada"] = "logged in"
+        yield {name: {"LOCATION": url_of(peer, name)} for name, peer in peers.items()}
+
+
+@pytest.mark.parametrize("first_use", ['cache.get("start")', 'asyncio.run(cache.aget("start"))', 'cache.node.get("a")'])
+def test_the_first_use_of_one_alias_fills_all(two_clusters, first_use):
+    script(
+        site(two_clusters)
+        + f"""
+    sessions = caches["sessions"]._first_use._node
+    assert not sessions.running
+    {first_use}
+    assert sessions.running and sessions.peek(":1:ada") == "logged in"
+    """
+    )
+
+
+def test_starting_the_node_of_one_alias_starts_all(two_clusters):
+    script(
+        site(two_clusters)
+        + """
+    assert cache.node.start().wait_ready()
+    assert caches["sessions"]._first_use._node.running
+    """
+    )
+
+
+def test_a_forked_worker_starts_all_aliases_again(two_clusters):
+    script(
+        site(two_clusters)
+        + """
+    import os, warnings
+    warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+    sessions = caches["sessions"]._first_use._node
+    cache.get("start")
+    if not (child := os.fork()):
+        cache.get("start")
+        os._exit(not sessions.running)
+    assert os.waitpid(child, 0)[1] == 0
+    """
+    )
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"OPTIONS": {"WAIT": "soon"}}, {"LOCATION": "crdtcache://127.0.0.1:9/b?listen=0.0.0.0:0"}]
+)
+def test_an_alias_with_wrong_settings_is_logged_and_fails_only_its_own_calls(wrong):
+    printed = script(
+        site({"default": {"LOCATION": "crdtcache:///a?listen=none"}, "wrong": wrong})
+        + """
+    from crdtcache import ConfigError
+    logging.getLogger("crdtcache").addHandler(logging.StreamHandler(sys.stdout))
+    cache.set("a", 1)
+    try:
+        caches["wrong"].get("a")
+    except ConfigError:
+        print("raised", cache.get("a"))
+    """
+    )
+    assert "cannot start" in printed
+    assert printed.endswith("raised 1\n")
+
+
+@pytest.mark.parametrize("role", ["listen=127.0.0.1:0", "follow=true"])
+@pytest.mark.parametrize("clear", ["caches[alias].clear()", "asyncio.run(caches[alias].aclear())"])
+def test_a_namespace_has_keys_and_a_clear_of_its_own_on_every_node(role, clear):
+    with Node(listen="127.0.0.1:0", cluster="shop") as peer:
+        at = {"LOCATION": url_of(peer, "shop", role)}
+        aliases = {"default": at} | {name: at | {"OPTIONS": {"NAMESPACE": name}} for name in ("sessions", "pages")}
+        script(
+            site(aliases)
+            + f"""
+    assert caches["sessions"].node is cache.node
+    for alias in caches:
+        for each in caches:
+            caches[each].set("key", each)
+            caches[each].set("key", each, version=2)
+        cache.node["flag"] = cache.node["row", 1] = True
+        assert caches["pages"].keys("*") == ["key"]
+        {clear}
+        for version in 1, 2:
+            kept = [caches[each].get("key", version=version) for each in caches]
+            assert kept == [each if each != alias else None for each in caches], (alias, kept)
+        assert [key in cache.node for key in ["flag", ("row", 1)]] == [alias != "default"] * 2
+    cache.clear()
+    """
+        )
+        eventually(lambda: sorted(peer) == ["sessions::1:key", "sessions::2:key"])
+
+
+@pytest.mark.parametrize(
+    ("more", "cause"),
+    [
+        *(({"OPTIONS": {"NAMESPACE": name}}, "NAMESPACE=") for name in ("", 1, "a:b")),
+        ({"KEY_PREFIX": "sessions"}, "KEY_PREFIX='sessions'"),
+    ],
+)
+def test_a_name_that_would_mix_the_keys_of_two_aliases_is_refused(more, cause):
+    printed = script(
+        site({"default": more, "sessions": {"OPTIONS": {"NAMESPACE": "sessions"}}})
+        + """
+    from django.core.exceptions import ImproperlyConfigured
+    try:
+        caches["default"]
+    except ImproperlyConfigured as error:
+        print(error)
+    """
+    )
+    assert printed.startswith(cause)
