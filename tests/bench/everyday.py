@@ -1,6 +1,6 @@
 """The CPU time of ordinary calls: query results, single calls, workers and cached functions.
 
-`python -m tests.bench everyday` prints two tables of docs/performance.md. "Redis" is redis-py and the server.
+`python -m tests.bench everyday` prints the table of tests/bench/README.md. "Redis" is redis-py and the server.
 """
 
 from __future__ import annotations
@@ -33,11 +33,6 @@ from tests.waiting import eventually
 
 TEXT = "x" * 1_000
 KEYS = 90_000
-SETUPS = {  # the row of a set-up's write, and that of its read
-    "2 replicas": ("single `set`, in both of 2 replicas", "single `get` of a text"),
-    "5 replicas": ("single `set`, in all 5 replicas", "single `get` of a text"),
-    "workers that share one replica": ("single `set` in a worker, with its replica", "single `get` in a worker"),
-}
 
 
 class Product(pydantic.BaseModel):
@@ -95,7 +90,8 @@ def replicas(redis: Any, count: int) -> Iterator[Figure]:
         write, their_write, read, their_read = singly(calls, count, server, peers[0].cpu)
         yield figure("single `get` of a text", read.caller, "Redis", sum(their_read.processes[:2]))
         yield figure("single `set` with 1 peer, in the caller", write.caller, "redis-py", their_write.caller)
-        yield figure(SETUPS["2 replicas"][0], sum(write.processes[::2]), "Redis", sum(their_write.processes[:2]))
+        both = sum(write.processes[::2])
+        yield figure("single `set`, in both of 2 replicas", both, "Redis", sum(their_write.processes[:2]))
         peers += [Member(stack, settings) for _ in range(3)]
         eventually(lambda: all(peer(_connected) == 4 for peer in peers))
         time.sleep(4)
@@ -103,7 +99,7 @@ def replicas(redis: Any, count: int) -> Iterator[Figure]:
         (writer, _, *receivers), theirs = write.processes, sum(their_write.processes[:2])
         yield figure("single `set` with 4 peers, in the caller", write.caller, "redis-py", their_write.caller)
         yield figure("single `set`, in one receiving process", mean(receivers), "Redis", theirs)
-        yield figure(SETUPS["5 replicas"][0], writer + sum(receivers), "Redis", theirs)
+        yield figure("single `set`, in all 5 replicas", writer + sum(receivers), "Redis", theirs)
 
 
 def _write_all(node: Node) -> None:
@@ -132,7 +128,7 @@ def workers(redis: Any, count: int) -> Iterator[Figure]:
             lambda n: redis.set(f"new:{n}", TEXT, ex=3_600),
         ]
         read, their_read, write, their_write = singly(calls, count, server, replica.cpu)
-        written, looked_up = SETUPS["workers that share one replica"]
+        written, looked_up = "single `set` in a worker, with its replica", "single `get` in a worker"
         yield figure(looked_up, read.caller, "Redis", sum(their_read.processes[:2]))
         yield figure(written, sum(write.processes[::2]), "Redis", sum(their_write.processes[:2]))
 
@@ -183,13 +179,8 @@ def measure(quick: bool) -> Iterator[Figure]:
 
 
 def markdown(figures: list[Figure]) -> Iterator[str]:
-    """All rows, and the reads for each write from which each set-up takes less CPU than Redis."""
+    """All rows, as a table."""
     yield "\n| CPU time of | crdtcache | compared with | that takes | ratio |\n|---|---|---|---|---|"
     for each in figures:
         ours, theirs = (f"{time:,.0f} µs" if time >= 10 else f"{time:.2g} µs" for time in (each.ours, each.theirs))
         yield f"| {each.measured} | {ours} | {each.peer} | {theirs} | {float(f'{each.ratio:.2g}'):g} |"
-    yield "\n| set-up | takes less CPU than Redis from |\n|---|---|"
-    found = {each.measured: each for each in figures}
-    for setup, (write, read) in SETUPS.items():
-        dearer, cheaper = found[write].ours - found[write].theirs, found[read].theirs - found[read].ours
-        yield f"| {setup} | {max(0, dearer / cheaper):.1f} reads for each write |"
