@@ -111,12 +111,13 @@ def cells(notebook: dict[str, Any], page: Path) -> Iterator[str]:
 def navigation() -> str:
     """The table of pages in the README, and the reference, as the value of `nav`."""
     table = (TOP / "README.md").read_text(encoding="utf-8").partition("\n## Manual\n")[2]
-    topics = {
-        topic.capitalize(): re.findall(r"\[(.+?)\]\((.+?)\)", links)
+    topics: dict[str, list[dict[str, Any]]] = {
+        topic.capitalize(): [{title: page} for title, page in re.findall(r"\[(.+?)\]\((.+?)\)", links)]
         for topic, links in re.findall(r"(?m)^\| (.+?) \| (\[.+) \|$", table)
     }
-    topics["Reference"] = [(title, reference_page(title)) for title in _REFERENCE["pages"]]
-    sections = [{topic: [{title: page} for title, page in pages]} for topic, pages in topics.items()]
+    # A group within a topic stays folded until it is opened.
+    topics["Look up"].append({"Reference": [{title: reference_page(title)} for title in _REFERENCE["pages"]]})
+    sections = [{topic: pages} for topic, pages in topics.items()]
     return json.dumps([{"Overview": "README.md"}, *sections], separators=(", ", " = "))  # that is TOML
 
 
