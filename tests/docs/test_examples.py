@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import doctest
+import os
 import re
+import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from types import ModuleType
 
@@ -18,8 +19,8 @@ from crdtcache.contrib import first_use
 from sim.__main__ import main
 from sim.__main__ import parser as commandline
 from sim.engine.faults import KINDS, SHAPES
+from tests.extras import without_warnings
 from tests.pages import PAGES, TOP, examples, needs_a_host, section
-from tests.ports import free_port
 
 
 @pytest.fixture
@@ -46,11 +47,8 @@ def promised(example: str) -> list[str]:
     return [text.partition("   ")[0] for text in re.findall(r"^ *print\(.*\) +# (.*)$", example, re.MULTILINE)]
 
 
-def run(example: str, variables: dict[str, object], port: int = 0) -> None:
-    """Run an example as it stands; "localhost" gets a port that no other process uses."""
-    there = f'"localhost:{port or free_port()}"'
-    source = example.replace('peers=["localhost"]', f"peers=[{there}], listen={there}")
-    exec(compile(source, "<example>", "exec", dont_inherit=True), variables)
+def run(example: str, variables: dict[str, object]) -> None:
+    exec(compile(example, "<example>", "exec", dont_inherit=True), variables)
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if examples(page)])
@@ -67,37 +65,18 @@ def test_the_examples_run_in_order_and_print_what_the_page_says(page, world, cap
             world.pop(name)()
         said = capsys.readouterr().out.splitlines()
         wanted = promised(example)
-        if "# terminal" in example:  # see `test_the_first_example`
-            continue
         assert len(said) == len(wanted), example
         for got, want in zip(said, wanted, strict=True):
             assert doctest.OutputChecker().check_output(f"{want}\n", f"{got}\n", doctest.ELLIPSIS), (got, want)
 
 
-def test_the_first_example(capsys):
-    """In two nodes, as in two terminals; the output is the block below it."""
-    both, write, read = examples("README.md")[0].split("\n\n")
-    port, one, other = free_port(), {}, {}
-    try:
-        for variables in (one, other):
-            run(both, variables, port)
-        run(write, one)
-        end = time.monotonic() + 10
-        while not other["cache"] and time.monotonic() < end:
-            time.sleep(0.005)
-        run(read, other)
-    finally:
-        for variables in (one, other):
-            variables["cache"].close()
-    value, sentence = examples("README.md", language="")[0].splitlines()
-    said = capsys.readouterr().out.splitlines()
-    assert said[0] == value
-
-    def shape(text: str) -> str:
-        """Without names and numbers."""
-        return re.sub(r"\d+ m?s|by \S+|version \S+", "", text)
-
-    assert shape(said[1]) == shape(sentence)
+def test_the_example_of_the_readme_runs_as_a_script_without_peers():
+    [example] = examples("README.md")
+    variables = {name: text for name, text in os.environ.items() if not name.startswith("CRDTCACHE_")}
+    variables["CRDTCACHE_LISTEN"] = "127.0.0.1:0"
+    command = [sys.executable, "-c", example]
+    done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout.splitlines(), without_warnings(done.stderr)) == (0, promised(example), "")
 
 
 def test_prometheus_gets_every_counter(world):

@@ -43,15 +43,15 @@ def execute(notebook):
     NotebookClient(notebook, config=config, timeout=60, record_timing=False, coalesce_streams=True).execute()
 
 
-def test_the_first_example_of_the_readme_works_in_a_cell():
+def test_the_first_example_of_the_readme_works_in_a_cell(monkeypatch):
+    monkeypatch.setenv("CRDTCACHE_LISTEN", "127.0.0.1:0")
     notebook = nbformat.v4.new_notebook()
-    there = f'"localhost:{free_port()}"'
-    example = examples("README.md")[0].replace('["localhost"]', f"[{there}], listen={there}")
+    [example] = examples("README.md")
     waiting = "print(cache.wait_ready(), cache.get_or_set('answer', lambda: 42))\ncache.close()"
     notebook.cells = [nbformat.v4.new_code_cell(cell) for cell in (example, waiting)]
     execute(notebook)
     first, second = (cell.outputs[0]["text"] for cell in notebook.cells)
-    assert first.startswith("{'name': 'Ada'}\n'user:42' is here: written ")
+    assert first == "{'id': 42}\n"
     assert second == "True 42\n"
 
 
