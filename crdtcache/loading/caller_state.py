@@ -2,7 +2,8 @@
 
 A function may depend on more than its arguments. Context variables, Django's language, time zone and URLs, and Flask's
 `g` are carried over. A database connection serves one caller at a time, and a thread-local variable or the schema of a
-tenant cannot be carried. If the function can reach one of those, the caller runs the renewal.
+tenant cannot be carried. A function says by `background=` whether it needs one of those. For one that does not say,
+`tie_to_caller` searches for them. It finds only the plainest cases, and stays because released programs rely on it.
 
 Decision: the search for them runs no code of the objects that it meets, because a property or a lazy proxy may query
 the database. It is bounded, because most objects lead to the whole program. A false alarm only makes a caller wait.

@@ -1,0 +1,137 @@
+"""`background=` says where a renewal runs."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from crdtcache import ConfigError, Node
+from crdtcache.loading import caller_state
+from tests.node_clock import FakeClock
+from tests.waiting import LIMIT_S, eventually
+
+
+@pytest.fixture
+def clock():
+    return FakeClock()
+
+
+@pytest.fixture
+def node(clock):
+    return Node(clock=clock)
+
+
+def place():
+    return "background" if threading.current_thread().name == "crdtcache renewal" else "caller"
+
+
+@pytest.mark.parametrize("batch", [False, True])
+def test_without_the_background_one_caller_renews_early_and_the_others_get_the_old_result(node, clock, batch):
+    runs, others = [], []
+
+    @(node.cached_many if batch else node.cached)(key=lambda _: "k", ttl=10, refresh_ahead=0.8, background=False)
+    def load(_ids):
+        runs.append(place())
+        if len(runs) == 2:
+            other = threading.Thread(target=lambda: others.append(load([1])))
+            other.start()
+            other.join(LIMIT_S)
+        return {1: len(runs)}
+
+    load([1])
+    clock.tick(9)
+    assert (load([1]), load([1]), others, runs) == ({1: 2}, {1: 2}, [{1: 1}], ["caller", "caller"])
+
+
+def test_a_caller_whose_early_renewal_fails_gets_the_old_result(node, clock):
+    results = [1]
+
+    @node.cached(key="k", ttl=10, refresh_ahead=0.8, background=False)
+    async def load():
+        return results.pop(), asyncio.current_task().get_name() == "crdtcache renewal"
+
+    assert asyncio.run(load()) == (1, False)
+    clock.tick(8.5)
+    assert asyncio.run(load()) == (1, False)
+    results.append(2)
+    clock.tick(1.4)
+    assert asyncio.run(load()) == (2, False)
+
+
+@pytest.mark.parametrize("options", [{"ttl": 10, "refresh_ahead": 0.8}, {"ttl": 5, "stale_ttl": 60}])
+def test_with_the_background_no_search_is_made(node, clock, monkeypatch, caplog, options):
+    monkeypatch.setattr(caller_state, "tie_to_caller", None)
+    load = node.cached(key="k", background=True, **options)(place)
+    load()
+    clock.tick(9)
+    assert load() == "caller"
+    eventually(lambda: load.peek() == "background")
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("options", [{"refresh_ahead": 0.8}, {"stale_ttl": 60, "soft_timeout": 1}])
+def test_the_log_asks_once_for_each_function_to_choose(node, caplog, options):
+    for function in (place, place, lambda: 1):
+        node.cached(key="k", ttl=10, **options)(function)
+    node.cached(key="k", ttl=10, stale_ttl=60)(lambda: 2)
+    assert ["background=False" in message for message in caplog.messages] == [True, True]
+
+
+@pytest.mark.parametrize("tags", [(), ["tag"]], ids=["short path", "long path"])
+def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_another(node, clock, caplog, tags):
+    runs = []
+
+    @node.cached(key="inner", ttl=5, tags=tags, background=False)
+    def inner():
+        runs.append(place())
+        return len(runs)
+
+    @node.cached(key="outer", ttl=10, stale_ttl=60, soft_timeout=LIMIT_S, background=True)
+    def outer():
+        try:
+            return inner()
+        except Exception:  # noqa: BLE001
+            return "fallback"
+
+    outer()
+    clock.tick(11)
+    assert (outer(), outer(), runs) == (1, 2, ["caller", "caller"])
+    assert "outer is not renewed in the background: it calls" in caplog.text
+
+
+def test_nor_does_it_run_in_a_task_group_of_such_a_renewal(node, clock, caplog):
+    runs = []
+
+    @node.cached(key="inner", ttl=5, background=False)
+    async def inner():
+        runs.append(1)
+        return len(runs)
+
+    @node.cached(key="outer", ttl=10, stale_ttl=60, soft_timeout=LIMIT_S, background=True)
+    async def outer():
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(inner())
+        return task.result()
+
+    async def main():
+        await outer()
+        clock.tick(11)
+        return await outer(), len(runs), await outer()
+
+    assert asyncio.run(main()) == (1, 1, 2)
+    assert "inner, which has background=False" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"background": False, "stale_ttl": 60, "soft_timeout": 1}, "contradicts background=False"),
+        ({"background": True}, "no effect without refresh_ahead= or stale_ttl="),
+        ({"background": "no", "refresh_ahead": 0.8}, "True or False"),
+    ],
+)
+def test_options_that_make_no_sense(node, options, cause):
+    with pytest.raises(ConfigError, match=cause):
+        node.cached(ttl=10, **options)(place)
