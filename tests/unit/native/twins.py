@@ -204,6 +204,7 @@ class Twins:
             leaves = [LEAF + (self.reference.digest.keyhash64(key) >> 48) for key in self.reference.entries][:20]
             for node in (ROOT, 16, 31, *leaves, *[leaf >> 4 for leaf in leaves]):
                 self.same(lambda table, node=node: table.digest.node(node))
+                self.same(lambda table, node=node: table.digest.node(node, True))
             for leaf in leaves:
                 self.same(lambda table, leaf=leaf: list(table.digest.keys_below(leaf >> 4)))
             self.same(lambda table: (table.digest.keys_from(0, 5), table.digest.keys_from(9, 2**40)))
