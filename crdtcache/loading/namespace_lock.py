@@ -1,0 +1,63 @@
+"""The lock of a namespace, which refuses to wait for an entry that is no lock.
+
+`users.lock(42)` is the entry `users[42]`. If that holds a user, no holder will ever release it.
+
+Refused: a reserved prefix for locks. During a deploy, an old and a new process would both hold the lock.
+"""
+
+from __future__ import annotations
+
+import re
+from types import TracebackType
+from typing import Any, Final
+
+from crdtcache.cache.backend import KeyLock
+from crdtcache.core.entry import LIVE, STATE, VALUE, is_pinned
+from crdtcache.errors import LockError
+from crdtcache.loading.loader_api import Loads
+from crdtcache.process.event_loops import refuse_loop
+
+_TOKEN: Final = re.compile("[0-9a-f]{32}")
+
+
+def advice(namespace: str) -> str:
+    """What to do instead of locking a key that `namespace` also uses for a value."""
+    return f"give locks a namespace of their own, such as namespace({f'lock:{namespace}'!r})"
+
+
+class NamespaceLock:
+    """The `lock` of `key`. Entering it raises `LockError` at once if that key holds a value."""
+
+    def __init__(self, cache: Loads, namespace: str, key: Any, lock: KeyLock) -> None:
+        self._cache, self._namespace, self._key, self._lock = cache, namespace, key, lock
+
+    def _refuse_value(self) -> None:
+        reader = self._cache.reader
+        entry = reader.visible(self._key)
+        # A lock is pinned. If the pins are used up, only its token shows what it is.
+        if entry is None or is_pinned(entry) or self._key not in self._cache.mapping:
+            return
+        value = reader.open(entry[VALUE]) if entry[STATE] == LIVE else None
+        if isinstance(value, bytes):
+            value = value.decode("latin-1")
+        if not (isinstance(value, str) and _TOKEN.fullmatch(value)):
+            raise LockError(f"{self._key!r} holds a value, so it cannot be a lock: {advice(self._namespace)}")
+
+    def __enter__(self) -> None:
+        refuse_loop("with lock()", "async with namespace.lock(...)")
+        self._refuse_value()
+        self._lock.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None
+    ) -> None:
+        self._lock.__exit__(kind, error, stack)
+
+    async def __aenter__(self) -> None:
+        await self._cache.aread(self._key, self._refuse_value)
+        await self._lock.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None
+    ) -> None:
+        await self._lock.__aexit__(kind, error, stack)
