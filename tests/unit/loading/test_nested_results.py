@@ -278,3 +278,25 @@ def test_a_very_long_load_is_not_taken_for_a_saved_value():
     report = cache.cached(key="report")(lambda: [cache.add_tags("sales"), clock.tick("30m")][0])
     report(), report(), report()
     assert report.cache_info().misses == 1
+
+
+KEYS = {
+    "prefix": lambda table: table + ":{row}",
+    "suffix": lambda table: "row:{row}:" + table,
+    "function": lambda table: lambda row: f"{table}:{row}",
+}
+
+
+@pytest.mark.parametrize("key", KEYS.values(), ids=KEYS)
+def test_each_closure_learns_tags_for_its_own_keys(key, caplog):
+    node = Node(listen=None)
+
+    def reader(table, source):
+        return node.cached(key=key(table))(lambda row: source(row))  # noqa: PLW0108 - one `def` for all tables
+
+    reader("order", lambda _: node.add_tags("shop") or "an order")(1)
+    orders, prices = reader("order", lambda _: "an order"), reader("price", lambda _: 10)
+    prices.put(7, 2)
+    assert (prices(2), caplog.text) == (7, "")
+    orders.put("another", 2)
+    assert (orders(2), "deletes its key" in caplog.text) == ("an order", True)
