@@ -190,7 +190,7 @@ def test_of_more_origins_than_fit_a_message_those_are_sent_that_write() -> None:
 
 
 def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> None:
-    """Found by fuzzing with messages of a member: the next frame for that member could not be made."""
+    """The next frame for the member that has sent it can still be made."""
     world = linked()
     world.inject("b", "a", TooOld(1, 1))
     world.run(1_000)

@@ -405,7 +405,7 @@ def test_a_node_that_never_had_a_peer_keeps_no_ghosts() -> None:
 def test_d4_what_a_fork_has_in_common_with_its_parent_is_lost_by_neither_because_the_other_makes_room(
     crowded: str, other: str, ttl_ms: int
 ) -> None:
-    """Found by fuzzing: before they had met, one forgot it outright, and told the other that it had been deleted."""
+    """If one forgot it outright before they met, it would tell the other that the key had been deleted."""
     world = World((), origins={"parent": 5, "child": 5}, seeded=ttl_ms > 0)
     for name in ("parent", "child"):  # stamp by stamp the same
         limits = {"max_bytes": 20_000} if ttl_ms else {"maxsize": 10}

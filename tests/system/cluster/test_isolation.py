@@ -17,7 +17,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="hosts are address
 
 
 def conditions(*nodes):
-    return [line for node in nodes for line in node.status()["conditions"]]
+    return [(each["kind"], each["subject"]) for node in nodes for each in node.status()["condition_records"]]
 
 
 def worker(running, seeds, at):
@@ -30,11 +30,11 @@ def test_two_workers_of_a_cut_off_host_say_so_until_another_host_answers(caplog)
     here, there, never = (f"127.0.{host}.1:{free_port()}" for host in (1, 2, 3))
     with ExitStack() as running:
         pair = [worker(running, [here, there, never], here) for _ in range(2)]
-        eventually(lambda: sum("no other host can be reached" in line for line in conditions(*pair)) == 2)
+        eventually(lambda: conditions(*pair).count(("isolated", "")) == 2)
         eventually(lambda: "no other host can be reached" in caplog.text)
         worker(running, [here], there)
-        expected = f"a host in peers= does not answer ({never})"
-        eventually(lambda: [line.partition(": ")[0] for line in conditions(*pair)] == [expected] * 2)
+        eventually(lambda: conditions(*pair) == [("silent-seed", "")] * 2)
+        assert all(never in node.status()["conditions"][0] for node in pair)
 
 
 def test_a_region_that_is_cut_off_is_named_on_both_sides_and_one_that_has_left_is_not():
@@ -42,7 +42,7 @@ def test_a_region_that_is_cut_off_is_named_on_both_sides_and_one_that_has_left_i
         eu, us = cluster[::2], cluster[1::2]
         cluster.cut("eu", "us")
         cluster.advance("30s")
-        assert [line.partition(":")[0][-9:] for line in conditions(*eu, *us)] == ["region us"] * 2 + ["region eu"] * 2
+        assert conditions(*eu, *us) == [("region", "us")] * 2 + [("region", "eu")] * 2
         cluster.heal()
         cluster.advance("10s")
         assert conditions(*cluster) == []

@@ -169,7 +169,7 @@ def test_where_there_are_many_links_most_signs_of_life_say_nothing_and_a_lost_pu
 
 @pytest.mark.slow
 def test_the_first_message_fits_a_frame_however_many_processes_there_were() -> None:
-    """With 8,000 rows and 500 members it was longer than any peer accepts. So no link came up any more."""
+    """8,000 rows and 500 members take more bytes than a peer accepts in one frame."""
     world = World("ab", tuning=Tuning())
     replica, stamp = world["a"], WALL_MS << 16
     for origin in range(A, A + 8_000):

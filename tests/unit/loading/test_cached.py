@@ -185,7 +185,7 @@ class User:
 
 
 def test_a_path_with_methods_of_its_own_is_an_argument_as_any_other(node):
-    """A node stores no such path, because it would come back without them. So the call raised TypeError."""
+    """A node stores no such path, because it would come back without them. A key needs only its text."""
     name = node.cached(lambda path: path.name)
     assert [name(trio.Path(text)) for text in ("/srv/a", "/srv/b", "/srv/a")] == ["a", "b", "a"]
     assert name.cache_info()[:2] == (1, 2)

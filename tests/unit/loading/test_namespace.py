@@ -212,7 +212,7 @@ def test_a_uuid_stands_for_its_text_as_in_the_node(node):
 
 
 def test_its_views_leave_out_what_is_removed_meanwhile(node):
-    """They raised KeyError, or loaded what another thread or node had just deleted."""
+    """They neither raise KeyError nor load what another thread or node has just deleted."""
     users = node.namespace("user", loader=lambda key: pytest.fail(f"{key} is loaded again"))
     for view in (users.items, users.values):
         users.set_many({"1": 1, "2": 2})

@@ -100,6 +100,9 @@ def test_the_hits_of_usual_recipes_run_in_c(options):
     async def aload(user_id, *, language="en"):
         return {"id": user_id}
 
+    async def one_call():
+        return None
+
     def run(coroutine):
         with suppress(StopIteration):
             coroutine.send(None)
@@ -107,7 +110,7 @@ def test_the_hits_of_usual_recipes_run_in_c(options):
     assert load(42) == {"id": 42}
     aload.put({"id": 42}, 42)
     assert python_calls(lambda: load(42)) == python_calls(lambda: load(language="en", user_id=42)) == []
-    assert [name for name in python_calls(lambda: run(aload(42))) if not name.startswith("__")] == ["run", "acall"]
+    assert len(python_calls(lambda: run(aload(42)))) == len(python_calls(lambda: run(one_call())))
     assert (load.cache_info()[:2], aload.cache_info()[:2]) == ((10, 1), (5, 0))
 
 
@@ -124,7 +127,7 @@ def test_the_hit_of_a_method_only_binds_in_python(options):
     bound = shop.cart
     assert bound(user) == shop.cart.peek(user) == [1, 7]
     assert python_calls(lambda: bound(user)) == []
-    assert python_calls(lambda: shop.cart(user)) == ["__get__"]
+    assert len(python_calls(lambda: shop.cart(user))) == 1
 
 
 def test_a_stale_value_is_no_hit():

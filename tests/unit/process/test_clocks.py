@@ -9,7 +9,7 @@ from crdtcache.process import clocks
 
 
 def test_no_thread_sees_a_suspension_before_its_time_is_added(monkeypatch):
-    """To a thread that read the clocks at that moment, the clock had been set by hours, and then back again."""
+    """To a thread that read the clocks at that moment, the clock would seem to jump by hours, and back again."""
     hour_ns, wall, suspended = 3_600_000_000_000, time.time_ns, clocks.suspended_ns
     clock, seen = clocks.SystemClock(), []
 

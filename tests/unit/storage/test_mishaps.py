@@ -58,7 +58,7 @@ def test_a_folder_of_another_cluster_is_left_as_it_is(tmp_path):
 
 
 def test_a_folder_of_the_first_release_is_used_and_marked(tmp_path):
-    """It was taken for that of another cluster: its entries were missing, and nothing was saved any more."""
+    """It does not name its cluster, and must not be taken for the folder of another."""
     with Node(listen=None, control=False, path=tmp_path) as first:
         first["a"] = 1
     for name in ("cache.db", "evicted.db"):
@@ -73,7 +73,7 @@ def test_a_folder_of_the_first_release_is_used_and_marked(tmp_path):
 
 
 def test_a_start_waits_for_the_thread_that_a_slow_disk_keeps(tmp_path, monkeypatch):
-    """The former thread left the lock behind, so nothing was saved any more."""
+    """The former thread still has the folder's lock, without which the new one can save nothing."""
     answers, save = threading.Event(), change_log_file.Database.save
     with Process(tmp_path) as process:
         process.put(x=1)

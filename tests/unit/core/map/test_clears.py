@@ -75,7 +75,7 @@ def test_it_is_collected_like_any_delete_and_nothing_comes_back() -> None:
 
 
 def test_a_clear_that_comes_late_is_kept_until_all_its_keys_are_gone() -> None:
-    """The watermark had passed the clear when it came to `c`. It was collected at once, and most keys were shown."""
+    """The watermark has passed the clear when it comes to `c`. Collecting it at once would show its keys again."""
     world = World("abc")
     world.link_all()
     keys = [f"page:{i}" for i in range(6 * FAST.step_entries)]

@@ -35,7 +35,7 @@ def test_what_is_due_is_what_a_plain_map_says(seed: int) -> None:
 
 
 def test_a_far_slot_that_was_moved_is_not_made_again() -> None:
-    """Found by the demo: the reference of a key was left out because its slot seemed to exist."""
+    """A slot that only seems to exist would leave a key without its reference."""
     wheel, expires = Wheel(), {}
     slot = START_MS // 65_536 * 65_536 + 65_536
 

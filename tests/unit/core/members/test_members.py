@@ -328,7 +328,7 @@ def test_a_member_that_only_somebody_else_is_connected_to_is_in_use() -> None:
 
 
 def test_a_node_that_is_away_is_waited_for_also_by_a_process_that_never_met_it() -> None:
-    """Found by a random schedule: a joiner forgot a delete while the writer of an older value was away."""
+    """A joiner keeps a delete while the writer of an older value is away."""
     world = World("axb", tuning=replace(FAST, gc_hold_ms=5_000))
     world.link_all()
     world.run(100)
@@ -488,7 +488,7 @@ def test_of_a_thousand_that_somebody_else_knows_only_those_worth_a_link_are_call
 
 
 def test_a_process_that_left_long_ago_is_forgotten_with_the_earlier_ones_of_its_name() -> None:
-    """Its clock had been ahead. The next one of that name counted as ended, and deletes did not wait for it."""
+    """Its clock was ahead. The next one of that name must not count as ended, or deletes would not wait for it."""
     world = World("a")
     members, now_ns, today = world["a"].members, 9 * HOUR_MS * MS, world.wall_ms("a")
     workers = [("web", today - 8 * HOUR_MS, Standing.DOWN), ("web", today + 24 * HOUR_MS, Standing.LEFT)]
