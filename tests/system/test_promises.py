@@ -16,6 +16,8 @@ from crdtcache import MISSING, Node, Tuning
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def test_1_whatever_was_cut_and_delayed_all_end_with_the_same_map():
     rng = random.Random(1)
@@ -112,7 +114,6 @@ def test_5_a_clock_that_is_a_year_fast_spoils_nothing():
         assert 3_590 < one.ttl("session") < 3_600
 
 
-@pytest.mark.slow
 def test_6_what_a_node_keeps_is_bounded_also_while_nobody_takes_its_writes():
     with LocalCluster(2, maxsize=1_000, max_bytes="2MB") as cluster:
         one, other = cluster
@@ -128,7 +129,6 @@ def test_6_what_a_node_keeps_is_bounded_also_while_nobody_takes_its_writes():
         assert other.stats()["bytes"] <= 2_000_000
 
 
-@pytest.mark.slow
 def test_7_a_node_that_has_little_memory_makes_nobody_forget():
     with LocalCluster(2) as cluster:
         large, _ = cluster
@@ -145,3 +145,31 @@ def test_7_a_node_that_has_little_memory_makes_nobody_forget():
             gone = next(n for n in range(500) if small.get(n, MISSING) is MISSING)
             assert "evicted" in small.inspect(gone)
             assert [node[gone] for node in cluster] == [gone, gone]
+
+
+def test_8_a_write_crosses_to_another_region_at_once_and_waits_for_no_comparison():
+    hour = 3_600_000
+    no_repair = Tuning(context_ms=hour, compare_ms=hour, compare_remote_ms=hour)
+    with LocalCluster(4, regions=["eu", "us"], tuning=no_repair) as cluster:
+        cluster.latency("20ms", "eu", "us")
+        for n, writer in enumerate(cluster):
+            writer["price"] = n
+            eventually(lambda n=n: [node.get("price") for node in cluster] == [n] * 4)
+
+
+def test_9_an_entry_expires_on_every_node_also_on_one_that_is_cut_off():
+    with LocalCluster(3) as cluster:
+        cluster[0].set("code", 123_456, ttl="5m")
+        assert cluster.converged(15)
+        cluster.cut(2)
+        cluster.clock.tick("4m")
+        assert [node.get("code") for node in cluster] == [123_456] * 3
+        cluster.clock.tick("2m")
+        assert [node.get("code") for node in cluster] == [None] * 3
+
+
+def test_10_a_lock_has_one_holder_in_a_region():
+    with LocalCluster(3) as cluster:
+        for holder in cluster:
+            with holder.lock("job", ttl="5m"):
+                assert [node.add("job", 1, confirm="region") for node in cluster] == [False] * 3
