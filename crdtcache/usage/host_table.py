@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
 
+from crdtcache.process.tokens import without_tokens
 from crdtcache.usage.key_groups import CLEARS, INTERNAL, OTHER, TAGS, Group
 
 Row: TypeAlias = dict[str, Any]
@@ -21,7 +22,7 @@ FIGURES: Final = (*OF_REPLICA, *OF_PROCESS)
 
 _MOST_ROWS: Final = 12
 # If more different words than this follow a prefix, they are taken for ids, and the prefix gets a single row.
-_MOST_DETAILS: Final = 24
+MOST_DETAILS: Final = 24
 _OFTEN: Final = 50  # a warning names a key only if it was written at least this many times
 # Even a quiet process samples only about one in this many lookups (`cache.hot_keys`). Warnings allow for the resulting
 # error.
@@ -76,7 +77,7 @@ def host_table(answers: Iterable[Mapping[str, Any]]) -> list[Row]:
     details = Counter(prefix for prefix, _ in {(part["prefix"], part["detail"]) for part in parts})
     rows: defaultdict[Group, Row] = defaultdict(empty_row)
     for part in parts:
-        add_row(rows[Group(part["prefix"], part["detail"] if details[part["prefix"]] <= _MOST_DETAILS else "")], part)
+        add_row(rows[Group(part["prefix"], part["detail"] if details[part["prefix"]] <= MOST_DETAILS else "")], part)
     share = shares(rows)
     ranked = sorted(rows.keys() - {OTHER}, key=lambda group: (-share[group], group))
     for group in ranked[_MOST_ROWS:]:
@@ -144,7 +145,7 @@ def _cause_of_misses(row: Row, misses: float, *, resets: bool) -> str:
 
 
 def _quoted(key: object) -> str:
-    text = json.dumps(key, ensure_ascii=False)
+    text = json.dumps(without_tokens(key), ensure_ascii=False)
     return text if len(text) <= 120 else f"{text[:120]}..."
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import json
 import re
 import time
 from collections.abc import Callable
@@ -19,8 +20,10 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 
-from crdtcache.network.control_client import Workers, ask_workers, hot_keys_of
+from crdtcache.network.control_client import Workers, ask_workers
+from crdtcache.process.tokens import without_tokens
 from crdtcache.usage.host_table import host_table
+from crdtcache.usage.overview import hot_keys_of, overview_of
 
 _EVERY_S: Final = 1.0  # the least time between two requests of one tab
 _APART_S: Final = 0.4  # the least time between two requests of any tabs
@@ -59,6 +62,12 @@ class Dashboard:
         """The page itself, without any data."""
         return HTMLResponse(self._page, headers={"content-security-policy": self._policy})
 
+    async def suggestions(self, request: Request) -> Response:
+        """A few keys that begin with what was typed into the search field. Keys with a token are left out."""
+        asked = {"do": "keys", "prefix": request.query_params.get("prefix", ""), "limit": 200}
+        keys = (await run_in_threadpool(self._ask, asked)).get("keys", ())
+        return JSONResponse([key for key in keys if json.dumps(without_tokens(key)) == json.dumps(key)][:12])
+
     async def live(self, _request: Request) -> Response:
         """The numbers that the page shows, and in how many seconds it may ask again.
 
@@ -74,7 +83,7 @@ class Dashboard:
             self._round += 1
             self._ask_workers_s = now + min((time.monotonic() - now) / _SHARE, _STALE_S)
         all_here = [own, *self._workers.answers.values()]
-        conflicts = sorted((each for node in all_here for each in node["conflicts"]), key=lambda each: each["ago"])
+        conflicts = [each for node in all_here for each in overview_of(node)["conflicts"]]
         others = [f"{name}: {text}" for name, node in self._workers.answers.items() for text in node["conditions"]]
         fullest = max(all_here, key=lambda node: (not node["partial"], node["bytes"]))
         # Always take the count of writes from the same replica, because the page computes a rate from successive
@@ -100,7 +109,7 @@ class Dashboard:
             "hits": sum(node["stats"]["hits"] for node in all_here),
             "misses": sum(node["stats"]["misses"] for node in all_here),
             "hot_keys": hot_keys_of(all_here),
-            "conflicts": conflicts[:20],
+            "conflicts": sorted(conflicts, key=lambda each: each["ago"])[:20],
             "conditions": [*own["conditions"], *others],
         }
         return JSONResponse({**own, **shown, "again_s": round(self._next_s - now, 3)})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 from types import ModuleType, SimpleNamespace
 
@@ -13,6 +14,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from crdtcache import Node
+from crdtcache.usage import span_names
+from crdtcache.usage.labels import MOST_LABELS
 from tests.memory import MemoryCluster
 from tests.unit.evicting import UNCOMPARED
 
@@ -62,6 +65,31 @@ def test_an_async_load_that_fails_is_a_span_with_its_exception(spans, exporter):
     [span] = exporter.get_finished_spans()
     assert [event.name for event in span.events] == ["exception"]
     assert not span.status.is_ok
+
+
+@pytest.mark.replica_only("a node that is not alone has a span for the announcement, too")
+def test_a_span_has_only_the_class_of_an_exception_that_quotes_a_key(spans, exporter):
+    cache, token = Node(), "k3j2h4k5j6h7"
+    with pytest.raises(KeyError, match=token):
+        cache.get_or_set("rights", lambda: cache[token])
+    [span] = exporter.get_finished_spans()
+    assert span.status.description == "KeyError"
+    assert token not in span.to_json()
+
+
+@pytest.mark.replica_only("a node that is not alone has a span for the announcement, too")
+def test_namespaces_of_customers_give_a_bounded_number_of_names(spans, monkeypatch):
+    monkeypatch.setattr(span_names, "_prefixes", set())
+    span_names.span_name.cache_clear()
+    cache = Node()
+    for number in range(50):
+        cache.namespace(f"customer:{number}").get_or_set("plan", 1)
+    assert set(spans()) == {"crdtcache load namespace customer"}
+    for letters in itertools.product("lmnrst", "aeiou", "lmnrst"):
+        cache.namespace("".join(letters)).get_or_set("plan", 1)
+    assert len(set(spans())) == MOST_LABELS
+    assert spans()[-1] == "crdtcache load namespace (other)"
+    span_names.span_name.cache_clear()
 
 
 def test_a_fetch_from_another_node_is_a_span_and_is_told_from_a_miss(spans, exporter):

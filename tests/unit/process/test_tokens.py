@@ -1,0 +1,82 @@
+"""Tokens are cut from keys and from the log, whatever the key is called. Ordinary keys stay as they are."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import random
+import string
+import uuid
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.process.tokens import without_tokens
+from crdtcache.usage.key_groups import group_of
+
+TOKEN = "k3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7"
+KINDS = {
+    "session of Django": lambda rng: "".join(rng.choices(string.ascii_lowercase + string.digits, k=32)),
+    "reset token of Django": lambda rng: f"cxyzab-{rng.randbytes(16).hex()}",
+    "token_urlsafe": lambda rng: base64.urlsafe_b64encode(rng.randbytes(32)).decode().rstrip("="),
+    "base64": lambda rng: base64.b64encode(rng.randbytes(25)).decode(),
+    "JWT": lambda rng: f"eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.{base64.urlsafe_b64encode(rng.randbytes(33)).decode()}",
+    "UUID": lambda rng: str(uuid.UUID(int=rng.getrandbits(128))),
+    "hex": lambda rng: rng.randbytes(8).hex(),
+    "letters": lambda rng: "".join(rng.choices(string.ascii_letters, k=24)),
+    "digits": lambda rng: str(rng.randrange(10**15, 10**16)),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("form", ["{}", "cart:{}:items", ":1:django.contrib.sessions.cache{}", "/reset/MQ/{}/?a=1"])
+def test_no_token_is_shown(kind, form):
+    rng = random.Random(kind)
+    for token in (KINDS[kind](rng) for _ in range(200)):
+        assert token not in without_tokens(form.format(token))
+        assert token not in group_of(form.format(token)).name
+
+
+def test_tokens_in_tuples_numbers_and_bytes_are_cut():
+    assert without_tokens(["reset", [TOKEN], 2**62, 42, None]) == ["reset", ["k3j2h4…"], "461…", 42, None]
+    assert without_tokens(repr(("api", b"a:b,(\x8f'c \"d", 7))) == "('api', b'…', 7)"
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        *("user:1234567:cart", "report_2026-01-05T12:30", "getUserById:7", "/api/v2/products?page=3", "größe:3"),
+        *("recommendedproducts:7", "FEATURE_FLAGS", "tenant42:plan", "i18n:de-CH", "ratelimit:10.0.0.7", "b'user:1'"),
+    ],
+)
+def test_an_ordinary_key_stays(key):
+    assert without_tokens(key) == key
+
+
+def test_the_log_cuts_tokens_in_exceptions_and_keeps_their_frames(caplog):
+    log = logging.getLogger("crdtcache")
+    try:
+        try:
+            Node()[f"session:{TOKEN}"]
+        except KeyError as error:
+            raise ExceptionGroup("both", [ValueError(f"first line\n{TOKEN}")]) from error
+    except ExceptionGroup as group:
+        log.exception("a renewal has failed")
+        log.warning("it may differ after %r", group)
+    assert TOKEN not in caplog.text
+    assert "KeyError: 'session:k3j2h4…'" in caplog.text
+    assert f'File "{__file__}"' in caplog.text
+    assert [record.exc_info for record in caplog.records] == [None, None]
+
+
+def test_an_exception_without_a_token_reaches_the_handlers(caplog):
+    error = ValueError("no database")
+    logging.getLogger("crdtcache").error("it has failed", exc_info=error)
+    assert caplog.records[0].exc_info[1] is error
+
+
+def test_a_result_that_cannot_be_stored_names_no_token(caplog):
+    node = Node()
+    node.namespace(f"cart:{TOKEN}").get_or_set("items", object)
+    assert "is not cached" in caplog.text
+    assert TOKEN not in caplog.text + str(node.status())
