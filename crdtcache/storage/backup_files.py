@@ -1,0 +1,135 @@
+"""Copies the two SQLite files of one cluster while its node writes to them, and checks each copy by its checksums.
+
+Decision: the copy needs no help from the node. So it works for a stopped node and for one of an earlier release, and it
+delays no save. Refused: SQLite's backup API, which relies on locks that the node does not take (`sqlite_file`).
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import time
+from collections.abc import Callable
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from crdtcache.storage.change_log_file import ENTRIES, Database, Unreadable
+from crdtcache.storage.overflow_file import StoredRow, ValueFile, has_values, rows_after
+from crdtcache.storage.sqlite_file import is_damage
+
+Progress: TypeAlias = Callable[[str, int, int], None]
+"""Gets the name of a step, how much of it is done, and how much there is in all."""
+
+_JOURNAL: Final = f"{ENTRIES}-wal"
+_HEADER_BYTES: Final = 32  # the journal's header, which changes whenever SQLite begins the journal anew
+_BLOCK_BYTES: Final = 1 << 20
+_ATTEMPTS: Final = 40
+_PAUSE_S: Final = 0.13  # no divisor of the half second between a node's saves, so that attempts do not keep hitting one
+
+
+class BadCopy(OSError):
+    """Raised if a backup or a restore cannot be made or proved. It has left no copy behind."""
+
+
+class _AnyDatabase(Database):
+    def claim(self, cluster: str) -> None:
+        """Accept the file of any cluster, and keep its mark."""
+
+
+def copy_entries(source: Path, target: Path, progress: Progress) -> None:
+    """Copy `cache.db` as a crash would have left it, and merge its journal into the copy."""
+    for _ in range(_ATTEMPTS):
+        before = _generation(source)
+        for name in (ENTRIES, _JOURNAL):
+            _copy(source / name, target / name, progress)
+        if _generation(source) == before:
+            _verify(source, target, progress)
+            return
+        time.sleep(_PAUSE_S)
+    raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of its volume instead")
+
+
+def _generation(folder: Path) -> object:
+    """A value that stays the same while the file and its journal can be copied one after the other.
+
+    SQLite may move pages from the journal into the file meanwhile. That does no harm as long as the journal still has
+    them, which its header tells. Without a journal, the file itself must not change.
+    """
+    file = (folder / ENTRIES).stat()
+    try:
+        with (folder / _JOURNAL).open("rb") as journal:
+            header = journal.read(_HEADER_BYTES)
+    except FileNotFoundError:
+        header = b""
+    return file.st_ino, header or (file.st_mtime_ns, file.st_size)
+
+
+def _copy(source: Path, target: Path, progress: Progress) -> None:
+    target.unlink(missing_ok=True)
+    try:
+        reader = source.open("rb")
+    except FileNotFoundError:
+        return
+    target.touch(0o600)
+    with reader, target.open("wb") as writer:
+        size = os.fstat(reader.fileno()).st_size
+        while block := reader.read(_BLOCK_BYTES):
+            writer.write(block)
+            progress("copying entries", reader.tell(), size)
+
+
+def _verify(source: Path, target: Path, progress: Progress) -> None:
+    size, done = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*")), 0
+
+    def take(row: bytes) -> bool:
+        nonlocal done
+        done += len(row)
+        progress("checking entries", done, size)
+        return True
+
+    try:
+        with _AnyDatabase(target, "", nullcontext()) as database:
+            problem = "" if size and database.load(take).whole else "a part of it is damaged or missing"
+    except (Unreadable, sqlite3.Error, UnicodeDecodeError) as error:
+        if not isinstance(error, Unreadable) and not is_damage(error):
+            raise BadCopy(f"the copy in {target} cannot be checked: {error}") from None
+        problem = str(error)
+    if problem:
+        raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
+
+
+def copy_evicted(source: Path, target: Path, progress: Progress) -> int:
+    """Copy the evicted values that have a valid checksum, and return their number.
+
+    A full cache changes this file all the time. So it is read in short portions, and not as a whole.
+    """
+    if not has_values(source):
+        return 0
+    rows, end = _portion(source, 0)
+    start, count = rows[0].number if rows else 0, 0
+    try:
+        with ValueFile(target, nullcontext(), 0) as file:
+            while rows:
+                count += file.add_rows(rows)
+                progress("copying evicted values", rows[-1].number - start, end - start)
+                # Stop at the row that was the last one at the beginning, since a node may evict faster than this reads.
+                rows = _portion(source, rows[-1].number)[0] if rows[-1].number < end else []
+    except sqlite3.Error as error:
+        raise BadCopy(f"the evicted values cannot be written to {target}: {error}") from None
+    return count
+
+
+def _portion(source: Path, after: int) -> tuple[list[StoredRow], int]:
+    """As `rows_after`. A read during a commit may fail or skip rows, so a second one must find no other rows."""
+    problem = "they change faster than they can be read"
+    for attempt in range(_ATTEMPTS):
+        try:
+            (first, _), (rows, end) = rows_after(source, after), rows_after(source, after)
+            shorter = min(len(first), len(rows))
+            if bool(first) == bool(rows) and first[:shorter] == rows[:shorter]:
+                return rows[:shorter], end
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            problem = str(error)
+        time.sleep(_PAUSE_S * attempt / _ATTEMPTS)
+    raise BadCopy(f"the evicted values in {source} cannot be read: {problem}")
