@@ -9,14 +9,15 @@ from __future__ import annotations
 import io
 import json
 import os
+import shlex
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
-from crdtcache.network.control_client import hot_keys_of
 from crdtcache.process.log import harmless
 from crdtcache.usage.host_table import host_table, size_text
+from crdtcache.usage.overview import hot_keys_of
 
 
 def prepare_output() -> None:
@@ -50,6 +51,12 @@ def similar_line(name: str, keys: list[Any], *, django: bool) -> str:
     shown = ", ".join(repr(key) if isinstance(key, str) else f"--json-key '{json.dumps(key)}'" for key in keys)
     why = " Django puts its KEY_PREFIX and version before each key." if django else ""
     return f"did you mean {shown}? {name!r} does not cover {'it' if len(keys) == 1 else 'them'}.{why}"
+
+
+def group_line(name: str, size: int) -> str:
+    """The line that names a group of keys which `clear` has left, and the command that deletes it."""
+    command = f"crdtcache clear --group {shlex.quote(name)}"
+    return f"still stored: {_count(size, 'key')} of the group {name!r}, which `{command}` deletes"
 
 
 def node_line(node: dict[str, Any]) -> str:

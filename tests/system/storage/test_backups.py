@@ -1,29 +1,57 @@
-"""The scripts of docs/backups.md, run as they are printed on the folder of a node that goes on writing."""
+"""`crdtcache backup` and `restore`: on nodes that go on writing, on several clusters, and on copies that went wrong."""
 
 from __future__ import annotations
 
 import itertools
 import os
 import re
+import shutil
 import subprocess
+import sys
+import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.cli.commands import main
+from crdtcache.storage import backup_files
 from tests.pages import PAGES
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.name != "posix", reason="the scripts need a shell")]
 
-COPY, RESTORE = re.findall(r"```sh\n(.*?)```", PAGES["docs/backups.md"], re.DOTALL)
+COPY, RESTORE = "backup", "restore"
 COPIES = int(os.environ.get("BACKUP_COPIES", "8"))
+SESSIONS = {f"session:{number}": bytes([number]) * size for number, size in enumerate([100, 50_000] * 4)}
 
 
-def run(script, folder, backup) -> int:
-    variables = {**os.environ, "CRDTCACHE_PATH": str(folder), "BACKUP": str(backup)}
-    return subprocess.run(["sh", "-c", script], env=variables, timeout=60, check=False).returncode
+@pytest.fixture(autouse=True)
+def alone(monkeypatch):
+    """The commands of a test see no other nodes of this host."""
+    monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())
+
+
+@pytest.fixture
+def saved(tmp_path):
+    """A folder with two clusters, the second one in a subfolder and with evicted values."""
+    with node_in(tmp_path / "live") as pages:
+        pages["page"] = "home" * 5_000
+    with node_in(tmp_path / "live/cluster-sessions", cluster="sessions", maxsize=2) as sessions:
+        sessions.set_many(SESSIONS)
+    return tmp_path / "live"
+
+
+def run(command, folder, backup) -> int:
+    return main([command, str(backup), "--path", str(folder)])
+
+
+def assert_restored(folder):
+    with node_in(folder) as pages, node_in(folder / "cluster-sessions", cluster="sessions", maxsize=2) as sessions:
+        assert dict(pages) == {"page": "home" * 5_000}
+        assert {key: sessions.fetch(key) for key in SESSIONS} == SESSIONS
 
 
 def node_in(folder, listen=None, **more) -> Node:
@@ -84,3 +112,105 @@ def test_evicted_values_are_restored(tmp_path):
     with node_in(tmp_path / "live", maxsize=5) as live:
         live.set_many(values)
         eventually(is_restored)
+
+
+def test_no_evicted_value_is_lost_while_the_node_goes_on_evicting(tmp_path):
+    values, done = {f"kept:{number}": os.urandom(10_000) for number in range(250)}, threading.Event()
+    with node_in(tmp_path / "live", maxsize=20) as live:
+        live.set_many(values)
+
+    def write():
+        for number in itertools.count():
+            live.set_many({(number % 20, each): os.urandom(500) for each in range(10)})
+            if done.wait(0.02):
+                return
+
+    with node_in(tmp_path / "live", maxsize=20) as live, ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        try:
+            statuses = [run(COPY, tmp_path / "live", tmp_path / f"backup{copy}") for copy in range(2)]
+        finally:
+            done.set()
+        writing.result()
+    assert statuses == [0, 0]
+    assert run(RESTORE, tmp_path / "new", tmp_path / "backup1") == 0
+    with node_in(tmp_path / "new", maxsize=20) as restored:
+        assert {key: restored.fetch(key) for key in values} == values
+
+
+def test_the_commands_of_the_manual_restore_all_clusters_into_an_empty_volume(saved, tmp_path):
+    pty = pytest.importorskip("pty")
+    backup, restore = re.findall(r"```sh\n(.*?)```", PAGES["docs/backups.md"], re.DOTALL)[:2]
+    (tmp_path / "volume/lost+found").mkdir(parents=True)
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    ours, theirs = pty.openpty()
+    for script, folder in (backup, saved), (restore, tmp_path / "volume"):
+        variables = {**os.environ, "PATH": path, "CRDTCACHE_PATH": str(folder), "BACKUP": str(tmp_path / "a backup")}
+        subprocess.run(["sh", "-c", script], env=variables, stderr=theirs, timeout=60, check=True)
+        assert b"#] 100% " in os.read(ours, 65_536)
+    os.close(ours)
+    os.close(theirs)
+    assert not any(file.stat().st_mode & 0o077 for file in (tmp_path / "a backup").rglob("*"))
+    assert_restored(tmp_path / "volume")
+
+
+def test_a_plain_copy_of_a_folder_is_restored(saved, tmp_path):
+    assert run(RESTORE, tmp_path / "new", saved) == 0
+    assert_restored(tmp_path / "new")
+
+
+def flip_a_bit(file):
+    data = bytearray(file.read_bytes())
+    data[data.index(b"homehome") + 9] ^= 1
+    file.write_bytes(data)
+
+
+@pytest.mark.parametrize(
+    ("harm", "cause"),
+    [
+        (lambda backup: flip_a_bit(backup / "cache.db"), "cache.db differs from its checksum"),
+        (lambda backup: shutil.rmtree(backup / "cluster-sessions"), "is incomplete"),
+        (lambda backup: (backup / ".unfinished").mkdir(), "was not finished"),
+        (shutil.rmtree, "No such file"),
+    ],
+)
+def test_a_backup_that_came_to_harm_is_refused(saved, tmp_path, capsys, harm, cause):
+    assert run(COPY, saved, tmp_path / "backup") == 0
+    harm(tmp_path / "backup")
+    assert run(RESTORE, tmp_path / "new", tmp_path / "backup") == 1
+    assert cause in capsys.readouterr().err
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("harm", [flip_a_bit, lambda file: file.write_text("no database"), lambda f: f.write_text("")])
+def test_a_damaged_folder_gives_no_backup(saved, tmp_path, capsys, harm):
+    harm(saved / "cache.db")
+    assert run(COPY, saved, tmp_path / "backup") == 1
+    assert "cache.db cannot be used" in capsys.readouterr().err
+    assert not (tmp_path / "backup").exists()
+
+
+def test_wrong_folders_change_nothing(saved, tmp_path, monkeypatch):
+    monkeypatch.delenv("CRDTCACHE_PATH", raising=False)
+    (tmp_path / "empty").mkdir()
+    assert run(COPY, saved, tmp_path / "backup") == 0
+    before = sorted(tmp_path.rglob("*"))
+    assert run(COPY, saved, tmp_path / "backup") == run(RESTORE, saved, tmp_path / "backup") == 1
+    assert run(COPY, tmp_path / "empty", tmp_path / "other") == 1
+    assert run(COPY, saved, saved / "backup") == run(COPY, saved, "") == main([COPY, str(tmp_path / "other")]) == 2
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_full_disk_leaves_no_half_backup(saved, tmp_path, monkeypatch):
+    def fill(*_):
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(backup_files.ValueFile, "add_rows", fill)
+    assert run(COPY, saved, tmp_path / "backup") == 1
+    assert not (tmp_path / "backup").exists()
+
+
+def test_a_running_cluster_that_saves_elsewhere_is_named(saved, tmp_path, capsys):
+    with Node(listen=None, path=saved), Node(listen=None, cluster="carts"):
+        assert run(COPY, saved, tmp_path / "backup") == 0
+    assert capsys.readouterr().err == f"not in this backup: cluster 'carts', which does not save below {saved}\n"
