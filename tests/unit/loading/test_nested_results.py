@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 import trio
 
-from crdtcache import MISSING, Node
+from crdtcache import MISSING, CrdtCacheError, Node
 from crdtcache.testing import FakeClock
 from crdtcache.values.tag_envelope import marks_in
 from tests.memory import MemoryCluster
@@ -300,3 +300,24 @@ def test_each_closure_learns_tags_for_its_own_keys(key, caplog):
     assert (prices(2), caplog.text) == (7, "")
     orders.put("another", 2)
     assert (orders(2), "deletes its key" in caplog.text) == ("an order", True)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda node: node.set("k", 1, tags=1),
+        lambda node: trio.run(partial(node.aset, "k", 1, tags=1)),
+        lambda node: node.namespace("space").set("k", 1, tags=1),
+        lambda node: node.get_or_set("k", 1, tags=1),
+        lambda node: node.cached(tags=1)(abs),
+        lambda node: node.cached(tags=lambda _: 1)(abs)(1),
+        lambda node: node.cached_many(key="k:{}", tags=1)(lambda ids: {}),
+        lambda node: node.writes("k", tags=1)(abs),
+        lambda node: node.invalidates(tags=1)(abs),
+        lambda node: node.invalidate_tags(1),
+        lambda node: node.add_tags(1),
+    ],
+)
+def test_tags_that_are_no_list_raise_an_error_of_this_package(call):
+    with pytest.raises(CrdtCacheError, match="tag"):
+        call(Node(listen=None))
