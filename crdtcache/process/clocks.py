@@ -21,8 +21,19 @@ from crdtcache.process.platforms import suspended_ns
 
 # Builds a `Reading` without its Python constructor, in a third of the time.
 _new_reading = tuple.__new__
+# In a tuple, because freezegun also replaces this function in the globals of all modules.
+_UNFROZEN = (time.monotonic_ns,)
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if wall and monotonic time drift apart by more, check whether the machine was suspended
+
+
+def _monotonic_ns() -> int:
+    """Monotonic time, also under freezegun, whose replacement returns the frozen date, and only to some threads.
+
+    All clock corrections are offsets from monotonic time, so they would be wrong by decades.
+    """
+    read = time.monotonic_ns
+    return _UNFROZEN[0]() if getattr(read, "__module__", "") == "freezegun.api" else read()
 
 
 class TimeSource(Protocol):
@@ -39,7 +50,7 @@ class SystemClock:
     __slots__ = ("_apart_ns", "_before_ns", "_suspended_ns")
 
     def __init__(self) -> None:
-        self._apart_ns = time.time_ns() - time.monotonic_ns()
+        self._apart_ns = time.time_ns() - _monotonic_ns()
         self._before_ns = self._suspended_ns = suspended_ns()
 
     def reading(self) -> Reading:
@@ -47,7 +58,8 @@ class SystemClock:
         wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
         if abs(wall_ns - mono_ns - self._apart_ns) > _JUMP_NS:
             # Read both again, since the gap may only mean that this thread was descheduled between the two calls.
-            wall_ns, mono_ns = time.time_ns(), time.monotonic_ns()
+            # Under freezegun, every reading comes here.
+            wall_ns, mono_ns = time.time_ns(), _monotonic_ns()
             self._suspended_ns = max(self._suspended_ns, suspended_ns())
             # Set this last. Other threads then skip this branch, so `_suspended_ns` must be up to date already.
             self._apart_ns = wall_ns - mono_ns

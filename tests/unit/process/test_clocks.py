@@ -5,6 +5,9 @@ from __future__ import annotations
 import time
 from types import SimpleNamespace
 
+import freezegun
+import pytest
+
 from crdtcache.process import clocks
 
 
@@ -32,3 +35,15 @@ def test_a_thread_that_is_descheduled_between_the_two_clocks_sees_no_jump(monkey
         patch.setattr(clocks, "time", SimpleNamespace(time_ns=walls_ns.__next__, monotonic_ns=monos_ns.__next__))
         patch.setattr(clocks, "suspended_ns", int)
         assert clocks.SystemClock().reading() == (700, 700_000_000)
+
+
+@pytest.mark.parametrize("date", ["2012-01-14", "2040-01-14"])
+def test_freezegun_moves_only_the_wall_clock(date):
+    """A follower took the frozen date for monotonic time. Its corrected time became negative, and `set` raised."""
+    before = (older := clocks.SystemClock()).reading()
+    with freezegun.freeze_time(date) as frozen:
+        readings = [older.reading(), clocks.SystemClock().reading(), older.reading()]
+        assert {each.wall_ms for each in readings} == {1_000 * time.time()}
+        frozen.tick(86_400)
+        readings.append(older.reading())
+    assert all(abs(each.mono_ns - before.mono_ns) < 3_600 * 10**9 for each in [*readings, older.reading()])
