@@ -1,0 +1,78 @@
+"""One setting gives a test run a cache of its own, in which time can move, whatever the environment names."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from crdtcache import ConfigError, Node
+from crdtcache.node import assembly_of
+from tests.extras import needed
+
+TRAVEL = """
+def travel(cache):
+    import freezegun
+    with freezegun.freeze_time("2031-01-14") as frozen:
+        assert cache.get("of the developer") is None
+        cache.set("code", 1, 60)
+        frozen.tick(59)
+        assert cache.get("code") == 1
+        frozen.tick(2)
+        assert cache.get("code") is None
+    cache.clear()
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Runs Python beside a development server, whose cache must stay as it is."""
+    with Node(listen="127.0.0.1:0", control=False) as server:
+        server["of the developer"] = 1
+        named = {"PEERS": server.status()["address"], "ONE_COPY_PER_HOST": "process", "PATH": str(tmp_path / "data")}
+
+        def run(*arguments, **more):
+            variables = {f"CRDTCACHE_{name}": text for name, text in (named | more).items()}
+            options = {"env": os.environ | variables, "cwd": tmp_path, "timeout": 120, "check": False}
+            done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, **options)  # noqa: PLW1510
+            assert done.returncode == 0, done.stdout + done.stderr
+            assert (dict(server), (tmp_path / "data").exists()) == ({"of the developer": 1}, False)
+            return done.stdout + done.stderr
+
+        yield run
+
+
+def test_the_setting_of_pytest_holds_from_the_first_import(tmp_path, run):
+    (tmp_path / "pytest.ini").write_text("[pytest]\ncrdtcache_private = true")
+    (tmp_path / "conftest.py").write_text("from crdtcache import Node\ncache = Node.from_env().start()")
+    (tmp_path / "test_it.py").write_text(f"{TRAVEL}\nfrom conftest import cache\ndef test_it(): travel(cache)")
+    assert "1 passed" in run("-m", "pytest", "-q")
+
+
+def test_the_runner_of_django_ignores_variables_and_locations(tmp_path, run):
+    needed("django")
+    (tmp_path / "settings.py").write_text(
+        "import os\nSECRET_KEY = 'x' * 50\nours = {'BACKEND': 'crdtcache.contrib.django.CrdtCache'}\n"
+        "CACHES = {'default': ours, 'other': {**ours, 'LOCATION': 'crdtcache://' + os.environ['CRDTCACHE_PEERS']}}"
+    )
+    (tmp_path / "test_it.py").write_text(
+        f"{TRAVEL}\nfrom django.core.cache import caches\nfrom django.test import SimpleTestCase\n"
+        "class It(SimpleTestCase):\n    def test_it(self): travel(caches['default']), travel(caches['other'])"
+    )
+    said = run("-m", "django", "test", "--settings=settings", PRIVATE="1")
+    assert ("Ran 1 test" in said, said.count("CRDTCACHE_PRIVATE is set")) == (True, 1)
+
+
+def test_it_overrides_arguments_but_keeps_other_settings_and_leaves_the_constructor_alone(monkeypatch):
+    for name, text in {"PRIVATE": "true", "TTL": "60", "OVERFLOW": "redis://127.0.0.1:1"}.items():
+        monkeypatch.setenv(f"CRDTCACHE_{name}", text)
+    settings = assembly_of(Node.from_env(peers=["127.0.0.1:1"], follow=True)).settings
+    assert (bool(settings.peers), settings.follow, settings.overflow, bool(settings.ttl)) == (False, False, None, True)
+    assert assembly_of(Node(["127.0.0.1:1"])).settings.peers
+    monkeypatch.setenv("CRDTCACHE_PRIVATE", "0")
+    assert assembly_of(Node.from_url("crdtcache://127.0.0.1:1")).settings.peers
+    monkeypatch.setenv("CRDTCACHE_PRIVATE", "ture")
+    with pytest.raises(ConfigError, match="CRDTCACHE_PRIVATE='ture'"):
+        Node.from_env()
