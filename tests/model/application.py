@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 from django.db import connection, transaction
 
-import crdtcache
 from crdtcache import MISSING
 from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.contrib.django import CrdtCache
@@ -156,7 +155,7 @@ class Application:
             return self.items.get(key), self.page(key)
 
     def try_lock(self, key, of_node=False):
-        if of_node and hasattr(crdtcache, "Lock"):  # the machine also runs on release 0.4.0
+        if of_node:
             with self.items.lock(str(key), ttl=min(SPANS), timeout=0):  # it calls `Node.lock`
                 return True
         lock = self.django.lock(f"{self.items.name}:{key}", timeout=min(SPANS), blocking=False)
@@ -185,8 +184,7 @@ def django_backend(node) -> CrdtCache:
     """Django's backend on `node`, with the keys of the node."""
     backend = CrdtCache("", {"TIMEOUT": TIMEOUT, "KEY_FUNCTION": lambda key, *_: key, "OPTIONS": {"WAIT": LIMIT_S}})
     backend._first_use = FirstUse(node, LIMIT_S)
-    if hasattr(backend, "_patience"):  # release 0.4.0 has none
-        backend._patience = backend._patience._replace(outage_s=LIMIT_S, value_s=LIMIT_S)
+    backend._patience = backend._patience._replace(outage_s=LIMIT_S, value_s=LIMIT_S)
     return backend
 
 

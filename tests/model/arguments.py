@@ -22,6 +22,7 @@ _CHOICES = {
     "stale_on": [ConnectionError],
     "refresh_ahead": [0.5],
     "soft_timeout": [0],
+    "background": [False, True],
     "source_lag": [HOUR // 4],
     "cache_if": [lambda value: not isinstance(value, int)],
     "default": ["default"],
@@ -50,6 +51,7 @@ _ONE_IN = {
     "refresh_ahead": 4,
     "stale_on": 4,
     "soft_timeout": 8,
+    "background": 2,
 }  # other options: one in 5
 
 

@@ -182,7 +182,7 @@ class Redis:
         entry = self._find(key)
         if entry is None or condition == ("XX" if entry.expires == inf else "NX"):
             return 0
-        self._world.update(Slot(key), expires=self._expiry(lifetime))
+        self._world.update(Slot(key), expires=self._expiry(lifetime), final=False)
         return 1
 
     def expire(self, key, seconds, set_condition=""):
@@ -202,7 +202,7 @@ class Redis:
 
     def getex(self, key, lifetime=()):
         if (text := self.get(key)) is not None and lifetime:
-            self._world.update(Slot(key), expires=self._expiry(lifetime))
+            self._world.update(Slot(key), expires=self._expiry(lifetime), final=False)
         return text
 
     def _expires(self, key, since: float, per_second: int):
