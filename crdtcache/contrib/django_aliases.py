@@ -41,6 +41,16 @@ def site_namespaces() -> set[str]:
     return {namespace_of(params.get("OPTIONS", {})) for params in own_aliases().values()} - {""}
 
 
+def has_wrong_alias() -> bool:
+    """Whether the settings of an alias give no node. That must stop a deploy, or the alias would lose its entries."""
+    try:
+        for alias in own_aliases():
+            _ = caches[alias]._first_use  # noqa: SLF001 - of a backend of ours, or of a bridge
+    except (ConfigError, ImproperlyConfigured, ImportError):
+        return True
+    return False
+
+
 def companions_of(first_use: FirstUse) -> list[FirstUse]:
     """The other nodes of the site, if an alias uses that of `first_use`. An alias with wrong settings is logged."""
     found: dict[FirstUse, None] = {}
