@@ -83,10 +83,25 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1] and cache.node.maxsize == 50_000 and cache.node.cluster == "shop"
     """,
+    ("docs/django.md", "# Django with two aliases"): """
+        from django.conf import settings
+        settings.configure(CACHES=CACHES, SESSION_CACHE_ALIAS=SESSION_CACHE_ALIAS, SECRET_KEY="tests only")
+        from django.contrib.sessions.backends.cache import SessionStore
+        from django.core.cache import cache, caches
+        session = SessionStore()
+        session["user"] = 42
+        session.save()
+        cache.clear()
+        assert SessionStore(session.session_key).get("user") == 42
+        caches["sessions"].clear()
+        assert SessionStore(session.session_key).get("user") is None
+    """,
     ("docs/django.md", "# Django and Celery"): """
         from django.conf import settings
         default = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
-        settings.configure(CACHES={"default": default, "pages": {**default, "KEY_PREFIX": "pages"}}, ALLOWED_HOSTS="*")
+        pages = {**default, "OPTIONS": {"NAMESPACE": "pages"}}
+        settings.configure(CACHES={"default": default, "pages": pages}, ALLOWED_HOSTS="*")
+        from django.core.cache import cache
         from django.http import HttpResponse
         from django.test import RequestFactory
         from django.views.decorators.cache import cache_page
