@@ -26,8 +26,12 @@ class Timeouts:
     tags_s: float = 10.0
     """How long a write with tags waits for a silent replica; the same as the default of `fetch`."""
 
-    election_s: float = 1.0
-    """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default."""
+    election_s: float = 2.0
+    """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default.
+
+    It exceeds `PAUSE_NS`. So a member that misses an election through a pause notices that pause, and catches up before
+    it bids itself.
+    """
 
     bootstrap_s: float = 10.0
     """How long lookups and clients of the ports wait for a bootstrap."""
