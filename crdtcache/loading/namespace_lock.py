@@ -11,7 +11,7 @@ import re
 from types import TracebackType
 from typing import Any, Final
 
-from crdtcache.cache.backend import KeyLock
+from crdtcache.cache.backend import HeldKeyLock, KeyLock
 from crdtcache.core.entry import LIVE, STATE, VALUE, is_pinned
 from crdtcache.errors import LockError
 from crdtcache.loading.loader_api import Loads
@@ -43,19 +43,19 @@ class NamespaceLock:
         if not (isinstance(value, str) and _TOKEN.fullmatch(value)):
             raise LockError(f"{self._key!r} holds a value, so it cannot be a lock: {advice(self._namespace)}")
 
-    def __enter__(self) -> None:
+    def __enter__(self) -> HeldKeyLock:
         refuse_loop("with lock()", "async with namespace.lock(...)")
         self._refuse_value()
-        self._lock.__enter__()
+        return self._lock.__enter__()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None
     ) -> None:
         self._lock.__exit__(kind, error, stack)
 
-    async def __aenter__(self) -> None:
+    async def __aenter__(self) -> HeldKeyLock:
         await self._cache.aread(self._key, self._refuse_value)
-        await self._lock.__aenter__()
+        return await self._lock.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
 
-from crdtcache import LockError, LockNotOwnedError, Node, WouldBlock
-from tests.waiting import LIMIT_S
+from crdtcache import ConfigError, LockError, LockNotOwnedError, Node, WouldBlock
+from crdtcache.testing import FakeClock
+from tests.waiting import LIMIT_S, eventually
 
 
 @pytest.fixture(scope="module")
@@ -110,12 +113,27 @@ def test_a_plain_with_is_refused_in_an_event_loop():
         asyncio.run(main())
 
 
-def test_a_closed_follower_grants_no_held_lock_and_no_used_code(nodes):
-    with Node([nodes[0].status()["address"]], follow=True) as follower:
-        assert follower.wait_ready(LIMIT_S)
-        assert follower.add("used code", True, "1h", confirm="region", timeout=LIMIT_S)
-    assert not follower.add("used code", True, "1h", confirm="region")
-    with nodes[0].lock("held"), pytest.raises(LockError, match="closed"), follower.lock("held"):
+@pytest.mark.parametrize("role", [{"follow": True}, {"listen": "127.0.0.1:0"}])
+def test_a_closed_node_grants_no_held_lock_and_no_used_code(nodes, role):
+    with Node([nodes[0].status()["address"]], **role) as closed:
+        assert closed.wait_ready(LIMIT_S)
+    assert nodes[0].add(code := f"code {role}", True, "1h", confirm="region", timeout=LIMIT_S)
+    assert not closed.add(code, True, "1h", confirm="region")
+    assert not asyncio.run(closed.aadd(code, True, "1h", confirm="region"))
+    with nodes[0].lock("held"), pytest.raises(LockError, match="is closed"), closed.lock("held"):
+        pass
+    with closed.start(), closed.lock("held", timeout=LIMIT_S) as held:
+        assert held.owned()
+
+
+def test_a_closed_node_without_seeds_grants_locks_only_if_it_never_had_a_peer():
+    with (
+        Node(listen=None, control=False) as alone,
+        Node(listen="127.0.0.1:0") as seed,
+        Node([seed.status()["address"]], listen="127.0.0.1:0"),
+    ):
+        assert seed.wait_ready(LIMIT_S, min_peers=1)
+    with alone.lock("a"), pytest.raises(LockError, match="is closed"), seed.lock("a"):
         pass
 
 
@@ -126,3 +144,106 @@ def test_a_follower_that_was_never_started_decides_alone(nodes, caplog):
         pass
     assert "own" not in follower
     assert "a bug" not in caplog.text
+
+
+# ---- renewals and fencing tokens -------------------------------------------------------------------------------------
+
+
+def renewals():
+    return [thread for thread in threading.enumerate() if thread.name == "crdtcache lock renewal"]
+
+
+@pytest.mark.parametrize("place", [1, 2])
+def test_a_lock_is_renewed_on_all_nodes_even_while_its_job_blocks_the_event_loop(nodes, place):
+    name = f"jobs:{place}"
+
+    async def job():
+        async with nodes[place].namespace("jobs").lock(str(place), ttl=4, renew=True) as held:
+            token, first_end = held.token, eventually(lambda: name in nodes[0] and nodes[0].expires_at(name))
+            eventually(lambda: nodes[0].expires_at(name) > first_end)
+            assert (held.owned(), held.token) == (True, token)
+        assert not held.owned()
+
+    asyncio.run(job())
+    eventually(lambda: name not in nodes[0] and not renewals())
+
+
+def test_a_renewed_lock_outlasts_its_ttl_many_times():
+    cache = Node(listen=None, clock=(clock := FakeClock()))
+    with cache.lock("a", ttl=0.09, renew=True) as held:
+        for _ in range(6):
+            clock.tick(0.05)
+            eventually(lambda: cache.ttl("a") > 0.08 and held._holding._ends_ms > clock.reading().wall_ms + 80)
+        assert held.owned()
+
+
+def test_a_paused_holder_hears_of_its_loss_and_does_not_renew_the_next_holders_lock(caplog):
+    cache = Node(listen=None, clock=(clock := FakeClock()))
+    with pytest.raises(LockNotOwnedError, match="outlast a pause"), cache.lock("a", ttl=0.09, renew=True) as held:  # noqa: PT012
+        clock.tick(1)
+        assert cache.add("a", "next", ttl=60, confirm="region")
+        eventually(lambda: not renewals())
+        assert not held.owned()
+    assert (cache["a"], cache.ttl("a")) == ("next", 60)
+    assert "was lost" in caplog.text
+
+
+def test_a_follower_that_cannot_renew_loses_its_lock_when_the_replicas_do():
+    with Node(listen="127.0.0.1:0") as replica, Node([replica.status()["address"]], follow=True) as follower:
+        assert follower.wait_ready(LIMIT_S)
+        with pytest.raises(ZeroDivisionError), follower.lock("a", ttl=1, renew=True) as held:  # noqa: PT012
+            with replica._assembly.state.lock:  # the replica answers nothing, as if it were stopped
+                time.sleep(1.1)
+                was_owned = held.owned()
+            divmod(1, 0)
+        assert not was_owned
+
+
+def test_a_lock_without_renewal_is_owned_until_its_entry_ends():
+    cache = Node(listen=None, clock=(clock := FakeClock()))
+    with pytest.raises(LockNotOwnedError, match="renew=True"), cache.lock("a", ttl=10) as held:  # noqa: PT012
+        cache.touch("a", 20)
+        clock.tick(19)
+        assert held.owned()
+        clock.tick(1)
+        assert not held.owned()
+
+
+def test_callers_that_share_a_lock_object_each_end_their_own_holding():
+    cache = Node(listen=None, clock=(clock := FakeClock()))
+    lock = cache.lock("a", ttl=10)
+
+    def second():
+        with lock as held:
+            return held.token
+
+    with pytest.raises(LockNotOwnedError), lock as first, ThreadPoolExecutor(1) as pool:  # noqa: PT012
+        clock.tick(11)
+        later = pool.submit(second)
+    assert later.result() > first.token
+
+
+def test_tokens_grow_from_holder_to_holder_and_a_database_refuses_a_former_one(nodes):
+    tokens = []
+    for node in nodes * 4:
+        with node.lock("fenced", timeout=LIMIT_S) as held:
+            tokens.append(held.token)
+    assert tokens == sorted(set(tokens))
+    database = sqlite3.connect(":memory:")
+    database.executescript("CREATE TABLE report (fence BIGINT); INSERT INTO report VALUES (0)")
+    update = "UPDATE report SET fence = ? WHERE fence < ?"
+    assert [database.execute(update, (tokens[n], tokens[n])).rowcount for n in (0, 2, 1)] == [1, 1, 0]
+    database.close()
+
+
+def test_a_disabled_cache_grants_a_renewed_lock():
+    cache = Node(listen=None)
+    with cache.disabled(), cache.lock("a", renew=True) as held:
+        assert held.owned()
+        assert 0 < held.token < 2**63
+
+
+@pytest.mark.parametrize("arguments", [{"renew": 10}, {"renew": "no"}, {"renew": True, "ttl": None}])
+def test_a_renewal_that_makes_no_sense_is_refused(arguments):
+    with pytest.raises(ConfigError, match="renew="):
+        Node(listen=None).lock("a", **arguments)

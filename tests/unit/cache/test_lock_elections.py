@@ -1,0 +1,58 @@
+"""An election waits until a silent member must have noticed its pause, and grants no lock that has expired since."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+from crdtcache import LockError, Namespace, Node
+from crdtcache.cache.cluster_view import Readiness
+from crdtcache.core.members.pauses import PAUSE_NS
+from crdtcache.process.timeouts import TIMEOUTS
+from tests.memory import MemoryCluster
+
+
+def test_every_election_waits_longer_than_a_pause_that_goes_unnoticed():
+    calls = Node.add, Node.aadd, Namespace.add, Namespace.aadd
+    assert {inspect.signature(call).parameters["timeout"].default for call in calls} == {TIMEOUTS.election_s}
+    assert TIMEOUTS.election_s > PAUSE_NS / 1e9
+
+
+def test_an_election_does_not_skip_a_member_that_only_a_short_wait_has_found_stalled(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "election_s", 0.5)
+    with MemoryCluster(2) as cluster:
+        cluster.latency("10s")
+        cluster[0]["a"] = 1
+        began = cluster.clock.current_time()
+        assert not cluster[0].wait_replicated(to="region", timeout=0.05, skip_stalled=True)
+        with cluster[0].lock("first"):
+            assert cluster.clock.current_time() - began >= 0.5
+        began = cluster.clock.current_time()
+        with cluster[0].lock("second"):
+            assert cluster.clock.current_time() - began < 0.5
+
+
+def test_a_lock_that_expires_during_its_election_is_taken_again(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "election_s", 0.5)
+    with MemoryCluster(2) as cluster:
+        cluster.latency("10s")
+        with cluster[0].lock("a", ttl=0.4, timeout=0) as held:
+            assert held.owned()
+
+
+def test_a_ttl_below_the_round_trip_is_an_error():
+    with MemoryCluster(2) as cluster:
+        cluster.latency("20ms")
+        with pytest.raises(LockError, match="too short"), cluster[0].lock("a", ttl=0.01):
+            pytest.fail("it has expired")
+
+
+def test_a_node_that_is_paused_after_its_bid_does_not_win(monkeypatch):
+    with MemoryCluster(2) as cluster:
+        cluster.latency("10s")
+        view = cluster[0]._assembly.state.cluster
+        election = view.elect("a", "mine", 0, 2.0, counter=False)
+        monkeypatch.setattr(view, "readiness", lambda: Readiness.PAUSED)
+        assert not election.result()
+        assert "a" not in cluster[0]
