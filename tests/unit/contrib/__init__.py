@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.contrib` that need no framework and no socket."""
