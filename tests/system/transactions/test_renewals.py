@@ -20,7 +20,7 @@ def serve(framework, folder, *more):
     command = [sys.executable, "-m", f"tests.system.transactions.renewals_{framework}", folder, str(REQUESTS), *more]
     report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=200).stdout)
     print(report)
-    assert (report.pop("right"), report.pop("open")) == (REQUESTS, 0)
+    assert (report.pop("right"), report.pop("open", 0)) == (REQUESTS, 0)
     return report
 
 
@@ -39,3 +39,9 @@ def test_each_tenant_gets_its_own_rows(postgres):
 
 def test_the_background_has_the_language_and_time_zone_of_the_request(postgres):
     assert serve("django", postgres, "plain")["background"] > 0
+
+
+def test_without_the_background_a_thread_local_tenant_holds_and_each_renewal_runs_once(postgres):
+    needed("django")
+    report = serve("tenants", postgres)
+    assert report["north"] == report["south"] == report["rounds"]
