@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
+import subprocess
+import sys
+import threading
+from wsgiref.simple_server import make_server
+
 import pytest
 import trio
 
 from crdtcache import ConfigError, Node
 from crdtcache.contrib import probe
 from crdtcache.contrib.probe import ProbeASGI, ProbeWSGI
+from tests.extras import needed
+from tests.pages import PAGES
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -36,6 +46,7 @@ def asgi(path, /, state=None, root="", **options):
 @pytest.fixture(autouse=True)
 def adapted(monkeypatch):
     nodes = []
+    monkeypatch.delitem(sys.modules, "crdtcache.contrib.django_aliases", raising=False)  # of other tests
     monkeypatch.setattr(probe, "adapted_nodes", lambda: nodes)
     yield nodes
     for node in nodes:
@@ -64,3 +75,48 @@ def test_it_finds_the_node_of_fastapis_lifespan_behind_a_proxy():
 def test_a_path_without_a_slash_is_refused():
     with pytest.raises(ConfigError, match="begins with a slash"):
         wsgi("/", path="readyz")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "status"), [({}, "200"), ({"maxsize": "many"}, "503")])
+def test_an_alias_of_django_with_wrong_settings_fails_it(options, status):
+    needed("django")
+    site = f"""if True:
+        from django.conf import settings
+        from django.core.cache import cache
+        from crdtcache.contrib.probe import ProbeWSGI
+        ours = {{"BACKEND": "crdtcache.contrib.django.CrdtCache"}}
+        second = {{**ours, "LOCATION": "crdtcache:///sessions?listen=none", "OPTIONS": {options}}}
+        settings.configure(SECRET_KEY="k" * 50, CACHES={{"default": ours, "sessions": second}})
+        cache.get("start")
+        ProbeWSGI(None)({{"PATH_INFO": "/readyz"}}, lambda status, _: print(status))
+    """
+    clean = {name: text for name, text in os.environ.items() if not name.startswith("CRDTCACHE_")}
+    done = subprocess.run([sys.executable, "-c", site], env=clean, capture_output=True, text=True, check=True)
+    assert done.stdout.startswith(status)
+
+
+def test_the_recipes_of_the_manual_share_one_set_up():
+    page = PAGES["docs/production.md"]
+    variables, *recipes = re.findall(r"```(?:sh|yaml|ini)\n(.*?)```", page, re.DOTALL)
+    assert len(recipes) == 3
+    for recipe in recipes:
+        assert re.search(r"ONE_COPY_PER_HOST(=|: |, value: )process", recipe)
+        assert "/readyz" in recipe
+        in_file = {"PEERS", "SECRET"} if "EnvironmentFile" in recipe else set()
+        assert {*re.findall(r"CRDTCACHE_(\w+)", recipe), *in_file} >= set(re.findall(r"CRDTCACHE_(\w+)", variables))
+
+
+@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+def test_the_health_check_of_compose_follows_the_probe(adapted):
+    [script] = re.findall(r"\[CMD, bash, -c, '(.*)']", PAGES["docs/production.md"])
+    with make_server("127.0.0.1", 0, ProbeWSGI(None)) as server:
+
+        def check():
+            threading.Thread(target=server.handle_request, daemon=True).start()
+            command = ["bash", "-c", script.replace("8000", str(server.server_port))]
+            return subprocess.run(command, timeout=60, check=False).returncode
+
+        assert check() == 1
+        adapted.append(Node(listen=None, control=False).start())
+        assert check() == 0

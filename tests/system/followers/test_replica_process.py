@@ -357,3 +357,14 @@ def test_start_refuses_what_cannot_work(host, monkeypatch, settings, cure):
         node.start(60)
     node["a"] = 1
     assert (node.running, node["a"]) == (False, 1)
+
+
+def test_a_replica_that_is_slow_to_start_causes_no_warning(host):
+    code = """
+        from crdtcache.followers.spawn_replica import ProcessSource
+        ProcessSource.takeover_s = 0.0
+        logging.basicConfig(stream=sys.stdout)
+        with node() as cache:
+            print(cache.wait_ready(60))
+    """
+    assert "sees only its own writes" not in run(host, code)
