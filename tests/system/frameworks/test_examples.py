@@ -15,6 +15,24 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
+    ("docs/production.md", "ProbeWSGI"): """
+        said = []
+        assert application({"PATH_INFO": "/readyz"}, lambda status, _: said.append(status)) == [b"ready\\n"]
+        assert said == ["200 OK"] and cache.node["known"] == 1
+    """,
+    ("docs/production.md", "ProbeASGI"): """
+        import asyncio
+
+        said = []
+        async def send(message):
+            said.append(message.get("status") or message["body"])
+        async def main():
+            async with app.router.lifespan_context(app) as state:
+                await app({"type": "http", "method": "GET", "path": "/readyz", "state": state}, None, send)
+
+        asyncio.run(main())
+        assert said == [200, b"ready\\n"]
+    """,
     ("docs/frameworks.md", "FastAPI("): """
         import asyncio
 
@@ -123,6 +141,12 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
             assert ":1:moved" in stand_in and cache.get("moved") == cache.node[":1:moved"] == [1]
     """,
 }
+BEFORE = {  # what the rest of the project would have done
+    ("docs/production.md", "ProbeWSGI"): (
+        "from django.conf import settings\n"
+        "settings.configure(CACHES={'default': {'BACKEND': 'crdtcache.contrib.django.CrdtCache'}})\n"
+    ),
+}
 FOUND = [
     (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example
 ]
@@ -145,6 +169,7 @@ def variables():
 @pytest.mark.parametrize(("page", "part"), USED)
 def test_an_example_works(page, part, variables):
     [example] = [example for where, example in FOUND if where == page and part in example]
+    example = BEFORE.get((page, part), "") + example
     command = [sys.executable, "-W", "error", "-c", example + textwrap.dedent(USED[page, part])]
     done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, without_warnings(done.stderr)) == (0, "")
