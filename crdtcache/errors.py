@@ -174,8 +174,9 @@ class LockNotOwnedError(CrdtCacheError):
 
 
 class NoAnswer(CrdtCacheError, TimeoutError):
-    """Raised when the replica was silent, or still being filled, for the whole `OUTAGE_TIMEOUT` of an adapter.
+    """Raised when a lookup of an adapter got no answer for its whole `OUTAGE_TIMEOUT`.
 
+    The replica was silent or still being filled, or the store, disk or node that has the evicted value was silent.
     Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
     >>> from crdtcache import NoAnswer

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -60,15 +61,37 @@ class RedisServer:
 
 
 @contextmanager
-def redis_cluster() -> Iterator[list[RedisServer]]:
-    """Three primaries that share the slots."""
+def redis_cluster(*more: str, replicas: bool = False) -> Iterator[list[RedisServer]]:
+    """Three primaries that share the slots, with `more` options. With `replicas`, those of the three follow them."""
     with ExitStack() as stack:
-        buses = [free_port() for _ in range(3)]
-        options = "--cluster-enabled", "yes", "--cluster-port"
+        buses = [free_port() for _ in range(6 if replicas else 3)]
+        options = *more, "--repl-diskless-sync-delay", "0", "--cluster-enabled", "yes", "--cluster-port"
         servers = [stack.enter_context(RedisServer(*options, str(bus))) for bus in buses]
         for number, server in enumerate(servers):
             slots = 16_384 * number // 3, 16_384 * (number + 1) // 3 - 1
-            server.client.execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
+            if number < 3:
+                server.client.execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
             server.client.execute_command("CLUSTER", "MEET", "127.0.0.1", servers[0].port, buses[0])
         eventually(lambda: all(server.client.cluster("INFO")["cluster_state"] == "ok" for server in servers))
+        for primary, replica in zip(servers, servers[3:], strict=False):
+            replica.client.execute_command("CLUSTER", "REPLICATE", primary.client.execute_command("CLUSTER", "MYID"))
+        for server in servers if replicas else ():  # each must know all replicas, or it would not vote for one
+            eventually(lambda: server.client.execute_command("CLUSTER", "NODES").count(b"slave") == 3)  # noqa: B023
         yield servers
+
+
+def replicated(servers: list[RedisServer]) -> None:
+    """Wait until the replicas of a `redis_cluster` have all keys of their primaries."""
+    for primary, replica in zip(servers, servers[3:], strict=False):
+        eventually(lambda: replica.client.info("replication")["master_link_status"] == "up")  # noqa: B023
+        eventually(lambda: replica.client.dbsize() == primary.client.dbsize())  # noqa: B023
+
+
+@contextmanager
+def frozen(process: subprocess.Popen) -> Iterator[None]:
+    """Stop `process` during the block."""
+    process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)

@@ -15,6 +15,8 @@ _TLS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "
 
 def read_overflow(url: object, name: str) -> str:
     """`url`, if redis-py is installed and can use it. Raises `ConfigError`, the caller's fault."""
+    if isinstance(url, str) and "sentinel" in url.partition("://")[0].lower():
+        raise ConfigError(f"{name}= does not support Sentinel: give the URL of the primary, or of a Redis Cluster")
     if not isinstance(url, str) or not _is_readable(url):
         raise ConfigError(
             f"{name}= needs a URL such as redis://:password@10.0.0.9:6379/0, or rediss:// for TLS; "

@@ -111,6 +111,9 @@ class Timeouts:
     values_retry_s: float = 5.0
     """The pause after such a save has failed."""
 
+    silent_disk_s: float = 3.0
+    """A disk that has kept its thread from answering lookups for this long is not waited for by further ones."""
+
     earlier_round_s: float = 0.5
     """The interval between checks of the values that a folder had before `overflow=` was added."""
 
@@ -136,6 +139,9 @@ class Timeouts:
 
     session_save_s: float = 5.0
     """Django saves a session by a `get` and a `set`. They count as one save if they are closer than this."""
+
+    bridge_log_in_s: float = 3.0
+    """How long a bridge that reads Redis lets Django try new session keys while the errors of Redis are ignored."""
 
     bridge_lag_s: float = 1.0
     """The time allowed between a bridge's change of Redis and the arrival of its change of crdtcache here."""

@@ -14,8 +14,11 @@ import threading
 
 from crdtcache.core.entry import Entry, Key
 from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.process.wait import now
+from crdtcache.storage.evicted_values import Silence
 from crdtcache.storage.overflow_file import ValueFile, has_values, remove_values
 from crdtcache.storage.overflow_thread import Overflow
+from crdtcache.storage.sqlite_file import is_damage
 
 
 class EarlierValues(Overflow):
@@ -27,12 +30,14 @@ class EarlierValues(Overflow):
 
     _is_empty = False
 
-    def read(self, key: Key, ghost: Entry) -> Entry | None:
+    def read(self, key: Key, ghost: Entry) -> Entry | Silence | None:
         """The entry of `ghost` with its value, or None if the folder does not have it."""
         try:
-            return file.read(key, ghost) if (file := self._file) is not None else None
-        except (sqlite3.Error, OSError, ValueError, TypeError):  # the file is damaged, or was just closed
+            return file.read(key, ghost) if (file := self._file) is not None else self._failure
+        except (ValueError, TypeError):  # the row is damaged
             return None
+        except (sqlite3.Error, OSError) as error:  # the file is damaged or was just closed, or the disk fails
+            return None if is_damage(error) else Silence(now())
 
     def running(self, loaded: threading.Event) -> contextlib.AbstractContextManager[None]:  # type: ignore[override]
         """Keep the file open while the block runs, if the folder has one."""
@@ -49,7 +54,7 @@ class EarlierValues(Overflow):
     def _serve(
         self, file: ValueFile, closing: threading.Event, loaded: threading.Event, begun: threading.Event
     ) -> None:
-        self._file, self._forgets = file, False
+        self._file, self._forgets, self._failure = file, False, None
         begun.set()
         self._conditions.end("disk evicted", f"evicted values are read from {self._folder} again")
         while file.count() and not closing.is_set():

@@ -3,6 +3,9 @@
 No event loop waits for a disk or a store. A lookup leaves its key here (`fetch_value`), and polls (`is_reading`), as it
 does while another node is asked. A thread of the subclass reads all waiting keys in batches. If a value is not found,
 the other nodes are asked.
+
+No answer is no miss. If the disk or store has not said whether it has a value, the key is noted (`unanswered_s`), so
+that a lookup that must not miss can wait and ask again.
 """
 
 from __future__ import annotations
@@ -10,20 +13,32 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.replica import Replica
+from crdtcache.core.table.budget import weight
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import now
 
-Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | None]]"
-"""A function that reads the evicted values of some ghosts. For each it gives the whole entry, or None."""
+
+@dataclass(frozen=True, slots=True)
+class Silence:
+    """The result of a read that got no answer. The disk or store has been silent since `since_s`, in monotonic time."""
+
+    since_s: float
+
+
+Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | Silence | None]]"
+"""A function that reads the evicted values of some ghosts. For each it gives the entry, or None if it is lost."""
 
 _WAITING_BYTES = 32_000_000  # the most bytes of evicted values that may wait to be written; further ones are dropped
 _BATCH_KEYS: Final = 64  # the number of values that are put back into the table under one hold of the lock
 _BATCH_BYTES: Final = 4_000_000
+_MOST_UNANSWERED: Final = 16_384
 
 
 class EvictedValues:
@@ -40,6 +55,7 @@ class EvictedValues:
         self._writing: dict[Key, Entry] = {}  # values taken from `_evicted` that are being written
         self._wanted: dict[Key, bool] = {}  # the keys to read; True if this node wants the value, False for a peer
         self._within_ms: dict[Key, int] = {}  # how long the callers of these keys wait for another region
+        self._unanswered: dict[Key, Silence] = {}  # the keys whose last read got no answer, the latest ones last
         self._wake = threading.Event()  # wakes the thread that reads
         self._open = False
 
@@ -48,7 +64,13 @@ class EvictedValues:
 
         If the read finds nothing, other regions are asked only if they can answer within `within_ms` (L7).
         """
-        if not self._open or self._ghost(key) is None:
+        if (ghost := self._ghost(key)) is None:
+            return False
+        silence = self._silence()
+        if not self._open or silence is not None:
+            saved = self._unwritten(key, ghost)
+            found = saved is not None and self._replica.persistence.take_back(key, saved, self._clock.reading())
+            self._note_answer(key, None if found else silence)
             return False
         self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
         self._request(key, True)
@@ -57,6 +79,11 @@ class EvictedValues:
     def is_reading(self, key: Key) -> bool:
         """Whether the value of `key` is still being read."""
         return self._open and key in self._wanted
+
+    def unanswered_s(self, key: Key) -> float | None:
+        """If the last read of `key` got no answer: for how long the disk or store has been silent. Else None."""
+        silence = self._unanswered.get(key)
+        return None if silence is None else now() - silence.since_s
 
     def waiting(self) -> tuple[Mapping[Key, Entry], Mapping[Key, Entry]]:
         """The evicted values that may not be written yet, the latest ones first. Callers hold the lock."""
@@ -68,6 +95,17 @@ class EvictedValues:
         self._open = False
         self._wanted, self._within_ms = {}, {}
         self._replica.persistence.keep_evicted(None)
+
+    def _silence(self) -> Silence | None:
+        """Since when no value at all can be read, so that lookups need not queue. None if reads are worth a try."""
+        return None
+
+    def _note_answer(self, key: Key, answer: Entry | Silence | None) -> None:
+        self._unanswered.pop(key, None)
+        if isinstance(answer, Silence):
+            self._unanswered[key] = answer
+            if len(self._unanswered) > _MOST_UNANSWERED:
+                del self._unanswered[next(iter(self._unanswered))]
 
     def _request(self, key: Key, wanted: bool) -> None:
         """Queue `key` for the reading thread. `wanted` is True for a local lookup, and False for a peer's request."""
@@ -84,6 +122,16 @@ class EvictedValues:
         saved = self._evicted.get(key) or self._writing.get(key)
         return saved if saved is not None and saved[:2] == ghost[:2] else None
 
+    @staticmethod
+    def _latest(values: dict[Key, Entry]) -> dict[Key, Entry]:
+        """The last of `values` that together fit into one queue of waiting values."""
+        kept, size = [], 0
+        for key, entry in reversed(values.items()):
+            if (size := size + weight(key) + weight(entry[VALUE])) > _WAITING_BYTES:
+                break
+            kept.append((key, entry))
+        return dict(reversed(kept))
+
     def _stop(self) -> None:
         """Stop collecting evicted values, drop the unwritten ones, and pass waiting lookups on to other nodes."""
         self._open = False
@@ -92,13 +140,13 @@ class EvictedValues:
             lost = [*self._writing, *self._evicted.take()]
             self._replica.persistence.drop_ghosts(lost, self._clock.reading())
         self._writing = {}
-        self._answer(dict.fromkeys(list(self._wanted)))
+        self._answer(dict.fromkeys(list(self._wanted), Silence(now())))
 
     def _read_wanted(self, read: Read) -> None:
         """Read the queued keys in batches, put their values back into the table, and wake the waiting lookups."""
         keys = list(self._wanted)[::-1]
         while keys:
-            answers: dict[Key, Entry | None] = {}
+            answers: dict[Key, Entry | Silence | None] = {}
             ghosts: list[tuple[Key, Entry]] = []
             size = 0
             with self._lock:  # taking the lock also moves values that the C fast path has evicted into `_evicted`
@@ -112,17 +160,18 @@ class EvictedValues:
                 answers.update(zip([key for key, _ in ghosts], read(ghosts), strict=True))
             self._answer(answers)
 
-    def _answer(self, answers: Mapping[Key, Entry | None]) -> None:
+    def _answer(self, answers: Mapping[Key, Entry | Silence | None]) -> None:
         """End the waits for these keys. Without a value, a lookup goes on and asks other nodes."""
         persistence = self._replica.persistence
         with self._lock:
             reading = self._clock.reading()
-            for key, saved in answers.items():
-                found = saved is not None and persistence.take_back(key, saved, reading)
+            for key, answer in answers.items():
+                found = isinstance(answer, tuple) and persistence.take_back(key, answer, reading)
                 if not found and (ghost := self._ghost(key)) and (saved := self._unwritten(key, ghost)):
                     # The key was rewritten and evicted again during the read. Restore that newer value from the write
                     # queue.
                     found = persistence.take_back(key, saved, reading)
+                self._note_answer(key, None if found else answer)
                 within_ms = self._within_ms.pop(key, None)
                 if self._wanted.pop(key, False) and not found:
                     self._replica.operations.ask_members(key, reading, within_ms)

@@ -29,6 +29,7 @@ class Transfer:
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
         self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
+        self.silent: dict[int, None] = {}  # the links in `slow` that have not answered later either
         # Whether this is the last attempt, which gets a longer timeout: all remaining peers are being asked, or those
         # that timed out are asked again.
         self.patient = False

@@ -222,7 +222,7 @@ def test_a_store_that_is_away_gives_misses_until_it_is_back(server, is_frozen):
         fill(node)
         server.client.save()
         server.process.send_signal(signal.SIGSTOP) if is_frozen else server.kill()
-        assert node.fetch("key:0") is None
+        assert node.fetch("key:0", timeout=0.5) is None
         eventually(lambda: says(node, "fails"))
         server.process.send_signal(signal.SIGCONT) if is_frozen else server.start()
         eventually(lambda: node.fetch("key:0") == "value 0" and not says(node, "fails"))
