@@ -1,26 +1,35 @@
-"""`python -m crdtcache.contrib.bridge`: copies a site's keys between Redis and crdtcache, and prints statistics."""
+"""`python -m crdtcache.contrib.bridge`: copies a site's keys between Redis and crdtcache, and judges the move."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import sys
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
+from itertools import starmap
+from math import ceil
 from typing import Final
 
 from crdtcache import ConfigError, CrdtCacheError
-from crdtcache.contrib.bridge import copying
+from crdtcache.contrib.bridge import copying, verdict
 from crdtcache.contrib.bridge.both import Both
+from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
+from crdtcache.contrib.bridge.own_keys import OwnKeys
 
 # The width of the progress bar, in characters.
 _BAR: Final = 30
+# The room that a failed copy advises, as a multiple of what the keys take now.
+_HEADROOM: Final = 1.25
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit status."""
-    options = _parser().parse_args(arguments)
+    options = (parser := _parser()).parse_args(arguments)
+    if options.command == "copy" and options.evicted and not options.back:
+        parser.error("--evicted needs --back")
     try:
         with _bridges(options) as caches:
             if not caches:
@@ -28,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if options.command == "report":
                 report(caches, reset=options.reset)
                 return 0
-            return copy(caches, back=options.back)
+            return copy(caches, back=options.back, skipped=options.skip, evicted=options.evicted)
     except Exception as error:
         library = error.__class__.__module__.partition(".")[0]
         if not isinstance(error, CrdtCacheError | ImportError | OSError) and library not in (
@@ -45,8 +54,21 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m crdtcache.contrib.bridge", description="Move a site from Redis.")
     commands = parser.add_subparsers(dest="command", required=True)
     copies = commands.add_parser("copy", help="make crdtcache equal to Redis, while the site runs")
-    copies.add_argument("--back", action="store_true", help="make Redis equal to crdtcache, for a late rollback")
-    reports = commands.add_parser("report", help="show the reads, writes and comparisons since the last copy")
+    copies.add_argument("--back", action="store_true", help="make Redis equal to crdtcache, before it is read again")
+    copies.add_argument(
+        "--evicted",
+        choices=("keep", "delete"),
+        help="with --back: what to do in Redis with keys whose values crdtcache has lost; keep them only if no process "
+        "has run without the bridge since the copy",
+    )
+    copies.add_argument(
+        "--skip",
+        metavar="PATTERN",
+        action="append",
+        default=[],
+        help="leave the Redis keys of another program alone, as in --skip 'shop:order*'; may be repeated",
+    )
+    reports = commands.add_parser("report", help="show the comparisons since the last copy, and whether to switch")
     reports.add_argument("--reset", action="store_true", help="then begin the counts anew")
     for command in (copies, reports):
         site = command.add_mutually_exclusive_group(required="DJANGO_SETTINGS_MODULE" not in os.environ)
@@ -65,22 +87,87 @@ def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, Bo
     return django.bridges(options.django or os.environ["DJANGO_SETTINGS_MODULE"])
 
 
-def copy(caches: Mapping[str, Both], *, back: bool = False) -> int:
-    """Copy all `caches`. Returns 1 if crdtcache has refused values, else 0."""
+def copy(
+    caches: Mapping[str, Both], *, back: bool = False, skipped: Sequence[str] = (), evicted: str | None = None
+) -> int:
+    """Copy all `caches`. Returns 1 if the result is incomplete, else 0."""
     copying.check(list(caches.values()), back=back)
-    if back:
-        for title, both in caches.items():
-            _run(f"{title}: to Redis", copying.copy_back, both, list({*both.redis.names(), *both.ours.names()}))
-        return 0
+    own = {title: OwnKeys(both.redis, both.ours, both.neighbours, skipped) for title, both in caches.items()}
+    failures = list(_to_redis(caches, own, evicted) if back else _from_redis(caches, own))
+    for failure in failures:
+        sys.stderr.write(f"copy failed: {failure}\n")
+    return int(bool(failures))
+
+
+def _own(title: str, own: OwnKeys, names: Iterable[str]) -> list[str]:
+    """Those of `names` that are the bridge's own. It prints how many others there are."""
+    found = set(names)
+    kept = [name for name in found if name in own]
+    if others := len(found) - len(kept):
+        sys.stdout.write(f"{title}: {others:,} keys of other caches or programs are left alone\n")
+    return kept
+
+
+def _from_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys]) -> Iterator[str]:
+    """Copy from Redis, read the result back, and yield what has gone wrong."""
     # First delete from crdtcache the keys that Redis no longer has. Do that for all caches before copying any: the
     # prefix of one cache may cover the keys of another, whose fresh copies would be deleted.
     for title, both in caches.items():
-        _run(f"{title}: already in crdtcache", copying.prune, both, both.ours.names())
-    refused = 0
+        both.evidence.reset(INCOMPLETE)
+        _run(f"{title}: already in crdtcache", copying.prune, both, [n for n in both.ours.names() if n in own[title]])
+    names, failed = {}, set()
     for title, both in caches.items():
-        refused += _run(f"{title}: from Redis", copying.copy, both, list(set(both.redis.names())))["not storable"]
-        both.evidence.reset()
-    return int(refused > 0)
+        names[title] = _own(title, own[title], both.redis.names())
+        if refused := _run(f"{title}: from Redis", copying.copy, both, names[title])["not storable"]:
+            failed.add(both.evidence.source)
+            yield f"{title}: crdtcache has refused {refused:,} values; the log above names the first"
+    # Read back only now, because the keys of a later cache may have pushed out those of an earlier one.
+    for title, both in caches.items():
+        if lost := _run(f"{title}: read back", copying.read_back, both, names[title])[copying.LOST]:
+            failed.add(both.evidence.source)
+            yield f"{title}: crdtcache has not kept {lost:,} values. {_needed_room(both, caches, names)}"
+    for both in caches.values():
+        both.evidence.reset(INCOMPLETE if both.evidence.source in failed else COPIED)
+
+
+def _needed_room(small: Both, caches: Mapping[str, Both], names: Mapping[str, list[str]]) -> str:
+    """Advice on the limits of the cluster of `small`, which must hold the keys of all its caches."""
+    sharing = {
+        both.ours.prefix: (both, names[title])
+        for title, both in caches.items()
+        if both.ours.is_in_cluster_of(small.ours)
+    }
+    room = sum(starmap(copying.room_for, sharing.values()), Counter[str]())
+    keys, megabytes = ceil(_HEADROOM * room["keys"]), ceil(_HEADROOM * room["bytes"] / 1e6)
+    return (
+        f"Redis has {room['keys']:,} keys for this cluster, which take {room['bytes'] / 1e6:,.1f} MB. "
+        f"Give the site at least maxsize={keys} and max_bytes={megabytes}MB, or a disk or overflow store, "
+        "and copy again."
+    )
+
+
+def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: str | None) -> Iterator[str]:
+    """Copy to Redis, read the result back, and yield what has gone wrong."""
+    names = {
+        title: both.evidence.by_need(_own(title, own[title], {*both.redis.names(), *both.ours.names()}))
+        for title, both in caches.items()
+    }
+    # Copy caches with sessions last, because several caches may share a full Redis.
+    for title in sorted(caches, key=lambda title: any(map(caches[title].ours.is_session, names[title][-1:]))):
+        outcomes = _run(f"{title}: to Redis", partial(copying.copy_back, evicted=evicted), caches[title], names[title])
+        if undecided := outcomes[copying.UNDECIDED]:
+            yield (
+                f"{title}: crdtcache has lost the values of {undecided:,} keys that Redis still has. If no process has "
+                "run without the bridge since the copy, they are current: add `--evicted keep`. Otherwise they may be "
+                "outdated: add `--evicted delete`."
+            )
+    for title, both in caches.items():
+        if missing := copying.missing_in_redis(both, names[title]):
+            sessions = sum(map(both.ours.is_session, missing))
+            sys.stdout.write(
+                f"{title}: Redis is full, and has evicted {len(missing):,} keys again, {sessions:,} of them sessions. "
+                "To keep all, raise its maxmemory and copy again.\n"
+            )
 
 
 def _run(
@@ -102,15 +189,31 @@ def _run(
 
 
 def report(caches: Mapping[str, Both], *, reset: bool = False) -> None:
-    """Print each cache's numbers of reads and writes, and how often crdtcache agreed with Redis in sampled reads."""
+    """Print the reads and writes of each cache, how often crdtcache agreed with Redis, and whether to switch."""
+    sharing: defaultdict[object, list[str]] = defaultdict(list)
     for title, both in caches.items():
+        sharing[both.evidence.source].append(title)
+    objections = []
+    for titles in sharing.values():
+        title, both = ", ".join(titles), caches[titles[0]]
         counts = both.evidence.totals()
         ratio = f": {counts['reads'] / counts['writes']:,.1f} reads for each write" if counts["writes"] else ""
-        sample = ", ".join(f"{counts[verdict]:,} {verdict}" for verdict in ("equal", "missing", "different"))
+        sample = ", ".join(f"{counts[outcome]:,} {outcome}" for outcome in ("equal", "missing", "different"))
         sys.stdout.write(f"{title}: {counts['reads']:,} reads, {counts['writes']:,} writes{ratio}\n")
         sys.stdout.write(f"{title}: {sample}, {counts['absent']:,} in neither cache; {counts['failed']:,} errors\n")
+        if any(caches[each].reads_redis for each in titles):
+            objections += [f"{title}: {objection}" for objection in verdict.objections(counts)]
         if reset:
             both.evidence.reset()
+    for title, both in caches.items():
+        if both.reads_redis and (own := OwnKeys(both.redis, both.ours, both.neighbours)).clashes:
+            objections += [f"{title}: no rollback is possible, because copy {why}" for why in own.why_not_back()]
+    if not any(both.reads_redis for both in caches.values()):
+        sys.stdout.write("verdict: these settings read crdtcache already, so nothing is compared\n")
+    elif objections:
+        sys.stdout.write(f"verdict: not yet. {'. '.join(objections)}.\n")
+    else:
+        sys.stdout.write("verdict: switch. The site can read crdtcache.\n")
 
 
 if __name__ == "__main__":

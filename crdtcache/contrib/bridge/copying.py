@@ -5,17 +5,27 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import accumulate, pairwise
 from typing import Final
 
-from crdtcache import CrdtCacheError
+from crdtcache import CrdtCacheError, EncodeError, ValueTooLarge
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.both import Both
+from crdtcache.contrib.bridge.own_keys import OwnKeys
 from crdtcache.contrib.bridge.sides import Record
 from crdtcache.process.timeouts import TIMEOUTS
 
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000
+_LAST_BATCHES: Final = (100, 400)  # the sizes of the last batches of `copy_back`, from the end
+_REPAIRS: Final = 3
 _WAIT_S: Final = 30.0
+# After this many lost values, `read_back` asks only the own region, which is quicker. The copy has failed in any case.
+_PROVEN: Final = 100
+
+LOST: Final = "lost"
+UNDECIDED: Final = "evicted from crdtcache"
 
 
 class CopyFailed(CrdtCacheError):
@@ -23,20 +33,27 @@ class CopyFailed(CrdtCacheError):
 
 
 def check(caches: Sequence[Both], *, back: bool) -> None:
-    """Raise `CopyFailed` if a copy would reach no process of the site, or would overwrite the cache in use."""
+    """Raise `CopyFailed` if a copy would reach no process of the site, or would overwrite keys that are in use."""
     for both in caches:
         if both.reads_redis and back:
             raise CopyFailed("--back would overwrite Redis, which these settings read")
         if not both.reads_redis and not back:
             raise CopyFailed("the copy would overwrite crdtcache, which these settings read; --back copies to Redis")
-        if back and not both.redis.prefix:
-            raise CopyFailed("--back needs keys with a common prefix, or it might delete those of other programs")
-        node = both.ours.node
-        if any(other.ours.node is node and other.redis.database() != both.redis.database() for other in caches):
-            raise CopyFailed("two Redis databases move into one cluster, where their keys would mix: name two clusters")
-        if not node.wait_ready(_WAIT_S):
+        if back and (why := next(OwnKeys(both.redis, both.ours, both.neighbours).why_not_back(), None)):
+            raise CopyFailed(why)
+        if any(_would_mix(both, other) for other in caches):
+            raise CopyFailed(
+                "two Redis databases move into one cluster, where their keys would mix: "
+                "give each alias a NAMESPACE, or name two clusters"
+            )
+        if not both.ours.node.wait_ready(_WAIT_S):
             raise CopyFailed("this process has not got the entries of the cluster: are its peers up?")
         _confirm(both)
+
+
+def _would_mix(one: Both, other: Both) -> bool:
+    is_below = one.ours.is_in_cluster_of(other.ours) and one.ours.prefix.startswith(other.ours.prefix)
+    return is_below and one.redis.database() != other.redis.database()
 
 
 def _confirm(both: Both) -> None:
@@ -59,42 +76,109 @@ def prune(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
 
 
 def copy(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
-    """Copy these keys from Redis."""
-    for some in _batches(names, _BATCH):
+    """Copy these keys from Redis. A batch must fit into this process, which would else evict values unsent."""
+    for some in _batches(names, max(1, min(_BATCH, (both.ours.node.maxsize or 2 * _BATCH) // 2))):
         outcomes = both.load(some)
         _confirm(both)
         yield outcomes
 
 
-def copy_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
+def read_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
+    """Look these keys up in the site's processes. A key is `LOST` if only Redis has it, although it could be stored."""
+    ours, lost = both.ours, 0
+    for some in _batches(names, _BACK_BATCH):
+        ours.evict(some)  # the memory of this process ends with it
+        missed = []
+        for part in _batches(some, _BATCH):
+            ours.request(part)
+            missed += [name for name in part if ours.value(name) is MISSING]
+        missed = list(_sizes(both, missed))
+        time.sleep(TIMEOUTS.bridge_lag_s if missed and lost < _PROVEN else 0)  # the site may be writing these keys
+        before = lost
+        for name in _sizes(both, missed):
+            lost += lost >= _PROVEN or ours.value_and_ttl(name)[0] is MISSING
+        yield Counter({"checked": len(some) - (lost - before), LOST: lost - before})
+
+
+def room_for(both: Both, names: Sequence[str]) -> Counter[str]:
+    """The "keys" and "bytes" that the values of `names` in Redis take in crdtcache."""
+    room: Counter[str] = Counter()
+    for some in _batches(names, _BATCH):
+        sizes = _sizes(both, some)
+        room.update(keys=len(sizes), bytes=sum(sizes.values()))
+    return room
+
+
+def _sizes(both: Both, names: Sequence[str]) -> dict[str, int]:
+    """The size in crdtcache of each of these keys that Redis has, that can be stored, and that is not about to end."""
+    sizes = {}
+    for name, record in zip(names, both.redis.records(names), strict=True):
+        is_ending = record.ttl is not None and record.ttl <= TIMEOUTS.bridge_lag_s
+        if not is_ending and (value := both.redis.value(record)) is not MISSING:
+            with suppress(EncodeError, ValueTooLarge):
+                sizes[name] = both.ours.size(name, value)
+    return sizes
+
+
+def copy_back(both: Both, names: Sequence[str], evicted: str | None = None) -> Iterator[Counter[str]]:
     """Give these keys of Redis the values that they have in crdtcache, or delete them.
 
-    Changes that the site makes meanwhile must win. So each batch is read from Redis, and a pause lets the changes that
-    Redis already has reach crdtcache too. Then each key is replaced only if Redis still has the bytes that were read.
-    That test misses a delete of a key that Redis lacked, so such keys are checked again after a second pause.
+    If crdtcache has a key but has lost its value, nothing shows whether the value in Redis is current. `evicted` says
+    whether to "keep" or "delete" it. Without that, it stays and counts as `UNDECIDED`.
+
+    A full Redis evicts earlier keys for later ones, and measures their age in seconds. So the last of `names` go in
+    small batches of their own, and are written again if Redis has not kept them.
     """
-    for some in _batches(names, _BACK_BATCH):
-        outcomes: Counter[str] = Counter()
-        created: dict[str, Record] = {}
-        before = both.redis.records(some)
-        time.sleep(TIMEOUTS.bridge_lag_s)
-        for name, old in zip(some, before, strict=True):
-            if old.data and both.redis.value(old) is MISSING:
-                outcomes["unreadable"] += 1
-                continue
-            value, ttl = both.ours.value_and_ttl(name)
-            new = Record() if value is MISSING else Record(both.redis.encoded(value), ttl)
-            if not both.redis.replace(name, old, new):
-                outcomes["changed meanwhile"] += 1
-                continue
+    ends = [max(0, len(names) - size) for size in accumulate(_LAST_BATCHES, initial=0)][::-1]
+    for some in [*_batches(names[: ends[0]], _BACK_BATCH), *(names[a:b] for a, b in pairwise(ends) if a < b)]:
+        yield _copy_back(both, some, evicted)
+    for _ in range(_REPAIRS):
+        if again := missing_in_redis(both, names[ends[-2] :]):
+            _copy_back(both, again, evicted)
+
+
+def missing_in_redis(both: Both, names: Sequence[str]) -> list[str]:
+    """Those of `names` that have a value in crdtcache, but not in Redis."""
+    lacking = [name for some in _batches(names, _BACK_BATCH) for name in both.redis.lacking(some)]
+    return [name for name in lacking if both.ours.has(name) and both.ours.value(name) is not MISSING]
+
+
+def _copy_back(both: Both, names: Sequence[str], evicted: str | None) -> Counter[str]:
+    """Copy one batch. Changes that the site makes meanwhile must win.
+
+    So the batch is read from Redis, and a pause lets the changes that Redis already has reach crdtcache too. Then each
+    key is replaced only if Redis still has the bytes that were read, or has evicted them. That test misses a delete of
+    a key that Redis lacks, so such keys are checked again after a second pause.
+    """
+    outcomes: Counter[str] = Counter()
+    created: dict[str, Record] = {}
+    before = both.redis.records(names)
+    time.sleep(TIMEOUTS.bridge_lag_s)
+    both.ours.request(names)
+    for name, old in zip(names, before, strict=True):
+        if old.data and both.redis.value(old) is MISSING:
+            outcomes["unreadable"] += 1
+            continue
+        existed, (value, ttl) = both.ours.has(name), both.ours.value_and_ttl(name)
+        new = Record() if value is MISSING else Record(both.redis.encoded(value), ttl)
+        if not (old.data or new.data):
+            outcomes["in neither cache"] += 1
+        elif value is MISSING and evicted != "delete" and existed and both.ours.has(name):
+            outcomes["kept" if evicted else UNDECIDED] += 1
+        elif both.redis.replace(name, old, new):
             outcomes["copied" if new.data else "deleted"] += 1
             if not old.data:
                 created[name] = new
-        time.sleep(TIMEOUTS.bridge_lag_s if created else 0)
-        for name, record in created.items():
-            if not both.ours.has(name):
-                both.redis.replace(name, record, Record())
-        yield outcomes
+        elif old.data and new.data and both.redis.replace(name, Record(), new):
+            outcomes["copied"] += 1
+            created[name] = new
+        else:
+            outcomes["changed meanwhile"] += 1
+    time.sleep(TIMEOUTS.bridge_lag_s if created else 0)
+    for name, record in created.items():
+        if not both.ours.has(name):
+            both.redis.replace(name, record, Record())
+    return outcomes
 
 
 def _batches(names: Sequence[str], size: int) -> Iterator[Sequence[str]]:

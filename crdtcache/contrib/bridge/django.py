@@ -10,6 +10,7 @@ The alias has the settings of `crdtcache.contrib.django.CrdtCache`, and these:
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -20,13 +21,13 @@ from typing import Any, Final
 import django
 from asgiref.sync import sync_to_async
 from django.core.cache import caches
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.cache.backends.redis import RedisCache
 from django.utils.module_loading import import_string
 
 from crdtcache import ConfigError, Node
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.contrib.bridge.both import Both, reads_redis
+from crdtcache.contrib.bridge.both import Both, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.lock import LockInBoth
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
@@ -68,7 +69,7 @@ class Bridge(BaseCache):
         self._both = Both(
             old,
             _redis_side(old, self._prefix),
-            NodeSide(ours, f"{namespace}:{self._prefix}" if namespace else self._prefix),
+            NodeSide(ours, f"{namespace}:{self._prefix}" if namespace else self._prefix, _names_session),
             reads_redis=reads_redis(params.get("READ", "redis"), "READ"),
             share=share_of(params.get("COMPARE", DEFAULT_SHARE), "COMPARE"),
         )
@@ -103,8 +104,7 @@ class Bridge(BaseCache):
         """
         if self._both.reads_redis:
             return await super().aget(key, default, version)
-        self._both.evidence.count("reads", may_block=False)
-        return await self._both.new.aget(key, default, version)
+        return await self._reading([key], version).aget(key, default, version)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> Any:
         """As `get` for each key."""
@@ -145,7 +145,7 @@ class Bridge(BaseCache):
     def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """As `set` for each item."""
         values = {self._name(key, version): value for key, value in data.items()}
-        return self._both.set(values, methodcaller("set_many", data, timeout, version))
+        return self._both.set(values, methodcaller("set_many", data, timeout, version), has_result=False)
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store `value` unless the key exists; whether it was stored."""
@@ -160,7 +160,8 @@ class Bridge(BaseCache):
             if (found := self.get(key, MISSING, version)) is not MISSING:
                 return found
             # The `add` failed because Redis has the key, but the lookup missed it. Store this value in both caches.
-            self.set(key, value, timeout, version)
+            if not self._both.evidence.is_redis_silent:
+                self.set(key, value, timeout, version)
         return value
 
     async def aget_or_set(self, *args: Any, **options: Any) -> Any:
@@ -188,7 +189,7 @@ class Bridge(BaseCache):
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> Any:
         """As `delete` for each key."""
         keys = list(keys)
-        count = self._both.change(methodcaller("delete_many", keys, version), len(keys))
+        count = self._both.change(methodcaller("delete_many", keys, version), len(keys), has_result=bool(keys))
         self._follow_log_outs(keys, version)
         return count
 
@@ -198,17 +199,17 @@ class Bridge(BaseCache):
         A concurrent request may have saved the session again, and only crdtcache undoes that (`django_log_outs`). If
         the site went back to reading Redis, the user would be logged in again.
         """
-        ours = self._both.ours
-        for key in () if self._both.reads_redis else filter(is_session, keys):
+        both, ours = self._both, self._both.ours
+        for key in () if both.reads_redis or both.evidence.is_redis_silent else filter(is_session, keys):
             name = self._name(key, version)
             # `has` is also False while the replica is silent. So confirm the miss with a lookup that raises in that
             # case.
             if not ours.has(name) and ours.value_and_ttl(name)[0] is MISSING:
-                self._both.old.delete(key, version)
+                both.old.delete(key, version)
 
     def clear(self) -> Any:
         """Empty both caches."""
-        return self._both.change(methodcaller("clear"))
+        return self._both.change(methodcaller("clear"), has_result=False)
 
     def close(self, **options: Any) -> None:
         """Close the Redis backend, as Django asks after each request. The node keeps running."""
@@ -229,14 +230,30 @@ class Bridge(BaseCache):
         return theirs
 
 
+def _names_session(name: str) -> bool:
+    """Whether `name` is that of a session. It has the version before the key, and perhaps more from a KEY_FUNCTION."""
+    return is_session(name) or any(is_session(name[colon.end() :]) for colon in re.finditer(":", name))
+
+
 def _redis_side(old: Any, prefix: str) -> RedisSide:
+    # Django's own key function puts a version between the prefix and the key. Nothing is known of another function.
+    form = rf"(-?\d+|{re.escape(str(old.version))}):" if old.key_func is default_key_func else ""
+    keys = str(old.make_key("")), re.compile(form).match
     if isinstance(old, RedisCache):
         client = old._cache  # noqa: SLF001 - Django has no public way to its client
-        return RedisSide(client.get_client(write=True), prefix, client._serializer.dumps, client._serializer.loads)  # noqa: SLF001
+        serializer = client._serializer  # noqa: SLF001
+        return RedisSide(client.get_client(write=True), prefix, serializer.dumps, serializer.loads, *keys)
     kinds = {kind.__name__ for kind in type(getattr(old, "client", None)).__mro__}
     if "DefaultClient" not in kinds or kinds & {"ShardClient", "HerdClient"}:
         raise ConfigError("REDIS of a bridge: Django's RedisCache, or django-redis with its default or Sentinel client")
-    return RedisSide(old.client.get_client(write=True), prefix, old.client.encode, old.client.decode)
+    client = old.client
+    return RedisSide(client.get_client(write=True), prefix, client.encode, client.decode, *keys, may_ignore_errors=True)
+
+
+def bridges_among(backends: Mapping[str, Any]) -> dict[str, Both]:
+    """The bridges among a site's `backends`, by alias, each with its neighbours."""
+    found = {alias: each._both for alias, each in backends.items() if isinstance(each, Bridge)}  # noqa: SLF001
+    return introduce(found, backends, lambda backend, key: str(backend.make_key(key)))
 
 
 @contextmanager
@@ -244,4 +261,4 @@ def bridges(settings: str) -> Iterator[dict[str, Both]]:
     """The bridges of the site with this settings module, by alias."""
     os.environ["DJANGO_SETTINGS_MODULE"] = settings
     django.setup()
-    yield {alias: caches[alias]._both for alias in caches if isinstance(caches[alias], Bridge)}  # noqa: SLF001
+    yield bridges_among({alias: caches[alias] for alias in caches})

@@ -9,7 +9,7 @@ The configuration has the settings of `crdtcache.contrib.flask.CrdtCache`, the f
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from operator import methodcaller
 from typing import Any
@@ -19,7 +19,7 @@ from flask_caching import Cache
 from flask_caching.backends.base import BaseCache
 
 from crdtcache import ConfigError, Node
-from crdtcache.contrib.bridge.both import Both, reads_redis
+from crdtcache.contrib.bridge.both import Both, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.contrib.flask import CrdtCache
@@ -49,8 +49,9 @@ class Bridge(BaseCache):
         if (client := getattr(old, "_write_client", None)) is None or not isinstance(old.key_prefix, str):
             raise ConfigError("CACHE_BRIDGE_REDIS: a bridge needs one of the Redis backends, with a fixed key prefix")
         new = CrdtCache.factory(app, config, args, kwargs)
-        redis = RedisSide(client, old.key_prefix, old.serializer.dumps, old.serializer.loads)
-        return cls(Both(old, redis, NodeSide(new, new._key("")), reads_redis=reads, share=share))  # noqa: SLF001
+        redis = RedisSide(client, old.key_prefix, old.serializer.dumps, old.serializer.loads, old.key_prefix)
+        ours = NodeSide(new, new._key(""), new._is_session)  # noqa: SLF001
+        return cls(Both(old, redis, ours, reads_redis=reads, share=share))
 
     @property
     def node(self) -> Node[str, Any]:
@@ -104,10 +105,22 @@ class Bridge(BaseCache):
         return self._both.change(methodcaller("clear"))
 
 
+def bridges_among(backends: Iterable[Any]) -> dict[str, Both]:
+    """The bridges among an app's `backends`, each with its neighbours. They are numbered before the other caches."""
+    ordered = sorted(backends, key=lambda backend: not isinstance(backend, Bridge))
+    titled = {f"cache {number}": backend for number, backend in enumerate(ordered, 1)}
+    found = {title: each._both for title, each in titled.items() if isinstance(each, Bridge)}  # noqa: SLF001
+    return introduce(found, titled, _key_in_redis)
+
+
+def _key_in_redis(backend: Any, key: str) -> str:
+    prefix = getattr(backend, "key_prefix", "")
+    return f"{prefix() if callable(prefix) else prefix}{key}"
+
+
 @contextmanager
 def bridges(import_path: str) -> Iterator[dict[str, Both]]:
     """The bridges of the app that `flask --app` would find, in its context."""
     app = ScriptInfo(import_path).load_app()
-    found = [cache._both for cache in app.extensions.get("cache", {}).values() if isinstance(cache, Bridge)]  # noqa: SLF001
     with app.app_context():
-        yield {f"cache {number}": both for number, both in enumerate(found, 1)}
+        yield bridges_among(app.extensions.get("cache", {}).values())

@@ -16,6 +16,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, time_to_live
 from crdtcache.contrib.internals import Internals
 from crdtcache.core.entry import Value
+from crdtcache.core.table.budget import INDEX_BYTES, weight
 
 # Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
 _REPLACE: Final = """
@@ -36,12 +37,19 @@ class Record(NamedTuple):
 
 @dataclass(frozen=True)
 class RedisSide:
-    """The keys of the site's former backend. `client` is that of the primary, because a read replica may lag."""
+    """The keys of the site's former backend. `client` is that of the primary, because a read replica may lag.
+
+    `stem` is the key in Redis of the backend's key "". `could_make` tells whether the backend can have made a name.
+    `may_ignore_errors`: the backend may return None instead of raising, as with django-redis's `IGNORE_EXCEPTIONS`.
+    """
 
     client: Any
     prefix: str
     dumps: Callable[[Any], bytes | int | str]
     loads: Callable[[bytes], Any]
+    stem: str
+    could_make: Callable[[str], object] = lambda _: True
+    may_ignore_errors: bool = False
 
     def names(self) -> Iterator[str]:
         """The names of all strings. Lists, sets and hashes are no cached values."""
@@ -66,6 +74,13 @@ class RedisSide:
             else Record()
             for data, ms in zip(replies[::2], replies[1::2], strict=True)
         ]
+
+    def lacking(self, names: Sequence[str]) -> list[str]:
+        """Those of `names` that Redis does not have. Unlike a read, this does not change which keys it evicts next."""
+        batch = self.client.pipeline(transaction=False)
+        for name in names:
+            batch.exists(self.prefix + name)
+        return [name for name, exists in zip(names, batch.execute(), strict=True) if not exists]
 
     def value(self, record: Record) -> Any:
         """The value in `record`. MISSING if the backend cannot read it, such as the token of a lock."""
@@ -92,10 +107,11 @@ class RedisSide:
 
 @dataclass(frozen=True)
 class NodeSide:
-    """The keys of the crdtcache backend."""
+    """The keys of the crdtcache backend. `is_session` tells whether a name is that of a session."""
 
     adapter: Adapter
     prefix: str
+    is_session: Callable[[str], bool]
 
     @property
     def node(self) -> Node[str, Any]:
@@ -107,6 +123,10 @@ class NodeSide:
         """The internals of the node, started."""
         return Internals(self.node)
 
+    def is_in_cluster_of(self, other: NodeSide) -> bool:
+        """Whether both sides use one node. This does not start it."""
+        return self.adapter._first_use.internals.settings is other.adapter._first_use.internals.settings  # noqa: SLF001
+
     def names(self) -> list[str]:
         """The names of all entries, including evicted ones."""
         keys = self.internals.known_keys(self.prefix)
@@ -115,6 +135,15 @@ class NodeSide:
     def has(self, name: str) -> bool:
         """Whether the entry exists. Its value may be evicted."""
         return self.node.version(self.prefix + name) is not None
+
+    def request(self, names: Sequence[str]) -> None:
+        """Ask for the entries and evicted values of `names`, so that the lookups of all share round trips."""
+        self.internals.request([self.prefix + name for name in names])
+
+    def evict(self, names: Sequence[str]) -> None:
+        """Drop these values from the memory of this process, so that a lookup shows whether another one has them."""
+        for name in names:
+            self.node.evict(self.prefix + name)
 
     def value(self, name: str) -> Any:
         """The value, or MISSING."""
@@ -133,6 +162,10 @@ class NodeSide:
         key = self.prefix + name
         with self.adapter._signing():  # noqa: SLF001
             return self.internals.encoded(key, self.adapter._prepared(key, value))  # noqa: SLF001
+
+    def size(self, name: str, value: Any) -> int:
+        """The bytes that `value` takes of `max_bytes`, at most. Raises as `encoded`."""
+        return INDEX_BYTES + weight(self.prefix + name) + weight(self.encoded(name, value))
 
     def begin_load(self, name: str) -> int:
         """Return the start time to pass to `end_load`, so that any change of the key in between beats the copy."""

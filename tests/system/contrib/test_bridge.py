@@ -18,7 +18,7 @@ from flask_caching import Cache
 from redis import RedisError
 
 from crdtcache import ConfigError, Node
-from crdtcache.contrib.bridge import copying
+from crdtcache.contrib.bridge import copying, evidence
 from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.django import Bridge
 from crdtcache.contrib.bridge.sides import RedisSide
@@ -38,6 +38,12 @@ class Row:
 
     key: int
     title: str = field(compare=False)
+
+
+def sent(cache):
+    """Wait for the thread that sends the statistics of `cache`, and forget those that are left."""
+    if (unsent := evidence._unsent.pop(cache._both.evidence.source, None)) is not None:
+        assert unsent.sending.acquire(timeout=60)
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +73,7 @@ def bridge(server, cluster, monkeypatch):
         made.old, made.new = made._both.old, made._both.new
         made.new._first_use = FirstUse(node, 0)
         stack.callback(made._both.redis.client.connection_pool.disconnect)
+        stack.callback(sent, made)
         return made
 
     with ExitStack() as stack:
@@ -263,7 +270,7 @@ def test_the_report_counts_equal_missing_and_different_reads(bridge, capsys):
     cache.get_many(["page", "cycle", "row", "edited", "gone", "uncopied", "absent"])
     cache._both.evidence.send()
     report({"default": cache._both}, reset=True)
-    assert capsys.readouterr().out.splitlines() == [
+    assert capsys.readouterr().out.splitlines()[:2] == [
         "default: 7 reads, 5 writes: 1.4 reads for each write",
         "default: 3 equal, 1 missing, 2 different, 1 in neither cache; 0 errors",
     ]

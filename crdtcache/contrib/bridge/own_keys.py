@@ -1,0 +1,85 @@
+"""Which keys of Redis belong to a bridge. A copy must not touch those of another cache alias or program.
+
+Decision: a test key shows whether another alias uses the same database. Its settings would not, because one server has
+many names.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Any, Final, NamedTuple
+
+from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
+
+_TEST_KEY_S: Final = 60
+
+
+class Neighbour(NamedTuple):
+    """Another cache of the site that uses Redis."""
+
+    title: str
+    backend: Any
+    #: Gives the key in Redis for a key of `backend`.
+    key_of: Callable[[str], str]
+    #: If this cache is a bridge too: its sides.
+    sides: tuple[RedisSide, NodeSide] | None = None
+
+
+class OwnKeys:
+    """Tells the keys of one bridge from the others below its prefix. It takes a round trip for each neighbour.
+
+    `skipped` are patterns for keys in Redis that belong to other programs.
+    """
+
+    def __init__(
+        self, redis: RedisSide, ours: NodeSide, neighbours: Sequence[Neighbour], skipped: Sequence[str] = ()
+    ) -> None:
+        self._redis, self._skipped = redis, skipped
+        stems = {each.title: each.key_of("") for each in neighbours if _overlaps(redis, ours, each)}
+        #: The neighbours whose keys look exactly like those of the bridge.
+        self.clashes = [title for title, stem in stems.items() if redis.stem.startswith(stem)]
+        self._foreign = tuple(stem for title, stem in stems.items() if title not in self.clashes)
+
+    def __contains__(self, name: str) -> bool:
+        key = self._redis.prefix + name
+        is_foreign = key.startswith(self._foreign) or any(fnmatchcase(key, pattern) for pattern in self._skipped)
+        return bool(self._redis.could_make(name)) and not is_foreign
+
+    def why_not_back(self) -> Iterator[str]:
+        """The reasons why `copy --back` could overwrite the keys of others."""
+        if not self._redis.prefix:
+            yield "--back needs keys with a common prefix, or it might delete those of other programs"
+        for title in self.clashes:
+            yield (
+                f"--back would overwrite the keys of {title}, which has the same Redis database and key prefix: "
+                "move both through a bridge into one cluster, or give one of them another database or prefix"
+            )
+
+
+def uses_redis(backend: object) -> bool:
+    """Whether a framework's cache backend keeps its keys in Redis or Valkey."""
+    names = (f"{kind.__module__}.{kind.__name__}".lower() for kind in type(backend).__mro__)
+    return any(not name.startswith("crdtcache.") and ("redis" in name or "valkey" in name) for name in names)
+
+
+def _overlaps(redis: RedisSide, ours: NodeSide, other: Neighbour) -> bool:
+    """Whether `other` stores keys that the bridge would take for its own, and that crdtcache does not keep current."""
+    word = f"crdtcache-bridge-test-{secrets.token_hex(8)}"
+    key = other.key_of(word)
+    name = key.removeprefix(redis.prefix)
+    if not (key.startswith(redis.prefix) and redis.could_make(name)):
+        return False
+    if other.sides is not None:
+        its_redis, its_ours = other.sides
+        if (
+            its_ours.is_in_cluster_of(ours)
+            and its_ours.prefix + key.removeprefix(its_redis.prefix) == ours.prefix + name
+        ):
+            return False
+    redis.client.set(key, 1, ex=_TEST_KEY_S)
+    with suppress(Exception):  # if that cache fails while this Redis answers, it has another server
+        other.backend.delete(word)
+    return not redis.client.delete(key)

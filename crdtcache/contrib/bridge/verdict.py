@@ -1,0 +1,37 @@
+"""Decides from the evidence of a bridge whether its site can begin to read crdtcache."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
+
+_LEAST_COMPARED: Final = 100
+# The share of the compared values that may disagree, because their keys were being written.
+_TOLERATED: Final = 0.001
+
+
+def objections(counts: Counter[str]) -> Iterator[str]:
+    """The reasons not to switch yet, each with its cure. `counts` are the totals of `Evidence`."""
+    compared = counts["equal"] + counts["missing"] + counts["different"]
+    if counts[INCOMPLETE]:
+        yield "the last copy has failed or is still running: run `copy` until it succeeds"
+    elif not counts[COPIED]:
+        yield "no copy is on record: run `copy`"
+    if compared < _LEAST_COMPARED:
+        yield f"only {compared} values were compared, and {_LEAST_COMPARED} are needed: wait, or raise COMPARE"
+    if counts["missing"] + counts["different"] > _TOLERATED * compared:
+        if counts["missing"]:
+            yield (
+                f"crdtcache lacked {counts['missing']:,} of {compared:,} values: "
+                "give it more room, or find the process that has not joined it, and copy again"
+            )
+        if counts["different"]:
+            yield (
+                f"{counts['different']:,} of {compared:,} values differed: look for a process without the bridge, "
+                "evictions in Redis, or a serializer that changes types, and copy again"
+            )
+    if counts["failed"]:
+        yield f"the bridge has had {counts['failed']:,} errors: see the site's log, and then run `report --reset`"
