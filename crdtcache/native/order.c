@@ -210,6 +210,13 @@ void order_inherit(Table *table, Record *record, bool used)
     }
 }
 
+/* Make a used value the next of them to be evicted. The order of SIEVE is not that of use, and stays. */
+void order_demote(Table *table, Record *record)
+{
+    if (!table->is_sieve && (record->group == YOUNG || record->group == OLD))
+        move_to_group(table, record, OLD, true);
+}
+
 bool order_is_used(const Table *table, const Record *record)
 {
     return record->group == YOUNG || (record->group == OLD && !(table->is_sieve && record->side == table->ahead));

@@ -101,12 +101,18 @@ class Sieve(Lru):
             elif key in self._ahead:
                 self._ahead.move_to_end(key, last=False)
 
+    def demote(self, key: Key) -> None:
+        """Do nothing: SIEVE orders keys by arrival, not by use."""
+
     def is_used(self, key: Key) -> bool:
         """Whether `key` was used since the eviction scan last passed it, or was spared then for an earlier use."""
         return key in self.young or key in self._passed
 
     def _age(self) -> None:
         """Do nothing: in SIEVE, a key stops counting as recently used only when the scan of `oldest` passes it."""
+
+    def age(self, count: int) -> None:
+        """Do nothing, for the same reason as in `_age`."""
 
     def oldest(self) -> Key:
         """The key that is evicted next. There must be one."""

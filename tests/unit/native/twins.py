@@ -171,6 +171,8 @@ class Twins:
         shows = None if choice == 3 else lambda _, entry: entry[VALUE] != "v"
         self.pin_share = rng.choice([0, 0.1, 0.9])
         self.same(lambda table: table.budget.reserve(size))
+        self.same(lambda table: table.age(choice))
+        self.same(lambda table: [table.demote(key) for key in table.recent(choice)])
         self.same(
             lambda table: table.rest() if choice < 2 else table.hide_all() if choice == 2 else table.rebuild(shows)
         )
