@@ -7,6 +7,7 @@ from crdtcache.core.entry import GHOST
 from crdtcache.core.gc.evicted_keys import Rounds
 from crdtcache.core.map import eviction, expiry, forgetting
 from crdtcache.core.members.member_list import Member
+from crdtcache.core.repair.last_use import LastUse
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.table import Table
 
@@ -14,13 +15,15 @@ from crdtcache.core.table.table import Table
 class MemoryLimits:
     """Enforces `maxsize` and `max_bytes` on one replica. Call `compare_limits` at `due_ns`."""
 
-    def __init__(self, state: ReplicaState, rounds: Rounds, zone: str) -> None:
+    def __init__(self, state: ReplicaState, rounds: Rounds, uses: LastUse, zone: str) -> None:
         self._state, self._map, self._members, self._links = state, state.map, state.members, state.links
-        self._rounds, self._zone = rounds, zone
+        self._rounds, self._uses, self._zone = rounds, uses, zone
         self.due_ns = NEVER
 
     def enforce(self, reading: Reading) -> None:
-        """Make room if a limit is exceeded."""
+        """Make room if a limit is exceeded, and keep track of the times of use (V5)."""
+        if self._uses.due_ns <= reading.mono_ns:
+            self._uses.sample(reading)
         if self._map.table.budget.over():
             self.free(reading)
 

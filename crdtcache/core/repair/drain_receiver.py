@@ -1,0 +1,255 @@
+"""V5: takes the values of members that leave, while they were used later than the own values that they displace.
+
+The receiver notes when its own values were used, answers the batches of all senders, and then sorts its values by their
+last use, here or there. Each step handles one batch. `drain_sender` shows the conversation.
+
+Decision: the table evicts as always, and the receiver only predicts which values that will hit. Taken values count as
+just used until the sort, so the own ones go first. If that becomes wrong, because another sender has newer values than
+those that were taken, the receiver sorts before it goes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Final
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.repair.last_use import LastUse, Run, merged
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.table.budget import weight
+from crdtcache.core.wire.messages import Drain, DrainReply
+
+_POLL_NS: Final = 5 * MS
+_MARKS: Final = 512  # so many of the sorted values keep their time
+
+
+@dataclass(slots=True)
+class _Room:
+    """How much of one limit can be filled before a used value is evicted (V1)."""
+
+    free: int  # the part of the limit that no value takes
+    share: int  # what the used values lack to three quarters of the limit, up to which unused values make room
+
+    def fits(self, amount: int) -> bool:
+        return amount <= max(self.free, self.share)
+
+    def grow(self, amount: int) -> None:
+        self.free += amount
+        self.share += amount
+
+
+class Selection:
+    """Decides which of the named values are worth their room.
+
+    `own` has the times of the values that are used here, the earliest first, and `own_bytes` their memory.
+    """
+
+    def __init__(self, lwwmap: LWWMap, own: dict[Key, int], own_bytes: int) -> None:
+        self._map, self.own = lwwmap, own
+        self.taken: dict[Key, int] = {}  # the values that a sender has used later than this replica, with its times
+        self.is_stale = False  # a taken value should give way next, so the table must be sorted first
+        self._oldest_taken = NEVER
+        self._victims, self._displaced = list(own), 0  # the own values before this position have made room
+        budget = lwwmap.table.budget
+        maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
+        self._count = _Room(max(0, maxsize - budget.live), 3 * (maxsize - budget.pins) // 4 - len(own))
+        for_values = max(max_bytes - budget.bytes + budget.value_bytes - budget.pin_bytes, max_bytes // 4)
+        self._bytes = _Room(max(0, max_bytes - budget.bytes), 3 * for_values // 4 - own_bytes)
+
+    def choose(self, message: Drain, reading: Reading) -> DrainReply:
+        """Decide on the keys of a batch in their order, until one is not worth its room."""
+        table, wanted = self._map.table, list[Key]()
+        for position, (key, named_ms, size) in enumerate(zip(*message, strict=False)):
+            entry, time = self._map.visible(key, reading), min(named_ms, reading.wall_ms)
+            if entry is None or entry[STATE] not in (LIVE, GHOST):
+                continue
+            if key in self.taken:
+                self.taken[key] = max(self.taken[key], time)
+                continue
+            if entry[STATE] == GHOST:
+                if isinstance(large := entry[VALUE], tuple) and large[0] > self._map.large.largest:
+                    continue
+                if not self._make_room(size, time):
+                    return DrainReply(wanted, position, full=not self.is_stale)
+                wanted.append(key)
+            elif not table.is_used(key):
+                self._count.share -= 1
+                self._bytes.share -= table.budget.size_of(key, entry)
+            elif time <= self.own.get(key, NEVER):
+                continue
+            table.promote(key)
+            self.taken[key], self._oldest_taken = time, min(self._oldest_taken, time)
+        return DrainReply(wanted, len(message.keys), full=False)
+
+    def _make_room(self, size: int, time: int) -> bool:
+        """Reserve the room for a value that was used at `time`. False if it would displace a later one."""
+        table = self._map.table
+        while not (self._count.fits(1) and self._bytes.fits(size)):
+            victim = self._victims[self._displaced] if self._displaced < len(self._victims) else None
+            if victim is not None and (victim in self.taken or not table.is_used(victim)):
+                self._displaced += 1
+                continue
+            victim_ms = self.own[victim] if victim is not None else NEVER
+            self.is_stale = self._oldest_taken < min(victim_ms, time)
+            if victim is None or self.is_stale or victim_ms >= time:
+                return False
+            self._displaced += 1
+            self._count.grow(1)
+            self._bytes.grow(weight(table.entries[victim][VALUE]))
+        self._count.grow(-1)
+        self._bytes.grow(-size)
+        return True
+
+
+class DrainReceiver:
+    """The side of a drain that stays. Call `advance` at `due_ns`."""
+
+    def __init__(self, state: ReplicaState, uses: LastUse) -> None:
+        self._state, self._map, self._uses = state, state.map, uses
+        self._now = Reading(0, 0)
+        self._steps: Iterator[int] | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all senders, because the driver has stopped."""
+        if self._steps is not None:
+            self._uses.resume()
+        # A sender is in one of these three, by the number of its link.
+        self._batches: dict[int, Drain] = {}  # its batch waits for a decision
+        self._fetching: dict[int, tuple[DrainReply, list[Key]]] = {}  # its reply waits for these large values
+        self._sending: dict[int, int] = {}  # it got its reply at this time, and sends the values
+        self._steps, self._leaves, self.due_ns = None, False, NEVER
+
+    @property
+    def is_running(self) -> bool:
+        """Whether values are being taken or sorted."""
+        return self._steps is not None
+
+    def leave(self) -> None:
+        """Take no more values, because this replica leaves, too."""
+        self._leaves = True
+
+    def take(self, link: Link, message: Drain) -> None:
+        """Note a batch for the next step. It follows the values that were last requested on its link."""
+        self._sending.pop(link.number, None)
+        if not message.keys or self._leaves:
+            self._state.send(link, DrainReply([], 0, full=self._leaves))
+        else:
+            self._batches[link.number] = message
+            self._steps = self._steps or self._receive()
+        if self._steps is not None:
+            self.due_ns = 0
+
+    def advance(self, reading: Reading) -> None:
+        """Do the next step."""
+        self._now = reading
+        wait_ns = next(self._steps, None) if self._steps is not None else None
+        self.due_ns = reading.mono_ns + wait_ns if wait_ns is not None else NEVER
+        if wait_ns is None:
+            self._steps = None
+            self._uses.resume()
+
+    def _receive(self) -> Iterator[int]:
+        """Serve the senders until all have ended. It yields the time to wait before the next step, in ns."""
+        table = self._map.table
+        while self._batches:
+            self._uses.pause()
+            own, own_bytes = dict[Key, int](), 0
+            for keys, times in self._uses.walk():
+                own.update(zip(keys, times, strict=True))
+                own_bytes += sum(map(table.budget.size_of, keys, map(table.entries.__getitem__, keys)))
+                yield 0
+            selection = Selection(self._map, own, own_bytes)
+            while (may_choose := self._batches and not selection.is_stale) or self._fetching or self._sending:
+                if may_choose:
+                    self._choose(selection)
+                self._follow_senders()
+                yield 0 if may_choose else _POLL_NS
+            if selection.taken:
+                self._uses.resume((yield from self._sort(selection)))
+
+    def _choose(self, selection: Selection) -> None:
+        """Decide on the waiting batch with the latest values, and begin to fetch its large ones."""
+        number = max(self._batches, key=lambda each: self._batches[each].used_ms[:1])
+        message, fetches = self._batches.pop(number), self._state.fetches
+        if number not in self._state.links:
+            return
+        reply = DrainReply([], 0, full=True) if self._leaves else selection.choose(message, self._now)
+        sizes, inline_bytes = dict(zip(message.keys, message.sizes, strict=False)), self._map.tuning.inline_bytes
+        large = [key for key in reply.keys if sizes[key] > inline_bytes]
+        for key in large:
+            fetches.fetch_value(key, self._now.mono_ns, number)
+        self._fetching[number] = reply._replace(keys=[key for key in reply.keys if sizes[key] <= inline_bytes]), large
+
+    def _follow_senders(self) -> None:
+        """Send the replies whose large values have come, and stop waiting for senders that are gone or silent."""
+        state, now = self._state, self._now.mono_ns
+        for number, (reply, large) in list(self._fetching.items()):
+            if number in state.links and any(state.fetches.asks(key, now) for key in large):
+                continue
+            for key in large:
+                self._map.table.promote(key)
+            del self._fetching[number]
+            if number in state.links:
+                state.send(state.links[number], reply)
+                self._sending[number] = now
+        since = now - self._map.tuning.silent_ms * MS
+        self._sending = {number: at for number, at in self._sending.items() if number in state.links and at > since}
+
+    def _sort(self, selection: Selection) -> Generator[int, None, dict[Key, int]]:
+        """Put the used values into the order of their last use, here or at a sender. Returns the times of a few."""
+        table, uses, runs, since = self._map.table, self._uses, [], 0
+        fresh: dict[Key, None] = {}  # the values that this process uses meanwhile, which must end up as the latest
+        for keys, _ in uses.walk():
+            times = []
+            for key in keys:
+                if (time := selection.taken.get(key)) is None:
+                    time = selection.own.get(key, -1)
+                    # A value that is new, or no longer in its place, was used during the drain.
+                    time, since = (time, time) if time >= since else (self._now.wall_ms, since)
+                times.append(time)
+            runs.append(Run(keys, times).sorted(latest_first=False))
+            yield from self._note_uses(fresh)
+        order, marks, count = list[Key](), dict[Key, int](), sum(len(run.keys) for run in runs)
+        for batch in uses.batches(merged(runs, latest_first=False)):
+            order += [key for key, _ in batch]
+            marks.update(batch[:: count // _MARKS + 1])
+            yield from self._note_uses(fresh)
+        yield from self._reorder(order, fresh)
+        for key in fresh:
+            table.promote(key)
+            marks.pop(key, None)
+        return marks
+
+    def _reorder(self, order: list[Key], fresh: dict[Key, None]) -> Iterator[int]:
+        """Give the table this order, by moving each value to the head, the least recently used first.
+
+        Between two steps, the values that have yet to move would be evicted first, and they are the latest. So the
+        earliest ones are kept at the tail, and more follow when half of them are gone.
+        """
+        table, step = self._map.table, self._uses.step
+        reserve = at_tail = min(len(order) // 16 + 2, 8 * step)
+        table.rest()
+        for key in reversed(order[:at_tail]):
+            table.demote(key)
+        for start in range(reserve, len(order), step):
+            for key in order[start : start + step]:
+                table.promote(key)
+            if at_tail + reserve <= min(start + step, len(order)) and not table.is_used(order[at_tail - reserve // 2]):
+                for key in reversed(order[at_tail : at_tail + reserve]):
+                    table.demote(key)
+                at_tail += reserve
+            yield from self._note_uses(fresh)
+
+    def _note_uses(self, fresh: dict[Key, None]) -> Iterator[int]:
+        """Release the lock between two steps, and add to `fresh` the keys that were used meanwhile."""
+        table = self._map.table
+        before = frozenset(table.recent(16))
+        yield 0
+        moved = takewhile(lambda key: key not in before and key in table.young, table.recent(self._uses.step))
+        fresh.update(dict.fromkeys(reversed(list(moved))))

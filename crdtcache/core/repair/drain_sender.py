@@ -1,0 +1,191 @@
+"""V5: a replica that leaves drains its used values to its region, whose members rank them by their last use.
+
+In a full cache, a value soon lives only where it was used (V1). Without a drain it would end with that process.
+
+    sender -> receiver   DRAIN(keys, times, sizes)    a batch of its share, the most recently used first
+    receiver -> sender   DRAIN_REPLY(keys, ...)       those that it lacks, while they are newer than what they displace
+    sender -> receiver   OFFER(0, used) ...           their values; the receiver has fetched the large ones by itself
+    sender -> receiver   DRAIN()                      the end, whose reply confirms that the values have arrived
+
+The keys are divided by their hash, so that senders that leave together name a key to the same receiver. What a full
+receiver refuses is divided among the others. So is the whole share of one that leaves, fails or does not answer.
+
+Decision: a few receivers, the youngest members first. Each has to sort all its values, so a drain to all members of a
+large region would cost each of them that time at every close. And a rolling deploy ends the youngest ones last.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Final
+
+from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
+from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, VALUE, Key
+from crdtcache.core.link_state import Link
+from crdtcache.core.repair.answers import offer_of
+from crdtcache.core.repair.last_use import LastUse, Run, merged
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.table.budget import weight
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.core.wire.frames import encode
+from crdtcache.core.wire.messages import Drain, DrainReply, Hello
+
+_MOST_RECEIVERS: Final = 4
+_FRAMES_PER_BATCH: Final = 4  # a batch ends when its values fill so many frames
+_POLL_NS: Final = 20 * MS
+
+
+@dataclass(slots=True)
+class _Share:
+    """The keys for one receiver, the most recently used first, and how far it has come."""
+
+    link: Link
+    run: Run = field(default_factory=lambda: Run([], []))
+    decided: int = 0  # the receiver has taken, or has no need of, the keys before this position
+    named: dict[Key, int] = field(default_factory=dict)  # the keys of the unanswered DRAIN, with their positions
+    asked_ns: int = 0
+    is_full: bool = False
+    is_confirmed: bool = False
+
+
+class DrainSender:
+    """The side of a drain that leaves. After `begin`, call `advance` at `due_ns`."""
+
+    def __init__(self, state: ReplicaState, uses: LastUse) -> None:
+        self._state, self._map, self._uses = state, state.map, uses
+        self._now_ns = 0
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the drain, because the driver has stopped."""
+        self._steps: Iterator[int] | None = None
+        self._shares: dict[int, _Share] = {}  # by link, the shares that are being sent
+        self._failed: dict[int, None] = {}  # the links whose peers have not confirmed a share
+        self._floors: dict[int, int] = {}  # by link, the time of use up to which a full receiver is named no values
+        self.has_begun, self.due_ns = False, NEVER
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a member may still take values from here."""
+        return self._steps is not None
+
+    def is_needed(self) -> bool:
+        """Whether a member of the region could take values, and may have evicted some that are here."""
+        budget, peers = self._map.table.budget, [link.hello for link in self._receivers()]
+        if not peers or not budget.live:
+            return False
+        is_tight = any(8 * budget.live > 7 * peer.maxsize or 8 * budget.bytes > 7 * peer.max_bytes for peer in peers)
+        return bool(budget.sizes[GHOST]) or budget.is_filled(7) or is_tight
+
+    def begin(self) -> None:
+        """Start the drain."""
+        self._steps, self.has_begun, self.due_ns = self._drain(), True, 0
+
+    def advance(self, reading: Reading) -> None:
+        """Do the next step."""
+        self._now_ns = reading.mono_ns
+        wait_ns = next(self._steps, None) if self._steps is not None else None
+        self.due_ns = reading.mono_ns + wait_ns if wait_ns is not None else NEVER
+        if wait_ns is None:
+            self._steps, self._shares = None, {}
+
+    def _stays(self, link: Link) -> bool:
+        return link.number in self._state.links and not link.peer.leaves
+
+    def _receivers(self) -> list[Link]:
+        """The links to the members that get the next shares, in the same order on each sender."""
+        near = [link for link in self._state.links.values() if link.hello.region == self._state.region]
+        able = [link for link in near if link.hello.drains and link.is_ready and self._stays(link)]
+        ranked = sorted([link for link in able if link.number not in self._failed], key=lambda k: self._rank(k.hello))
+        return ranked[:_MOST_RECEIVERS]
+
+    def _rank(self, peer: Hello) -> tuple[bool, int, int]:
+        budget = self._map.table.budget
+        is_small = 2 * peer.maxsize < budget.live or 2 * peer.max_bytes < budget.bytes
+        return is_small, -peer.generation, peer.origin
+
+    def _drain(self) -> Iterator[int]:
+        """The whole drain. It yields the time to wait before the next step, in ns."""
+        table, runs = self._map.table, []
+        for keys, times in self._uses.walk():
+            # A write or touch is a use, too, even if it has not moved the value.
+            written = [stamp_ms(table.entries[key][TOUCH]) for key in keys]
+            runs.append(Run(keys, list(map(max, times, written))).sorted(latest_first=True))
+            yield 0
+        runs.reverse()
+        latest_ms = max((run.times[0] for run in runs if run.keys), default=0)
+        while shares := (yield from self._divide(runs)):
+            self._shares = {share.link.number: share for share in shares}
+            for share in shares:
+                self._name_next(share)
+            while any(map(self._is_pending, shares)):
+                yield _POLL_NS
+            self._shares, runs = {}, [self._left_over(share, latest_ms) for share in shares]
+
+    def _divide(self, runs: list[Run]) -> Generator[int, None, list[_Share]]:
+        """Give each key to one of the receivers that may still want it."""
+        shares, keyhash64 = list(map(_Share, self._receivers())), self._map.table.digest.keyhash64
+        wanting = sorted(shares, key=lambda share: self._floors.get(share.link.number, -1))
+        floors = [self._floors.get(share.link.number, -1) for share in wanting]
+        worthy = takewhile(lambda pair: bisect_left(floors, pair[1]), merged(runs, latest_first=True))
+        for batch in self._uses.batches(worthy):
+            for key, time in batch:
+                keys, times = wanting[keyhash64(key) % bisect_left(floors, time)].run
+                keys.append(key)
+                times.append(time)
+            yield 0
+        return [share for share in shares if share.run.keys]
+
+    def _is_pending(self, share: _Share) -> bool:
+        is_late = self._now_ns - share.asked_ns >= self._map.tuning.session_idle_ms * MS
+        return self._stays(share.link) and not (share.is_confirmed or is_late)
+
+    def _left_over(self, share: _Share, latest_ms: int) -> Run:
+        """The keys of an ended share that need another receiver."""
+        if not (share.is_confirmed and self._stays(share.link)):
+            self._failed[share.link.number] = None
+            return share.run
+        rest = Run(share.run.keys[share.decided :], share.run.times[share.decided :])
+        if rest.keys:
+            # Values that are hardly newer than the refused one are not worth another sort of the receiver's table.
+            self._floors[share.link.number] = rest.times[0] + (latest_ms - rest.times[0]) // 8
+        return rest
+
+    def _name_next(self, share: _Share) -> None:
+        """Send the next DRAIN of a share. Values that have left the memory meanwhile are skipped."""
+        entries, frame_bytes, (keys, times) = self._map.table.entries, self._map.tuning.frame_bytes, share.run
+        key_room, value_room, sizes = frame_bytes // 2, _FRAMES_PER_BATCH * frame_bytes, []
+        share.named, share.asked_ns = {}, self._now_ns
+        for position in range(share.decided, 0 if share.is_full else len(keys)):
+            entry = entries.get(key := keys[position])
+            if entry is not None and entry[STATE] == LIVE:
+                share.named[key] = position
+                sizes.append(weight(entry[VALUE]))
+                key_room, value_room = key_room - wire_size(key) - 18, value_room - sizes[-1]
+                if min(key_room, value_room) <= 0 or len(sizes) >= self._map.tuning.step_entries:
+                    break
+        if not (share.named or share.is_full):
+            share.decided = len(keys)
+        used_ms = tuple([times[position] for position in share.named.values()])
+        self._state.send(share.link, Drain(list(share.named), used_ms, tuple(sizes)))
+
+    def take(self, link: Link, reply: DrainReply, reading: Reading) -> None:
+        """Send the values that a receiver has asked for, and name the next ones."""
+        share, self._now_ns = self._shares.get(link.number), reading.mono_ns
+        if share is None or share.is_confirmed:
+            return
+        if not share.named:
+            share.is_confirmed, self.due_ns = True, 0
+            return
+        keys = [key for key in reply.keys if key in share.named]
+        while keys:
+            offer, keys = offer_of(0, 0, keys, self._map, self._map.tuning.frame_bytes - 64, {})
+            link.send(encode(offer._replace(used=True), link.hello.home))
+            self._state.counts["entries_sent"] += len(offer.entries)
+        positions = list(share.named.values())
+        share.decided = positions[reply.decided] if reply.decided < len(positions) else positions[-1] + 1
+        share.is_full = reply.full or link.peer.leaves
+        self._name_next(share)

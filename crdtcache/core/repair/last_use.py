@@ -1,0 +1,121 @@
+"""When each value of a replica was last used, which a drain needs to rank the values of two replicas (V5).
+
+Decision: no entry stores the time of its last use, so a hit costs nothing more. The order of use is the clock: a value
+was used no earlier than any value behind it, and a few values are marked with a time.
+
+A hit on a young value does not move it (`table.lru`). Among many members, a value may stay young for longer than one
+cache would keep it, and a hot value would look cold. So values also age with the evictions that others' writes cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import accumulate, islice, repeat
+from operator import itemgetter
+from typing import Final, NamedTuple, TypeVar
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.entry import Key
+from crdtcache.core.replica_state import ReplicaState
+
+_SAMPLE_NS: Final = 10 * MS  # the least time between two samples
+_HEAD: Final = 16  # a sample consists of so many of the most recently used keys
+_MOST_MARKS: Final = 2_048
+_RESOLUTION: Final = 64  # marks are thinned out until their distance is this fraction of their age
+_T = TypeVar("_T")
+
+
+class Run(NamedTuple):
+    """Keys with the times of their last use, in Unix ms. Pairs instead of two lists would burden the collector."""
+
+    keys: list[Key]
+    times: list[int]
+
+    def sorted(self, *, latest_first: bool) -> Run:
+        """The same keys in the order of their times. Keys with equal times keep their order of use."""
+        order = sorted(range(len(self.keys)), key=self.times.__getitem__)
+        if latest_first:
+            order.reverse()
+        return Run([self.keys[i] for i in order], [self.times[i] for i in order])
+
+
+def merged(runs: Iterable[Run], *, latest_first: bool) -> Iterator[tuple[Key, int]]:
+    """Merge sorted runs lazily, so that no step of a sort holds the lock for long."""
+    return merge(*[zip(*run, strict=True) for run in runs], key=itemgetter(1), reverse=latest_first)
+
+
+class LastUse:
+    """Estimates when each used value was last used here. The estimate errs on the early side.
+
+    Call `sample` whenever the replica runs and `due_ns` has come.
+    """
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._table, self._journal, self._links = state.map.table, state.map.journal, state.links
+        self.step = 2 * state.tuning.step_entries  # the keys that a drain handles each time it holds the lock
+        self._marks: dict[Key, int] = {}  # each key was used at or after its time; the earliest time comes first
+        self._head: list[Key] = []  # the last sample
+        self._sampled_ms = self._evicted = 0  # the time, and the count of evictions, at the last sample
+        self.due_ns = 0
+
+    def sample(self, reading: Reading) -> None:
+        """Mark a value that has moved to the head of the order since the last sample, with the time of that sample.
+
+        It is the least recent of them, because a hot value would soon move again, and take its mark along.
+        """
+        self._age()
+        head = self._table.recent(_HEAD)
+        if (back_ms := self._sampled_ms - reading.wall_ms) > 0:  # the clock was set back
+            self._marks = {key: max(0, time - back_ms) for key, time in self._marks.items()}
+            self._sampled_ms = reading.wall_ms
+        if head != self._head:
+            former = frozenset(self._head)
+            for key in reversed(head):
+                if key not in former and self._table.is_used(key):
+                    self._marks.pop(key, None)
+                    self._marks[key] = self._sampled_ms
+                    break
+            if len(self._marks) > _MOST_MARKS:
+                self._thin_out(reading.wall_ms)
+        self._head, self._sampled_ms, self.due_ns = head, reading.wall_ms, reading.mono_ns + _SAMPLE_NS
+
+    def _age(self) -> None:
+        """Age the young values at such a rate that each stays young while about a quarter of the cache is replaced."""
+        table, evicted, self._evicted = self._table, self._journal.evicted - self._evicted, self._journal.evicted
+        if evicted > 0 and self._links:
+            table.age(min(4 * evicted * len(table.young) // max(1, table.budget.live) + 1, 4 * self.step))
+
+    def _thin_out(self, now_ms: int) -> None:
+        kept, next_ms = [], 0
+        for key, time in self._marks.items():
+            if time >= next_ms and self._table.is_used(key):
+                kept.append((key, time))
+                next_ms = time + 1 + (now_ms - time) // _RESOLUTION if time else 1
+        self._marks = dict(kept[-3 * _MOST_MARKS // 4 :])
+
+    def pause(self) -> None:
+        """Take no samples until `resume`, because values are about to be moved that were not used just now."""
+        self.due_ns = NEVER
+
+    def resume(self, marks: dict[Key, int] | None = None) -> None:
+        """Take samples again. `marks` replace the former ones, if the values have a new order."""
+        self._marks = self._marks if marks is None else marks
+        self._head, self.due_ns = self._table.recent(_HEAD), 0
+
+    def walk(self) -> Iterator[Run]:
+        """Yield the used keys with their times in batches, the least recently used first.
+
+        The values of a bootstrap have the time 0 until they are used. They are copies, so they give way to any other.
+        """
+        since = 0
+        for batch in self.batches(self._table.snapshot(by_use=True)):
+            keys = list(filter(self._table.is_used, batch))
+            times = list(accumulate(map(self._marks.get, keys, repeat(0)), max, initial=since))
+            since = times[-1]
+            yield Run(keys, times[1:])
+
+    def batches(self, items: Iterator[_T]) -> Iterator[list[_T]]:
+        """Split `items` into the batches of one step each."""
+        while batch := list(islice(items, self.step)):
+            yield batch
