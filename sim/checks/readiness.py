@@ -19,7 +19,8 @@ _BOUND = (IN_VAIN_MS + 10_000) * MS  # for a wave to become ready, and for the l
 class ReadyMeansFilled(Check):
     """R1 to R4: no worker is ready while it lacks a key that a ready member had when the worker started.
 
-    Plans of pods write each key once and remove none, so a worker that has a key keeps it.
+    Plans of pods write each key once and remove none, so a worker that has a key keeps it. One with a `maxsize` may
+    evict the value; `drained` judges which values stay.
     """
 
     name = "R1"
@@ -54,4 +55,4 @@ class ReadyMeansFilled(Check):
 
 def _has(node: SimNode, key: Key) -> bool:
     entry = node.replica.table.entries.get(key) if node.replica is not None else None
-    return entry is not None and entry[STATE] == LIVE
+    return entry is not None and (entry[STATE] == LIVE or node.machine.maxsize is not None)

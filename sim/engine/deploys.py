@@ -2,6 +2,7 @@
 
 Wave 0 is the first start. A worker starts `start_ms` after its wave has begun. Each operation goes to a worker that is
 ready, as a load balancer would send it. A wave with another `cluster` must stay unready until the plan's `calm_ms`.
+The last wave stops all old pods that are left, so a plan with fewer new pods is a scale-in.
 
 Decision: a deploy reacts to readiness, so it cannot be a list of faults with fixed times. The run ends with the deploy.
 """
@@ -12,6 +13,7 @@ from collections.abc import Iterator, Sequence
 
 from sim.checks.base import Check
 from sim.checks.clients import Clients
+from sim.checks.drained import DrainKeepsValues
 from sim.checks.ending import ENDING
 from sim.checks.readiness import ReadyMeansFilled
 from sim.checks.safety import SAFETY
@@ -27,7 +29,7 @@ _SERVES = 1_500 * MS  # the first wave takes writes for so long before the deplo
 
 
 class Deployment(PlannedWorld):
-    """A world of workers. Of `checks`, those that look into fixed sets of nodes give way to `ReadyMeansFilled`."""
+    """A world of workers. Of `checks`, those that look into fixed sets of nodes give way to the checks of deploys."""
 
     def __init__(self, plan: Plan, checks: Sequence[type[Check]] = ()) -> None:
         kept = [check for check in checks if check is Clients or check not in (*SAFETY, *ENDING)]
@@ -36,6 +38,7 @@ class Deployment(PlannedWorld):
         self._is_judge_alone = list(checks) == [Clients]
         self.workers = [node for node in self.nodes if isinstance(node, Worker)]
         self._check = ReadyMeansFilled(self)
+        self._drained = DrainKeepsValues(self)
         for worker in self.workers:
             worker.on_ready = self._became_ready
 
@@ -51,7 +54,8 @@ class Deployment(PlannedWorld):
         for op in self.plan.ops:
             engine.at(op.at_us * 1_000, Rank.OPERATION, self._balance, op)
         engine.at(SECOND, Rank.SAMPLE, self._mark)
-        for number in sorted({worker.machine.wave for worker in workers}):
+        waves = sorted({worker.machine.wave for worker in workers})
+        for number in waves:
             wave = [worker for worker in workers if worker.machine.wave == number]
             for worker in wave:
                 engine.at(engine.now + worker.machine.start_ms * MS, Rank.FAULT, worker.enter, workers)
@@ -63,13 +67,18 @@ class Deployment(PlannedWorld):
             self.count("wave ready")
             if not number:
                 yield engine.now + _SERVES
+                while not self._drained.is_full():
+                    yield engine.now + _PROBE
                 continue
             old = sorted({worker.machine.pod for worker in workers if not (worker.left or worker.machine.wave)})
-            for pod in old[: len({worker.machine.pod for worker in wave})]:
+            for pod in old if number == waves[-1] else old[: len({worker.machine.pod for worker in wave})]:
                 for worker in workers:
                     if worker.machine.pod == pod:
                         worker.left = True
                         worker.hand_over()
+        while self._drained.is_judged and any(worker.left and worker.replica is not None for worker in workers):
+            yield engine.now + _PROBE
+        self._drained.sample()
         self.calm_at = engine.now
         self.converged_ms = 0
         while self._check.lost_keys():
@@ -81,5 +90,8 @@ class Deployment(PlannedWorld):
     def _balance(self, op: Op) -> None:
         serving = [worker for worker in self.workers if worker.ready and not worker.left]
         if serving and not self.calm_at:
-            self._operate(serving[op.node % len(serving)], op)
-            self._check.written[op.key] = self.now
+            worker = serving[op.node % len(serving)]
+            self._operate(worker, op)
+            self._drained.served(worker, op.key)
+            if op.kind != "use":
+                self._check.written[op.key] = self.now

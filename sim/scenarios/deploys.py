@@ -53,3 +53,35 @@ def rolling_deploy(seed: int, nodes: int | None) -> Plan:
         jitter_percent=5,
         calm_ms=_WRITES_MS,
     )
+
+
+@scenario
+def full_deploy(seed: int, nodes: int | None) -> Plan:
+    """Pods with full caches are replaced, some by fewer ones, under steady traffic. The values in use stay.
+
+    `nodes` is the number of pods. The workers of a pod leave at the same moment, and so do all pods of a wave.
+    """
+    rng = rng_of("full-deploy", seed)
+    workers, pods, maxsize = rng.choice((1, 1, 2)), nodes or rng.randint(2, 3), rng.choice((30, 45))
+    surge = rng.randint(1, pods)
+    waves = [0] * pods + [1 + number // surge for number in range(rng.choice((pods, rng.randint(1, pods))))]
+    machines = [
+        Machine(index=number, pod=1 + number // workers, wave=waves[number // workers], finds="name", maxsize=maxsize)
+        for number in range(workers * len(waves))
+    ]
+    ops: list[Op] = []
+    for number, at_us in enumerate(sorted(rng.randrange(_WRITES_MS * 1_000) for _ in range(_WRITES_MS // 60))):
+        ops.append(Op(at_us, rng.randrange(64), "put", f"k{number}", "v" * rng.choices((8, 5_000), (29, 1))[0]))
+        if rng.random() < 0.3:  # its writer reads an earlier value
+            earlier = rng.choice(ops[-2 * maxsize :])
+            ops.append(Op(at_us + 1, earlier.node, "use", earlier.key))
+    return Plan(
+        scenario="full-deploy",
+        seed=seed,
+        machines=tuple(machines),
+        ops=tuple(ops),
+        tuning={"frame_bytes": 4_096, "inline_bytes": 2_048, "step_entries": rng.choice((8, 512))},
+        matrix_ms=((rng.choice((0.2, 2.0)),),),
+        jitter_percent=5,
+        calm_ms=_WRITES_MS,
+    )

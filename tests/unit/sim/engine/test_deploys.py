@@ -27,3 +27,14 @@ def test_a_broken_rule_is_found(bug):
     with bugs.planted(bug):
         found = next(filter(None, (run(find("rolling-deploy").draw(seed, None)).violation for seed in range(20))))
     assert found.invariant == "R1"
+
+
+def test_a_deploy_of_full_caches_keeps_the_values_in_use():
+    assert [run(find("full-deploy").draw(seed, None)).violation for seed in (1, 2)] == [None, None]
+
+
+@pytest.mark.parametrize("bug", ["leaver-keeps-its-values", "times-of-use-are-unknown"])
+def test_a_broken_drain_is_found(bug):
+    with bugs.planted(bug):
+        found = next(filter(None, (run(find("full-deploy").draw(seed, None)).violation for seed in range(20))))
+    assert found.invariant == "V5"
