@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from tests.bench.measure import Figure
+from tests.bench.regions import names
 
 
 class Goal(NamedTuple):
@@ -76,6 +77,22 @@ GOALS = {
     ("Zipf and scans, sieve, 5,000 values", "libcachesim"): Goal(1.001, 1.0),
     ("drifting Zipf, lru, 5,000 values", "libcachesim"): Goal(1.003, 1.0),
     ("drifting Zipf, sieve, 5,000 values", "libcachesim"): Goal(1.001, 1.0),
+}
+
+GOALS |= {
+    (names.MEAN, names.REPLICAS): Goal(1.0, 0.95),
+    (names.RECIPE_MEAN, names.REPLICAS): Goal(0.88, 0.8),
+    (names.P99, names.REPLICAS): Goal(1.05, 1.0),
+    (names.FIRST_P99, names.REPLICAS): Goal(1.15, 1.0),
+    (names.WRITE, names.REPLICAS): Goal(0.6, 0.6),
+    (names.LOG_IN, names.REPLICAS): Goal(0.15, 0.15),
+    (names.QUERIES, names.REPLICAS): Goal(1.0, 0.85),
+    (names.BYTES, names.REPLICAS): Goal(1.4, 1.0),
+    (names.STALE_MS, names.REPLICAS): Goal(110, 110, absolute=True),  # the longest one-way delay, and 20 ms
+    **{
+        (stale, names.REPLICAS): Goal(0, 0, absolute=True)
+        for stale in (names.STALE_TRACE, names.STALE_HOT, names.STALE_LOADS, names.STALE_CHANGES)
+    },
 }
 
 _REQUESTS = {  # the musts with one replica per host and with one in each worker, and the aim of both

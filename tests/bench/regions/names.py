@@ -1,0 +1,20 @@
+"""The names of the set-ups and of the figures, which the measurement, its goals and its report share."""
+
+REGIONS = ("eu", "us", "ap")
+
+RECIPE, PLANTED, FULL = "with `writes`", "planted", "crdtcache, full"
+REPLICAS, WRITE_THROUGH, CENTRAL, FULL_REPLICAS = "replicas", "write-through", "central", "replicas, full"
+
+MEAN, P99, FIRST_P99 = "read, mean", "read, p99", "first reads of a new region, p99"
+RECIPE_MEAN = "read, mean, with `writes`"
+WRITE, LOG_IN = "write, mean", "log-in, mean"
+QUERIES, BYTES = "database reads for 100 requests", "bytes that cross for a request"
+FAILED = "failed requests"
+STALE_TRACE, STALE_HOT = "changed rows that stay stale", "hot rows that stay stale"
+STALE_LOADS, STALE_CHANGES = "rows that stay stale if a load races a change", "the same if two changes race"
+STALE_MS = "longest stale read of a hot row"
+
+
+def in_region(measured: str, region: str) -> str:
+    """The name of a figure for one region."""
+    return f"{measured}, in {region}"
