@@ -14,6 +14,7 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.report import Report
+from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.process.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.cluster.support import Relay
@@ -45,6 +46,26 @@ def site(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "port_release_s", 4.0)  # a pause would end the probe of a sibling's port
     with Site() as made:
         yield made
+
+
+@pytest.mark.parametrize("serves_early", [False, True])
+def test_a_log_in_waits_for_a_joiner_only_if_that_serves_already(site, monkeypatch, serves_early):
+    old, new, _ = site.pods
+    writer = site.node(old, tuning=replace(QUICK, silent_ms=120_000))
+    excused = writer._assembly.roles.replica.report.excused
+    is_over = False
+    monkeypatch.setattr(AwaitedWrites, "has_all", lambda *_: is_over)
+    joiner = site.node(new, [old])
+    eventually(excused)
+    if serves_early:
+        assert joiner.wait_ready(20, min_peers=0)
+        eventually(lambda: not excused())
+    with joiner._assembly.state.lock:
+        writer["session"] = "Ada"
+        assert writer.wait_replicated(to="region", timeout=0.2 if serves_early else 20).ok != serves_early
+    is_over = True
+    assert joiner.wait_ready(20)
+    assert joiner["session"] == "Ada"
 
 
 def test_siblings_wait_for_a_distant_pod(site):
