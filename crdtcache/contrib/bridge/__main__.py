@@ -59,7 +59,7 @@ def _parser() -> argparse.ArgumentParser:
         "--evicted",
         choices=("keep", "delete"),
         help="with --back: what to do in Redis with keys whose values crdtcache has lost; keep them only if no process "
-        "has run without the bridge since the copy",
+        "has run without the bridge since the copy, and Redis has missed no write",
     )
     copies.add_argument(
         "--skip",
@@ -158,8 +158,8 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
         if undecided := outcomes[copying.UNDECIDED]:
             yield (
                 f"{title}: crdtcache has lost the values of {undecided:,} keys that Redis still has. If no process has "
-                "run without the bridge since the copy, they are current: add `--evicted keep`. Otherwise they may be "
-                "outdated: add `--evicted delete`."
+                "run without the bridge since the copy, and Redis has missed no write, they are current: add "
+                "`--evicted keep`. Otherwise they may be outdated: add `--evicted delete`."
             )
     for title, both in caches.items():
         if missing := copying.missing_in_redis(both, names[title]):

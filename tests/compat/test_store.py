@@ -1,0 +1,23 @@
+"""The records that release 0.5.0 wrote to an overflow store are still read, and it reads those of this checkout."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compat.conftest import unpacked
+from tests.compat.release import TOP, output
+from tests.redis_servers import RedisServer
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("secret", ["", "the secret of this test's cluster"])
+@pytest.mark.parametrize("is_rollback", [False, True])
+def test_records_outlive_an_upgrade_and_a_rollback(tmp_path_factory, tmp_path, secret, is_rollback):
+    release = unpacked("0.5.0", tmp_path_factory)
+    writer, reader = (TOP, release) if is_rollback else (release, TOP)
+    with RedisServer() as server:
+        arguments = f"{server.url}?socket_timeout=60", tmp_path, secret
+        output(writer, "stored_records", "write", *arguments)
+        server.client.config_resetstat()
+        assert output(reader, "stored_records", "read", *arguments) == "[]\n"
+        assert server.calls("mget") >= 7  # the values have come from the store, and not from the folder
