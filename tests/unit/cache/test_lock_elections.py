@@ -56,3 +56,12 @@ def test_a_node_that_is_paused_after_its_bid_does_not_win(monkeypatch):
         monkeypatch.setattr(view, "readiness", lambda: Readiness.PAUSED)
         assert not election.result()
         assert "a" not in cluster[0]
+
+
+def test_an_election_does_not_wait_for_a_member_that_nobody_has_heard_for_longer():
+    with MemoryCluster(3) as cluster:
+        cluster.cut(cluster[2])
+        cluster.advance("5s")
+        began = cluster.clock.current_time()
+        with cluster[0].lock("a"):
+            assert cluster.clock.current_time() - began < TIMEOUTS.election_s / 2
