@@ -104,6 +104,11 @@ _REQUESTS = {  # the musts with one replica per host and with one in each worker
     "the same, if the function takes 15 ms": (2.2, 2.2, 1.0),
     "a lock: confirmed `add`, and `delete`": (12, 12, 5),
     "a rate limit by `incr`": (7.5, 7.5, 3),
+    "`limits` with `slack=0.25`, clients far below their limit": (0.7, 0.7, 0.4),
+    "`limits` with `slack=0.25`, clients far below their limit: writes": (0, 0, 0),
+    "the same, clients that use 10 of 100: writes": (0.03, 0.03, 0.01),
+    "the same, a client over its limit": (0.7, 0.7, 0.4),
+    "the same, a client over its limit: writes": (0, 0, 0),
     "requests without a cache call": (5, 6, 2),
 }
 GOALS |= {

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 import django
+import limits
 import redis
 from django.conf import settings
 from django.contrib.sessions.backends.cache import KEY_PREFIX
@@ -19,6 +20,7 @@ from django.template import engines
 from django.template.response import TemplateResponse
 from django.test import RequestFactory
 
+from crdtcache.contrib.limits import CrdtStorage
 from tests.bench.processes import PATIENCE_S
 
 Recipes = dict[str, Callable[[int], object]]
@@ -33,7 +35,11 @@ CACHED = "a cached function with a tag, 90 % hits"
 CACHED_SLOW = "the same, if the function takes 15 ms"
 LOCK = "a lock: confirmed `add`, and `delete`"
 LIMIT = "a rate limit by `incr`"
-ROWS = HITS, ABSENT, SESSION, DJANGO, PAGE, CACHED, CACHED_SLOW, LOCK, LIMIT
+FAR_BELOW = "`limits` with `slack=0.25`, clients far below their limit"
+TENTH = "the same, clients that use 10 of 100"
+OVER = "the same, a client over its limit"
+SLACK_ROWS = FAR_BELOW, TENTH, OVER
+ROWS = HITS, ABSENT, SESSION, DJANGO, PAGE, CACHED, CACHED_SLOW, LOCK, LIMIT, *SLACK_ROWS
 IDLE = "requests without a cache call"
 PREPARE = "store what the requests read"
 
@@ -79,9 +85,20 @@ def _django(backend: dict[str, Any]) -> Recipes:
     }
 
 
+def _limits(storage: limits.storage.Storage) -> Recipes:
+    hit = limits.strategies.FixedWindowRateLimiter(storage).hit
+    wide, usual, narrow = map(limits.RateLimitItemPerYear, (100_000, 100, 25))
+    return {
+        FAR_BELOW: lambda n: hit(wide, str(n % VISITORS)),
+        TENTH: lambda n: hit(usual, str(n // 10)),
+        OVER: lambda n: not hit(narrow, "eager") or n < 6 * VISITORS,  # the warm-up of six workers uses the limit up
+    }
+
+
 def on_crdtcache(options: dict[str, Any]) -> Recipes:
     common = _django({"BACKEND": "crdtcache.contrib.django.CrdtCache", "OPTIONS": {**options, "SLIDING": True}})
     node = caches["default"].node.start(PATIENCE_S)
+    common |= _limits(CrdtStorage(node=node, slack=0.25))
     sessions = node.namespace("session", ttl=SESSION_S, sliding=True)
 
     def prepare(visitor: int) -> bool:
@@ -108,6 +125,7 @@ def on_crdtcache(options: dict[str, Any]) -> Recipes:
 
 def on_redis(url: str) -> Recipes:
     common = _django({"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": url})
+    common |= _limits(limits.storage.RedisStorage(url))
     server = redis.Redis.from_url(url)
 
     def prepare(visitor: int) -> bool:

@@ -54,6 +54,10 @@ def _replica_pid(peers: int) -> int:
     return int((host.get("full_node") or node.name).split("-")[-1])
 
 
+def _writes() -> int:
+    return caches["default"].node.stats()["writes"]
+
+
 def _serve(row: str, arrivals: list[tuple[int, float]]) -> None:
     for number, at_s in arrivals:
         time.sleep(max(0, at_s - time.monotonic()))
@@ -82,6 +86,10 @@ class Service:
 
     def _cpu_s(self) -> float:
         return sum(time.clock_gettime(-8 * pid - 6) for pid in self.pids)  # the ids of clock_getcpuclockid(3)
+
+    def writes(self) -> int:
+        """Of all workers on crdtcache, until now."""
+        return sum(self.in_each(_writes, [()] * WORKERS))
 
     def warm_up(self, row: str) -> None:
         """Store the data anew, and let each worker serve each visitor."""
@@ -131,17 +139,23 @@ def measure(quick: bool) -> Iterator[Figure]:
         time.sleep(6)  # new members call each other back
         idle: dict[str, list[float]] = {name: [] for name in services}
         costs: dict[tuple[str, str], list[tuple[float, float]]] = {}
+        writes: dict[tuple[str, str], float] = {}
         for row, (name, service) in product(recipes.ROWS, services.items()):
             cpu_s, elapsed_s = service.cost(recipes.IDLE, turns[0])
             idle[name].append(100 * cpu_s / elapsed_s)
             service.warm_up(row)
+            before = service.writes() if name != "redis" else None
             costs[row, name] = [service.cost(row, numbers) for numbers in turns]
+            # On Redis, each call of a rate limit is a write.
+            writes[row, name] = 100 if before is None else 100 * (service.writes() - before) / count / len(turns)
 
     def net_us(row: str, name: str) -> list[float]:
         return [(cpu_s - median(idle[name]) / 100 * elapsed_s) / count * 1e6 for cpu_s, elapsed_s in costs[row, name]]
 
     for row in recipes.ROWS:
         yield from _figures(row, "µs", {name: net_us(row, name) for name in services})
+        if row in recipes.SLACK_ROWS:
+            yield from _figures(f"{row}: writes", "in 100 calls", {name: [writes[row, name]] for name in services})
     yield from _figures(recipes.IDLE, "% of a core", idle)
 
 
