@@ -81,3 +81,15 @@ def test_no_worker_shows_the_old_value_after_a_wait_although_replicas_are_killed
                 if before is not None and worker.role == "partial":
                     shared += found == number and worker(f"not cache.evict('k') and {ASKED} == {before}") is True
         assert shared > ROUNDS
+
+
+def test_a_worker_stamps_its_next_write_above_a_confirmed_one_without_hearing_of_it(host):
+    """N7. The worker's wall clock stands still in the millisecond of that write, so only the mirror can tell it."""
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        assert worker("cache.wait_ready(30) and cache.get('attached')") is None
+        followers = "cache._assembly.roles.upstream.barriers._followers.values()"
+        assert replica(f"[each.reads_clock for each in {followers}]") == [True]
+        stamp = replica("[[cache.set(n, n) for n in range(9)][-1].stamp, cache.wait_replicated(to='all')][0]")
+        clock = "type(c := cache._assembly.roles.connection.follower.clock)(500, 60_000)"
+        wall_ms = f"{stamp} >> __import__('crdtcache.core.clock').core.clock.COUNTER_BITS"
+        assert worker(f"[new := {clock}, setattr(new, 'mirror', c.mirror), new.issue({wall_ms})][2]") > stamp
