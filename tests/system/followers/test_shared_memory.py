@@ -93,3 +93,24 @@ def test_a_worker_stamps_its_next_write_above_a_confirmed_one_without_hearing_of
         clock = "type(c := cache._assembly.roles.connection.follower.clock)(500, 60_000)"
         wall_ms = f"{stamp} >> __import__('crdtcache.core.clock').core.clock.COUNTER_BITS"
         assert worker(f"[new := {clock}, setattr(new, 'mirror', c.mirror), new.issue({wall_ms})][2]") > stamp
+
+
+def test_a_worker_adds_to_the_shared_sum_of_a_counter_without_caching_it(host):
+    is_cached = "'hits' in cache._state.table.entries"
+
+    def add_uncached():
+        """Each round adds 2. The second worker asks instead if the sum is from the current millisecond."""
+        total = first("[cache.incr('hits'), cache.wait_replicated(to='all')][0]")
+        second("[cache.evict('hits'), cache.wait_replicated(to='all'), time.sleep(0.005)] and None")
+        added, cached, read = second(f"[cache.incr('hits'), {is_cached}, cache['hits']]")
+        assert added == read == total + 1
+        second("cache.wait_replicated(to='all') and None")
+        return not cached
+
+    with Worker(host) as replica, Worker(host, replica.address) as first, Worker(host, replica.address) as second:
+        for change in ("delete('hits')", "set('hits', 40)", "clear()", "touch('hits', 0.001)"):
+            eventually(add_uncached)
+            second("cache.evict('hits')")
+            replica(f"[cache.{change}, cache.wait_replicated(to='all'), time.sleep(0.005)] and None")
+            assert second("cache.incr('hits')") == (41 if "set" in change else 1), change
+            second("cache.wait_replicated(to='all') and None")
