@@ -106,6 +106,20 @@ def test_a_lookup_acknowledges_a_write(nodes):
     eventually(is_acknowledged)
 
 
+def test_a_listing_names_no_key_whose_delete_the_next_lookup_would_apply(nodes):
+    writer, reader, stall = nodes
+
+    def is_left_out():
+        writer["gone"] = 1
+        eventually(lambda: reader.get("gone"))
+        with stall(writer):
+            del writer["gone"]
+            eventually(lambda: "gone" not in list(reader) or not reader._state.lock.mailbox)
+            return reader._state.lock.mailbox
+
+    eventually(is_left_out)
+
+
 HEAVY = {
     "a large value": lambda node: node.set("heavy", "x" * 30_000),
     "many writes": lambda node: node.set_many(dict.fromkeys([*range(100), "heavy"], 1)),

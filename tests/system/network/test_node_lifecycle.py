@@ -72,7 +72,7 @@ def test_three_nodes_in_threads():
         others[1]["b"] = 2
         eventually(lambda: all(dict(node) == {"a": {"n": [1]}, "b": 2} for node in nodes))
         del first["b"]
-        eventually(lambda: all(dict(node) == {"a": {"n": [1]}} for node in nodes))
+        eventually(lambda: all(dict(node.items()) == {"a": {"n": [1]}} for node in nodes))
         eventually(lambda: equal(nodes))
         eventually(lambda: "deleted" in others[1].inspect("b") and "seen by 2 of 2 peers" in others[1].inspect("a"))
         assert "by one in default" in others[1].inspect("a")
