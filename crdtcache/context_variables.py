@@ -5,6 +5,7 @@ mapping that the method is still reading, and the process may crash (https://git
 A copy of the context shares that mapping, and so keeps it alive. Later Pythons collect only between bytecodes.
 
 `copy_context` has the same fault if it must allocate. Dropping a new `Context` just before gives it one to reuse.
+The extension switches the collector off for the call instead, which takes a third of the time.
 """
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ import sys
 from contextvars import Context, ContextVar, Token, copy_context
 from typing import TYPE_CHECKING, TypeVar
 
+from crdtcache.native import extension
+
 T = TypeVar("T")
 
-if TYPE_CHECKING or sys.version_info < (3, 12):
+if TYPE_CHECKING or (sys.version_info < (3, 12) and extension is None):
 
     def assign(variable: ContextVar[T], value: T, /) -> Token[T]:
         """Give `variable` this value in the caller's context. Returns the token for `restore`."""
@@ -29,5 +32,7 @@ if TYPE_CHECKING or sys.version_info < (3, 12):
         _kept = copy_context()
         variable.reset(token)
 
+elif sys.version_info < (3, 12):
+    assign, restore = extension.set_variable, extension.reset_variable
 else:
     assign, restore = ContextVar.set, ContextVar.reset
