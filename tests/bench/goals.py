@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from tests.bench.measure import Figure
 from tests.bench.regions import names
+from tests.bench.write_delay import CASES, SETUPS
 
 
 class Goal(NamedTuple):
@@ -54,8 +55,9 @@ GOALS = {
     ("`get` of 200 pydantic models, in a loop", "Redis and pickle"): Goal(0.3, 0.15),
     ("`set` of 200 rows with UUID, datetime and Decimal, in a loop, no peer", "Redis and pickle"): Goal(0.6, 0.2),
     ("`get` in a worker, Zipf over 90,000 keys, in a loop", "Redis"): Goal(0.03, 0.01),
-    ("single `set` with 4 peers, in the caller", "redis-py"): Goal(0.4, 0.1),
-    ("single `set`, in one receiving process", "Redis"): Goal(0.7, 0.3),
+    ("single `set` with 4 peers, in the caller", "redis-py"): Goal(1.9, 1),
+    ("single `set`, in one receiving process", "Redis"): Goal(0.7, 0.4),
+    ("single `set`, in all 5 replicas", "Redis"): Goal(4.4, 2.5),
     ("miss of a cached function, in a loop", "cachebox"): Goal(10, 4),
     ("`set` after a namespace was cleared, in a loop", "the same before"): Goal(1.5, 1),
     ('hit of `cached(key="user:{user_id}")`, in a loop', "the same without `key=`"): Goal(1.3, 1),
@@ -102,8 +104,8 @@ _REQUESTS = {  # the musts with one replica per host and with one in each worker
     "a cached `TemplateResponse` of 500 kB": (1.0, 1.0, 1.0),
     "a cached function with a tag, 90 % hits": (1.3, 1.0, 0.6),
     "the same, if the function takes 15 ms": (2.2, 2.2, 1.0),
-    "a lock: confirmed `add`, and `delete`": (12, 12, 5),
-    "a rate limit by `incr`": (7.5, 7.5, 3),
+    "a lock: confirmed `add`, and `delete`": (8, 8, 4),
+    "a rate limit by `incr`": (4.5, 6.3, 3),
     "`limits` with `slack=0.25`, clients far below their limit": (0.7, 0.7, 0.4),
     "`limits` with `slack=0.25`, clients far below their limit: writes": (0, 0, 0),
     "the same, clients that use 10 of 100: writes": (0.03, 0.03, 0.01),
@@ -116,3 +118,6 @@ GOALS |= {
     for row, (*musts, aim) in _REQUESTS.items()
     for setup, must in zip(("one replica per host", "a replica in each worker"), musts, strict=True)
 }
+for _setup, _p50, _p99 in zip(SETUPS, (Goal(4, 2), Goal(3, 1)), (Goal(10, 3), Goal(40, 3)), strict=True):
+    GOALS |= {(f"{case}, p50; {_setup}", "redis"): _p50 for case in CASES}
+    GOALS[f"4 busy readers, p99; {_setup}", "redis"] = _p99
