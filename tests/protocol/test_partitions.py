@@ -221,3 +221,36 @@ def test_short_lived_keys_do_not_put_off_the_verdict_on_a_lost_member():
         world.put("a", "lock", 1, 500)
         world.run(3_000, 50)
     assert world["a"].members.known[world["c"].origin].claim.gone
+
+
+def restarted_beside_a_cut(hidden_by):
+    """`a` and `b` start anew while `c`, which has the role, is cut off. Then `a` deletes the role."""
+    world = cluster(keys=["role"])
+    for name in "ab":
+        world.add(name, seeded=True)
+    world.link("a", "b")
+    for name, other in ("ab", "ba"):
+        links, reading = world[name].links, world.reading(name)
+        links.directory.book.note_lookup(reading.mono_ns, complete=hidden_by != "no address")
+        links.learn_seeds([f"{other}:2738", *(["c:2738"] if hidden_by != "no address" else [])], reading)
+        if hidden_by != "a pending dial":
+            links.dial_failed("c:2738", reading, vacant=hidden_by == "a refusing firewall")
+    world.delete("a", "role")
+    world.run(5 * FAST.min_dead_age_ms, 50)
+    return world
+
+
+@pytest.mark.parametrize("hidden_by", ["a timeout", "a refusing firewall", "a pending dial", "no address"])
+def test_a_side_that_has_restarted_keeps_its_deletes_for_a_seed_that_has_not_answered(hidden_by):
+    world = restarted_beside_a_cut(hidden_by)
+    assert world.get("c", "role") == "first"
+    world.calm()
+    assert [world.get(name, "role") for name in "abc"] == [None] * 3
+
+
+def test_a_dead_seed_keeps_tombstones_only_for_gc_hold():
+    world = restarted_beside_a_cut("a timeout")
+    assert world.held("a", "role")[STATE] == DEAD
+    world["a"].links.directory.book.addresses["c:2738"].seed_since_ns -= FAST.gc_hold_ms * 1_000_000
+    world.run(100, 50)
+    assert world.held("a", "role") is None

@@ -12,7 +12,7 @@ import trio.lowlevel
 
 from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
-from crdtcache.network import admission, tcp_sockets
+from crdtcache.network import admission, seed_lookup, tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.network.handshake import pack
 from crdtcache.tuning import Tuning
@@ -578,3 +578,26 @@ def test_waking_a_driver_that_does_not_run_does_nothing():
     assert not party.driver.asleep
     party.driver.wake()
     party.set("x", 1)
+
+
+@pytest.mark.parametrize("cached_s", [18, 29, 30])
+async def test_a_node_founds_no_cluster_on_a_cached_answer_of_the_name_server(in_memory, monkeypatch, cached_s):
+    async def at_once(work, _limiter):
+        return work()
+
+    monkeypatch.setattr(seed_lookup, "in_thread", at_once)  # the mock clock would not wait for a thread
+    old = Party("old", tuning=Tuning())
+    async with running(old.driver):
+        old.set("session", "ada")
+        right_s = trio.current_time() + cached_s
+
+        def look_up():
+            return [old.driver.address if trio.current_time() >= right_s else "127.0.0.9:1"]
+
+        new = Party("new", peers=look_up, tuning=Tuning())
+        new.replica.joining.begin()
+        async with running(new.driver):
+            while not new.replica.joining.ready:  # noqa: ASYNC110 - on the mock clock
+                await trio.sleep(0.01)
+            assert new.get("session") == "ada"
+            assert trio.current_time() < right_s + 3
