@@ -1,8 +1,14 @@
-"""The exception to D3: of two concurrent expiries of a tag, the longer one holds.
+"""How a tag outlives its values: in the merge of two expiries (D3), and in key GC (F3).
 
 A tag must outlive its values, so each node extends it for the values that it writes (`cache.tags`). The guard of
 regional values is a tag in this sense. A merge keeps the later of two touches, which may be the shorter one. A replica
 that sees this happen touches the tag once more.
+
+Key GC forgets evicted entries by their last touch, so a value on a disk could outlive its tag. Where a member has a
+disk or a store, the write of a value therefore touches its tags, too. One touch covers the writes of a while after it.
+
+Decision: a touch by the writer, which all members see. Refused: to touch a tag when it is evicted. A process that
+restarts or is killed evicts nothing.
 
 Decision: another touch, not another merge rule. Peers of earlier releases must come to the same entry.
 """
@@ -11,16 +17,36 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, Entry, Key, is_guard
+from crdtcache.core.clock import COUNTER_BITS, stamp_ms
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, TOUCH, Entry, Key, is_guard
 from crdtcache.core.map.internal_keys import is_tag
 
 SLACK_MS: Final = 60_000
 """A tag outlives its values by at least this long. So two expiries that differ by less need no further touch."""
 
+_LONGEST_COVER: Final = 600_000 << COUNTER_BITS
+_MOMENT_MS: Final = 50  # a value that is written so soon after its tag is as old as the tag
+
 
 def is_shared(key: Key, entry: Entry) -> bool:
     """Whether `entry` is a tag or guard, on whose expiry the values of several nodes may depend."""
     return is_tag(key) or is_guard(entry)
+
+
+def last_needed(key: Key, entry: Entry) -> int:
+    """The stamp by which key GC judges an entry: its last touch, or for a tag the end of the time that this covers.
+
+    That time is half of the tag's age, and ten minutes at most. So a tag in use needs few touches, and one that was
+    used briefly goes with its values.
+    """
+    if entry[TOUCH] == entry[STAMP] or not is_shared(key, entry):
+        return entry[TOUCH]
+    return entry[TOUCH] + min((entry[TOUCH] - entry[STAMP]) // 2, _LONGEST_COVER)
+
+
+def looks_unneeded(key: Key, tag: Entry, now_ms: int) -> bool:
+    """Whether key GC could forget `tag` before a value that is written now."""
+    return stamp_ms(last_needed(key, tag)) + _MOMENT_MS < now_ms
 
 
 def ends_before(expires_at: int, other: int, by_ms: int = 0) -> bool:
