@@ -1,4 +1,4 @@
-"""The table and the chart of the section `regions`. Each cell is the median of the runs whose JSON files are given."""
+"""The manual's table and chart, from the JSON files of the section `regions`. Each cell is the median of the runs."""
 
 from __future__ import annotations
 
@@ -16,6 +16,10 @@ Cells = dict[str, dict[str, float]]
 """The figures by what was measured, and then by set-up."""
 
 _SETUPS = (names.RECIPE, names.REPLICAS, names.WRITE_THROUGH, names.CENTRAL, names.PLANTED, names.FULL_REPLICAS)
+_SUMMARY = (
+    *(names.MEAN, names.P99, names.FIRST_P99, names.WRITE, names.LOG_IN, names.QUERIES, names.BYTES),
+    *(names.STALE_MS, names.STALE_LOADS, names.STALE_CHANGES),
+)
 _BARS = {OURS: "crdtcache", names.RECIPE: "with writes", names.REPLICAS: "Redis with read replicas"}
 _BARS |= {names.CENTRAL: "one central Redis"}
 _PANELS = {names.MEAN: "read", names.WRITE: "write, with its query", names.LOG_IN: "log-in"}
@@ -35,6 +39,16 @@ def cells_of(runs: Iterable[Iterable[Figure]]) -> Cells:
                 row.setdefault(names.FULL if figure.peer == names.FULL_REPLICAS else OURS, {})[run] = figure.ours
                 row.setdefault(figure.peer, {})[run] = figure.theirs
     return {measured: {name: median(each.values()) for name, each in row.items()} for measured, row in found.items()}
+
+
+def summary(cells: Cells) -> Cells:
+    """The rows and columns that the manual shows. The full cache becomes two rows."""
+    shown = OURS, names.RECIPE, names.REPLICAS, names.WRITE_THROUGH, names.CENTRAL
+    rows = {measured: {name: cells[measured][name] for name in shown} for measured in _SUMMARY}
+    for measured in names.MEAN, names.P99:
+        row = cells[measured]
+        rows[f"{measured}, in a full cache"] = {OURS: row[names.FULL], names.REPLICAS: row[names.FULL_REPLICAS]}
+    return rows
 
 
 def rounded(value: float) -> str:
@@ -90,7 +104,7 @@ def main() -> None:
         parser.error(f"not a file of `python -m tests.bench`: {error!r}")
     if not (cells := cells_of(runs)):
         parser.error("these runs do not have the section `regions`")
-    print(*table(cells), sep="\n")
+    print(*table(summary(cells)), sep="\n")
     if chosen.chart:
         chosen.chart.write_text(chart(cells))
 
