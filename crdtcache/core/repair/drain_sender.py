@@ -24,9 +24,9 @@ from typing import Final
 
 from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, VALUE, Key
+from crdtcache.core.gc.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.repair.answers import offer_of
-from crdtcache.core.repair.last_use import LastUse, Run, merged
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.budget import weight
 from crdtcache.core.value_bytes import wire_size
