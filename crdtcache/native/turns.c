@@ -4,12 +4,13 @@
 
 /* -- the switch interval; `crdtcache.process.switch_interval` explains the design ------------------------------------ */
 
-/* The short intervals are FIRST_MARK_US + i, and each stands for the interval usual_us[i] of the application. */
-#define FIRST_MARK_US 91
-#define MARKS 8
+/* The short intervals are FIRST_MARK_US + i, and each stands for the interval usual_us[i] of the application.
+ * These four survive `setswitchinterval(getswitchinterval())`, which rounds 100 and 105 down. */
+#define FIRST_MARK_US 101
+#define MARKS 4
 
-static long long usual_us[MARKS];
-static int next_mark, turns;
+static long long usual_us[MARKS], last_use[MARKS], uses;
+static int turns;
 static PyObject *get_interval, *set_interval;
 
 int turns_init(void)
@@ -50,13 +51,12 @@ static bool shorten(void)
     long long us = read_us();
     if (us < FIRST_MARK_US + MARKS)
         return us >= 0;
-    int mark = 0;
-    while (mark < MARKS && usual_us[mark] != us)
-        mark++;
-    if (mark == MARKS) {
-        usual_us[mark = next_mark] = us;
-        next_mark = (next_mark + 1) % MARKS;
-    }
+    int mark = 0; /* that of this interval, or else the least recently used one */
+    for (int i = 1; i < MARKS && usual_us[mark] != us; i++)
+        if (usual_us[i] == us || last_use[i] < last_use[mark])
+            mark = i;
+    usual_us[mark] = us;
+    last_use[mark] = ++uses;
     return write_us(FIRST_MARK_US + mark);
 }
 

@@ -28,10 +28,10 @@ def usual():
 
 
 def test_each_interval_comes_back_exactly_and_a_short_one_is_left_alone():
-    for microseconds in [1, 50, 90, *range(99, 20_000, 7), 10**9]:
+    for microseconds in [1, 50, 100, *range(105, 20_000, 7), 10**9]:
         sys.setswitchinterval((microseconds + 0.5) / 1e6)
         own = sys.getswitchinterval()
-        assert briefly(sys.getswitchinterval) <= min(own, 0.000_1)
+        assert briefly(sys.getswitchinterval) <= min(own, 0.000_105)
         eventually(lambda: sys.getswitchinterval() == own)  # noqa: B023 - another test's node may still make a turn
 
 
@@ -50,12 +50,13 @@ def test_the_application_keeps_an_interval_that_it_sets_during_a_turn():
 
 
 def test_an_application_that_saves_the_interval_during_a_turn_restores_its_own(usual):
-    saved = briefly(sys.getswitchinterval)
-    sys.setswitchinterval(0.001)
-    briefly(int)
-    sys.setswitchinterval(saved)
-    briefly(int)
-    eventually(lambda: sys.getswitchinterval() == usual)
+    for microseconds in range(1_000, 1_020):  # more intervals than there are marks
+        saved = briefly(sys.getswitchinterval)
+        sys.setswitchinterval(microseconds / 1e6)
+        briefly(int)
+        sys.setswitchinterval(saved)
+        briefly(int)
+        eventually(lambda: sys.getswitchinterval() == usual)
 
 
 def test_switch_interval_of_a_node_that_starts_and_ends_during_turns(usual):
@@ -80,7 +81,7 @@ def test_the_last_of_overlapping_turns_restores_it_and_so_does_a_forked_child(us
         os._exit(not at_first == sys.getswitchinterval() == usual)
     may_end.set()
     other.join()
-    assert (during < 0.000_1, os.waitpid(child, 0)[1]) == (True, 0)
+    assert (during < 0.000_105, os.waitpid(child, 0)[1]) == (True, 0)
     eventually(lambda: sys.getswitchinterval() == usual)
     node.close()
 
