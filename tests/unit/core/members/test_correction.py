@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import DEAD, STATE, VALUE, live_entry
+from crdtcache.core.clock import FINAL, Reading, stamp_ms
+from crdtcache.core.entry import DEAD, STATE, VALUE, is_final, live_entry
 from crdtcache.core.map.clock_rewind import rewind
 from crdtcache.core.map.lwwmap import Verdict
 from crdtcache.core.members.clock_correction import ClockOffset, Correction
@@ -368,6 +368,17 @@ def test_a_delete_that_is_taken_back_stays_above_what_it_removed() -> None:
     assert (dead[STATE], dead[VALUE]) == (DEAD, value)
     assert dead[:2] == (value[0] + 1, 5)
     assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.BEATEN
+
+
+def test_a_touch_that_is_taken_back_neither_loses_nor_becomes_a_deadline() -> None:
+    world = World("a")
+    stored, now, keys = world["a"].map, world.reading("a"), range(200)
+    for key in keys:
+        world.put("a", key, 1)
+    for key in keys:
+        stored.touch(key, now.wall_ms + 60_000, Reading(now.wall_ms + 10_000, now.mono_ns), 0 if key % 50 else FINAL)
+    assert len(rewind(stored, 5, 10_000, now)) == 200
+    assert [key for key in keys if is_final(stored.table.entries[key])] == [0, 50, 100, 150]
 
 
 def test_what_expired_by_a_wrong_clock_is_forgotten_so_that_others_can_give_it_back() -> None:
