@@ -83,6 +83,10 @@ Repository().find.invalidate("5")  # type: ignore[call-overload]
 async def use_methods() -> None:
     assert_type(await Repository().fetch(5), str)
     assert_type(await Repository().fetch.refresh(5), str)
+    if (found := Repository().find.peek(5)) is not MISSING:
+        assert_type(found, str)
+    if (fetched := load.peek(1, None)) is not MISSING:
+        assert_type(fetched, dict[str, int])
 
 
 assert_type(cache.get_or_set("a", 5), int)
