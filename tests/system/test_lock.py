@@ -188,6 +188,15 @@ def test_a_paused_holder_hears_of_its_loss_and_does_not_renew_the_next_holders_l
     assert "was lost" in caplog.text
 
 
+@pytest.mark.parametrize("name", ["session:{}".format, lambda token: ("session", token), str.encode])
+def test_the_warning_of_a_lost_lock_shows_no_token(caplog, name):
+    cache, token = Node(listen=None, clock=(clock := FakeClock())), "k3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7"
+    with pytest.raises(LockNotOwnedError), cache.lock(name(token), ttl=0.09, renew=True):  # noqa: PT012
+        clock.tick(1)
+        eventually(lambda: "was lost" in caplog.text)
+    assert token[:10] not in caplog.text
+
+
 def test_a_follower_that_cannot_renew_loses_its_lock_when_the_replicas_do():
     with Node(listen="127.0.0.1:0") as replica, Node([replica.status()["address"]], follow=True) as follower:
         assert follower.wait_ready(LIMIT_S)
