@@ -57,6 +57,8 @@ def restore(backup: Path, folder: Path, progress: Progress) -> list[Copied]:
         raise BadCopy(f"the backup in {backup} was not finished")
     if (backup / _LIST).exists():
         _check_list(backup, progress)
+    elif inner := sorted(backup.rglob(_LIST)):  # their files would land in subfolders, where no node looks for them
+        raise ConfigError(f"{backup} is no backup, but contains some: name one of them, such as {inner[-1].parent}")
     clusters = _clusters(backup)
     with _filling(folder, backup, "stop the processes that use it, and move its files aside") as target:
         return [_copy(backup, target, cluster, progress) for cluster in clusters]

@@ -182,6 +182,15 @@ def test_a_backup_that_came_to_harm_is_refused(saved, tmp_path, capsys, harm, ca
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.parametrize("days", [["monday"], ["monday", "tuesday"], ["var/backups/monday"]])
+def test_a_folder_of_backups_is_no_backup(saved, tmp_path, capsys, days):
+    for day in days:
+        assert run(COPY, saved, tmp_path / "backups" / day) == 0
+    assert run(RESTORE, tmp_path / "new", tmp_path / "backups") == 2
+    assert f"such as {tmp_path / 'backups' / days[-1]}\n" in capsys.readouterr().err
+    assert not (tmp_path / "new").exists()
+
+
 @pytest.mark.parametrize("harm", [flip_a_bit, lambda file: file.write_text("no database"), lambda f: f.write_text("")])
 def test_a_damaged_folder_gives_no_backup(saved, tmp_path, capsys, harm):
     harm(saved / "cache.db")
