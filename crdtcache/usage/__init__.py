@@ -1,1 +1,7 @@
-"""Statistics by cached function and key prefix: the memory that each takes, and its hits, misses and writes."""
+"""Statistics by cached function and key prefix: the memory that each takes, and its hits, misses and writes.
+
+- In one node: `key_groups` names the group of a key. `counts` samples the calls, `census` estimates the keys and bytes,
+  and `report` puts both into the node's answer.
+- For a host: `host_table` merges the answers and words the findings, and `overview` has the hot keys and conflicts.
+- Bounded names: `labels` for Prometheus, and `span_names` for OpenTelemetry.
+"""
