@@ -63,6 +63,24 @@ class Selection:
 
     def choose(self, message: Drain, reading: Reading) -> DrainReply:
         """Decide on the keys of a batch in their order, until one is not worth its room."""
+        reply = self._choose(message, reading)
+        # Taken values have moved past the own ones. Those that are earlier than the next victim must go before it.
+        victim_ms = NEVER if (victim := self._next_victim()) is None else self.own[victim]
+        for key in message.keys[: reply.decided]:
+            if self.taken.get(key, NEVER) < victim_ms:
+                self._map.table.demote(key)
+        return reply
+
+    def _next_victim(self) -> Key | None:
+        """The least recently used of the own values that have not made room, and were not taken."""
+        while self._displaced < len(self._victims):
+            victim = self._victims[self._displaced]
+            if victim not in self.taken and self._map.table.is_used(victim):
+                return victim
+            self._displaced += 1
+        return None
+
+    def _choose(self, message: Drain, reading: Reading) -> DrainReply:
         table, wanted = self._map.table, list[Key]()
         for position, (key, named_ms, size) in enumerate(zip(*message, strict=False)):
             entry, time = self._map.visible(key, reading), min(named_ms, reading.wall_ms)
@@ -90,10 +108,7 @@ class Selection:
         """Reserve the room for a value that was used at `time`. False if it would displace a later one."""
         table = self._map.table
         while not (self._count.fits(1) and self._bytes.fits(size)):
-            victim = self._victims[self._displaced] if self._displaced < len(self._victims) else None
-            if victim is not None and (victim in self.taken or not table.is_used(victim)):
-                self._displaced += 1
-                continue
+            victim = self._next_victim()
             victim_ms = self.own[victim] if victim is not None else NEVER
             self.is_stale = self._oldest_taken < min(victim_ms, time)
             if victim is None or self.is_stale or victim_ms >= time:
