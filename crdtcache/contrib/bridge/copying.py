@@ -61,8 +61,17 @@ def _confirm(both: Both) -> None:
     result = both.ours.node.wait_replicated(to="all", timeout=_WAIT_S)
     if not result.ok:
         raise CopyFailed(f"the cluster has not confirmed the copy: {result.why}")
-    if not result.acked:
+    if not (result.acked or _shares_replica_process(both)):
         raise CopyFailed("this process has no peers: run it while the site is up, with the site's CRDTCACHE_ variables")
+
+
+def _shares_replica_process(both: Both) -> bool:
+    """Whether other processes use the replica process of this host, which is never among the acks of a wait.
+
+    That replica is a peer in any case, because this command starts one if the site is down.
+    """
+    has_process = both.ours.internals.settings.one_copy_per_host == "process"
+    return has_process and sum(peer.connected for peer in both.ours.node.peers) > 1
 
 
 def prune(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
+import secrets
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -134,6 +136,21 @@ def test_a_copy_into_too_small_a_cache_fails_with_the_size_that_is_enough(bridge
     advice = re.search(r"has not kept 130 values.*maxsize=(\d+) and max_bytes=(\d+MB)", capsys.readouterr().err)
     assert "the last copy has failed" in verdict_on({"default": both}, capsys)
     assert copy_into(maxsize=int(advice[1]), max_bytes=advice[2])[:2] == (0, 150)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="a replica process needs Unix sockets")
+def test_a_site_on_one_host_is_copied_into_its_replica_process_if_it_is_up(bridge):
+    settings = {"listen": "127.0.0.1:0", "one_copy_per_host": "process", "cluster": f"shop-{secrets.token_hex(4)}"}
+    with Node(**settings) as command:
+        cache = bridge(node=command)
+        cache.old.set("page", "text")
+        with pytest.raises(copying.CopyFailed, match="has no peers"):
+            copy({"default": cache._both})
+        with Node(**settings) as site:
+            assert site.wait_ready(60)
+            assert copy({"default": cache._both}) == 0
+            assert site.fetch(":1:page") == "text"
 
 
 def test_both_copies_leave_the_keys_of_other_programs_and_versions_of_other_aliases_alone(bridge, server):
