@@ -152,6 +152,13 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
         title: both.evidence.by_need(_own(title, own[title], {*both.redis.names(), *both.ours.names()}))
         for title, both in caches.items()
     }
+    for title, both in caches.items():
+        if doubtful := copying.doubtful_numbers(both, names[title]):
+            raise copying.CopyFailed(
+                f"{title}: nothing was copied, because it would change {len(doubtful):,} numbers that do not have the "
+                f"VERSION of this alias, such as {both.redis.prefix + min(doubtful)!r}. If they belong to another "
+                "program, exclude them with `--skip PATTERN`. If they are the site's, delete them in Redis."
+            )
     # Copy caches with sessions last, because several caches may share a full Redis.
     for title in sorted(caches, key=lambda title: any(map(caches[title].ours.is_session, names[title][-1:]))):
         outcomes = _run(f"{title}: to Redis", partial(copying.copy_back, evicted=evicted), caches[title], names[title])
@@ -162,12 +169,15 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
                 "`--evicted keep`. Otherwise they may be outdated: add `--evicted delete`."
             )
     for title, both in caches.items():
-        if missing := copying.missing_in_redis(both, names[title]):
-            sessions = sum(map(both.ours.is_session, missing))
-            sys.stdout.write(
-                f"{title}: Redis is full, and has evicted {len(missing):,} keys again, {sessions:,} of them sessions. "
-                "To keep all, raise its maxmemory and copy again.\n"
+        missing = copying.evicted_again(both, names[title])
+        full = f"{title}: Redis is full, and has evicted {len(missing):,} keys again"
+        if sessions := sum(map(both.ours.is_session, missing)):
+            yield (
+                f"{full}, {sessions:,} of them sessions. All other keys are copied. Raise its maxmemory and copy "
+                "again, or go on and let these users be logged out."
             )
+        elif missing:
+            sys.stdout.write(f"{full}, but no session. To keep all, raise its maxmemory and copy again.\n")
 
 
 def _run(

@@ -152,6 +152,33 @@ def missing_in_redis(both: Both, names: Sequence[str]) -> list[str]:
     return [name for name in lacking if both.ours.has(name) and both.ours.value(name) is not MISSING]
 
 
+def evicted_again(both: Both, names: Sequence[str]) -> list[str]:
+    """As `missing_in_redis`, but without the keys that the site is deleting, which leave Redis first."""
+    missing = missing_in_redis(both, names)
+    time.sleep(TIMEOUTS.bridge_lag_s if missing else 0)
+    return missing_in_redis(both, missing)
+
+
+def doubtful_numbers(both: Both, names: Sequence[str]) -> list[str]:
+    """Those of `names` that `copy_back` would change, although they may be the counters of another program.
+
+    Django reads `shop:2026:invoices` as a key of version 2026. The other values of such a program are safe, because
+    they are no pickles, and so are unreadable.
+    """
+
+    def differing(names: Sequence[str]) -> list[str]:
+        return [
+            name
+            for some in _batches(names, _BACK_BATCH)
+            for name, record in zip(some, both.redis.records(some), strict=True)
+            if (number := both.redis.value(record)).__class__ is int and both.ours.value(name) != number
+        ]
+
+    found = differing([name for name in names if both.redis.has_other_version(name)])
+    time.sleep(TIMEOUTS.bridge_lag_s if found else 0)  # the site may be writing these keys
+    return differing(found)
+
+
 def _copy_back(both: Both, names: Sequence[str], evicted: str | None) -> Counter[str]:
     """Copy one batch. Changes that the site makes meanwhile must win.
 

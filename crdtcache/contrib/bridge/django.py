@@ -238,7 +238,8 @@ def _names_session(name: str) -> bool:
 def _redis_side(old: Any, prefix: str) -> RedisSide:
     # Django's own key function puts a version between the prefix and the key. Nothing is known of another function.
     form = rf"(-?\d+|{re.escape(str(old.version))}):" if old.key_func is default_key_func else ""
-    keys = str(old.make_key("")), re.compile(form).match
+    usual = f"{old.version}:" if form else ""
+    keys = str(old.make_key("")), re.compile(form).match, lambda name: not name.startswith(usual)
     if isinstance(old, RedisCache):
         client = old._cache  # noqa: SLF001 - Django has no public way to its client
         serializer = client._serializer  # noqa: SLF001

@@ -40,6 +40,7 @@ class RedisSide:
     """The keys of the site's former backend. `client` is that of the primary, because a read replica may lag.
 
     `stem` is the key in Redis of the backend's key "". `could_make` tells whether the backend can have made a name.
+    `has_other_version` tells whether it makes that name only for a call with `version=`.
     `may_ignore_errors`: the backend may return None instead of raising, as with django-redis's `IGNORE_EXCEPTIONS`.
     """
 
@@ -49,6 +50,7 @@ class RedisSide:
     loads: Callable[[bytes], Any]
     stem: str
     could_make: Callable[[str], object] = lambda _: True
+    has_other_version: Callable[[str], bool] = lambda _: False
     may_ignore_errors: bool = False
 
     def names(self) -> Iterator[str]:

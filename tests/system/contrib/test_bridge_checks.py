@@ -172,6 +172,20 @@ def test_both_copies_leave_the_keys_of_other_programs_and_versions_of_other_alia
     other._cache.get_client().connection_pool.disconnect()
 
 
+def test_the_copy_back_sets_no_counter_back_that_only_looks_like_a_key_of_django(bridge, server):
+    before, after = bridge(KEY_PREFIX="shop"), bridge("crdtcache", KEY_PREFIX="shop")
+    before.set_many({"equal": 1, "page": "old"}, version=2)
+    server.client.set("shop:2026:invoices", 10)
+    assert copy({"default": before._both}) == 0
+    server.client.mset({"shop:2026:invoices": 20, "shop:2027:invoices": 1})
+    after.new.set("page", "new", version=2)
+    with pytest.raises(copying.CopyFailed, match=r"2 numbers.*'shop:2026:invoices'.*--skip"):
+        copy({"default": after._both}, back=True)
+    assert copy({"default": after._both}, back=True, skipped=["*:invoices"]) == 0
+    assert server.client.mget("shop:2026:invoices", "shop:2027:invoices") == [b"20", b"1"]
+    assert after.old.get("page", version=2) == "new"
+
+
 def test_an_alias_with_the_same_keys_stops_the_copy_back_and_the_report_says_so_before(bridge, server, alone, capsys):
     apart = {"local": LocMemCache("", {}), "database": bridge(url=f"{server.url}/1").old, "twin": bridge("crdtcache")}
     assert copy(django.bridges_among({"default": bridge("crdtcache"), **apart}), back=True) == 0
@@ -220,8 +234,9 @@ def test_a_rollback_to_a_full_redis_keeps_all_active_users(bridge, monkeypatch, 
         assert len(cache.get_many(users)) == 50
         cache._both.evidence.send()
         assert len(cache.old.get_many(users)) < 25
-        assert copy({"default": cache._both}, back=True) == 0
-        assert "Redis is full" in capsys.readouterr().out
+        status, said = copy({"default": cache._both}, back=True), capsys.readouterr()
+        assert status == (filler == SESSION)
+        assert "Redis is full" in (said.err if status else said.out)
         assert len(bridge("redis", url=full.url).get_many(users)) == 50
 
 
