@@ -230,3 +230,56 @@ def test_sentinel_is_refused_with_its_name(stack, tmp_path):
     sentinel._command[1:] = [str(tmp_path / "sentinel.conf"), "--sentinel", *sentinel._command[1:5]]
     node = stack.enter_context(lone(stack.enter_context(sentinel)))
     eventually(lambda: says(node, "this is a Sentinel"))
+
+
+@pytest.mark.parametrize("follows", [False, True])
+@pytest.mark.parametrize("fault", ["frozen", "killed"])
+def test_the_silent_store_of_a_peer_is_no_miss(stack, follows, fault):
+    server = stack.enter_context(RedisServer())
+    keeper = stack.enter_context(lone(server, listen="127.0.0.1:0"))
+    fill(keeper)
+    node = stack.enter_context(Node(listen="127.0.0.1:0", control=False, maxsize=2, peers=[keeper.status()["address"]]))
+    assert node.wait_ready(60)
+    reader = reader_of(node, stack, follows=follows)
+    kept, lost = [f"key:{number}" for number in range(10) if f"key:{number}" not in {*node, *keeper}][:2]
+    server.client.delete(record_of(server, keeper, lost))
+    server.client.save()
+    with ExitStack() as outage:
+        if fault == "frozen":
+            outage.enter_context(frozen(server.process))
+        else:
+            server.kill()
+            outage.callback(server.start)
+        assert reader.fetch(kept, "missed", PAGE) == "missed"
+        began = time.monotonic()
+        for key in (kept, lost):
+            with pytest.raises(NoAnswer, match="silent"):
+                reader.fetch(key, None, HASTY._replace(value_s=60))
+        assert time.monotonic() - began < 30  # the timeout counts from the start of the peer's outage
+    assert reader.fetch(kept, None, SESSION) == kept.replace("key:", "value ")
+    assert reader.fetch(lost, "lost", SESSION) == "lost"
+
+
+@pytest.mark.parametrize("follows", [False, True])
+@pytest.mark.parametrize("fault", ["frozen", "killed"])
+def test_no_add_replaces_a_value_with_tags_whose_store_is_silent(stack, monkeypatch, follows, fault):
+    monkeypatch.setattr(TIMEOUTS, "evicted_value_s", 0.1)
+    server = stack.enter_context(RedisServer())
+    replica = stack.enter_context(lone(server, listen="127.0.0.1:0", maxsize=10))
+    _, lost = [replica.set(key, "first", tags=["shop"]) for key in ("kept", "lost")]
+    fill(replica, 30)
+    node = reader_of(replica, stack, follows=follows).node()
+    assert server.client.delete(*server.client.keys(f"*{lost}"))  # `record_of` would fetch the value
+    server.client.save()
+    with ExitStack() as outage:
+        if fault == "frozen":
+            outage.enter_context(frozen(server.process))
+        else:
+            server.kill()
+            outage.callback(server.start)
+        assert not node.add("kept", "second")
+        assert not node.add("kept", "second", 60, confirm="region")
+        assert not asyncio.run(node.aadd("kept", "second"))
+        assert node.set("kept", "second", if_absent=True) is None
+    assert node.fetch("kept", timeout=60) == "first"
+    eventually(lambda: node.add("lost", "second"))
