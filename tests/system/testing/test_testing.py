@@ -234,3 +234,19 @@ def test_the_fixtures_of_pytest(tmp_path):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "crdtcache.contrib.pytest", "-W", "error", str(test)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "1 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_the_dials_into_a_cut_leave_a_larger_cluster_time_for_its_work():
+    with LocalCluster(6, regions=["eu", "us"]) as cluster:
+        counts, diallers = cluster._relay.counts, 2 * 3 * 3
+        cluster.cut("eu", "us")
+        time.sleep(2)  # the first dials follow each other quickly; a slow machine may still owe some of them
+        began, before = time.monotonic(), counts["refused"]
+        for node in cluster:
+            node.incr("hits")
+            assert node.wait_replicated(to="region", timeout=30)
+        time.sleep(2)
+        assert counts["refused"] - before <= diallers * (2 * (time.monotonic() - began) + 2)
+        cluster.heal()
+        assert cluster.converged(30)
+        assert [node["hits"] for node in cluster] == [6] * 6
