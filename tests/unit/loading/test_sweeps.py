@@ -36,3 +36,15 @@ def test_a_sweep_leaves_pins_and_says_once_that_it_removes_what_set_has_stored(s
         sweep(node, load)
         assert "user:42:cart" not in node
     assert (caplog.text.count("prefix of its own"), "cart" in caplog.text) == (1, False)
+
+
+@pytest.mark.parametrize("sweep", SWEEPS.values(), ids=SWEEPS)
+def test_a_sweep_leaves_a_pinned_number_that_was_incremented(sweep):
+    node = Node(listen=None)
+    load = node.cached(key="user:{user}:{language}")(lambda user, language="en": language)
+    for key, pin in [("user:42:tries", True), ("user:42:views", False)]:
+        node.set(key, 3, ttl=60, pin=pin)
+        node.incr(key)
+        node.incr(key)
+    sweep(node, load)
+    assert dict(node.items()) == {"user:42:tries": 5}
