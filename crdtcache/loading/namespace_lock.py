@@ -8,10 +8,10 @@ Refused: a reserved prefix for locks. During a deploy, an old and a new process 
 from __future__ import annotations
 
 import re
-from types import TracebackType
 from typing import Any, Final
 
-from crdtcache.cache.backend import HeldKeyLock, KeyLock
+from crdtcache.cache.held_lock import HeldLock
+from crdtcache.cache.lock import Lock
 from crdtcache.core.entry import LIVE, STATE, VALUE, is_pinned
 from crdtcache.errors import LockError
 from crdtcache.loading.loader_api import Loads
@@ -25,10 +25,13 @@ def advice(namespace: str) -> str:
     return f"give locks a namespace of their own, such as namespace({f'lock:{namespace}'!r})"
 
 
-class NamespaceLock:
-    """The `lock` of `key`. Entering it raises `LockError` at once if that key holds a value."""
+class NamespaceLock(Lock):
+    """The `lock` of `key`. Entering it raises `LockError` at once if that key holds a value.
 
-    def __init__(self, cache: Loads, namespace: str, key: Any, lock: KeyLock) -> None:
+    It leaves the locking to the `Lock` that the node has made, because a subclass of the node may make its own.
+    """
+
+    def __init__(self, cache: Loads, namespace: str, key: Any, lock: Lock) -> None:
         self._cache, self._namespace, self._key, self._lock = cache, namespace, key, lock
 
     def _refuse_value(self) -> None:
@@ -43,21 +46,17 @@ class NamespaceLock:
         if not (isinstance(value, str) and _TOKEN.fullmatch(value)):
             raise LockError(f"{self._key!r} holds a value, so it cannot be a lock: {advice(self._namespace)}")
 
-    def __enter__(self) -> HeldKeyLock:
+    def __enter__(self) -> HeldLock:
         refuse_loop("with lock()", "async with namespace.lock(...)")
         self._refuse_value()
         return self._lock.__enter__()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None
-    ) -> None:
-        self._lock.__exit__(kind, error, stack)
+    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
+        self._lock.__exit__(kind, *details)
 
-    async def __aenter__(self) -> HeldKeyLock:
+    async def __aenter__(self) -> HeldLock:
         await self._cache.aread(self._key, self._refuse_value)
         return await self._lock.__aenter__()
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, stack: TracebackType | None
-    ) -> None:
-        await self._lock.__aexit__(kind, error, stack)
+    async def __aexit__(self, kind: type[BaseException] | None, *details: object) -> None:
+        await self._lock.__aexit__(kind, *details)
