@@ -58,3 +58,25 @@ def test_a_celery_child_does_not_wait_for_its_node():
         assert runs.apply().get()
         cache.close()
     """)
+
+
+def test_the_read_of_an_earlier_task_does_not_count():
+    script("""
+        from celery import Celery
+        from celery.signals import worker_process_init
+        from crdtcache import Node
+        from crdtcache.contrib.celery import use
+        from crdtcache.contrib.rewrites import note_read, was_read
+
+        cache, app = use(Node(listen=None)), Celery()
+
+        @app.task
+        def job(reads):
+            if reads:
+                note_read("flag", "off", None)
+            return was_read("flag")
+
+        worker_process_init.send(None)
+        assert [job.apply([reads]).get() for reads in (True, False)] == [True, False]
+        cache.close()
+    """)
