@@ -154,9 +154,9 @@ class Application:
             self.items[key] = value
             return self.items.get(key), self.page(key)
 
-    def try_lock(self, key, of_node=False):
+    def try_lock(self, key, of_node=False, renew=False):
         if of_node:
-            with self.items.lock(str(key), ttl=min(SPANS), timeout=0):  # it calls `Node.lock`
+            with self.items.lock(str(key), ttl=min(SPANS), timeout=0, renew=renew):  # it calls `Node.lock`
                 return True
         lock = self.django.lock(f"{self.items.name}:{key}", timeout=min(SPANS), blocking=False)
         if is_free := lock.acquire():
