@@ -13,6 +13,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.native import compiled, extension
 from crdtcache.network.frame_mover import FrameMover
+from crdtcache.node import assembly_of
 from crdtcache.process.fork_hooks import unforked
 from tests.system.followers.support import address_of, following
 from tests.waiting import LIMIT_S, aeventually, eventually
@@ -276,3 +277,20 @@ async def test_a_node_in_the_applications_trio_loop_starts_no_thread_for_its_lin
         first["key"] = 1
         await aeventually(lambda: second.get("key"))
         assert pumps() <= before
+
+
+async def test_a_replica_process_leaves_its_links_to_the_pump_although_it_runs_in_trio(monkeypatch):
+    readers, take = set(), FrameMover._take
+    replica = Node(listen="127.0.0.1:0", control=False, thread=False)
+    assembly_of(replica).roles.serve_as_process({"join": print})
+
+    def note_reader(driver, *arguments, **options):
+        if driver is replica._state.driver:
+            readers.add(threading.current_thread().name)
+        take(driver, *arguments, **options)
+
+    monkeypatch.setattr(FrameMover, "_take", note_reader)
+    async with replica, Node([address_of(replica)], listen=None, control=False, thread=False) as peer:
+        peer["key"] = 1
+        await aeventually(lambda: replica.get("key"))
+        assert "crdtcache frames" in readers
