@@ -21,7 +21,7 @@ from crdtcache.core.gc.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.table.budget import weight
+from crdtcache.core.table.budget import weight, weights
 from crdtcache.core.wire.messages import Drain, DrainReply
 
 _POLL_NS: Final = 5 * MS
@@ -36,7 +36,7 @@ class _Room:
     share: int  # what the used values lack to three quarters of the limit, up to which unused values make room
 
     def fits(self, amount: int) -> bool:
-        return amount <= max(self.free, self.share)
+        return amount <= self.free or amount <= self.share
 
     def grow(self, amount: int) -> None:
         self.free += amount
@@ -81,9 +81,9 @@ class Selection:
         return None
 
     def _choose(self, message: Drain, reading: Reading) -> DrainReply:
-        table, wanted = self._map.table, list[Key]()
+        table, wanted, now_ms = self._map.table, list[Key](), reading.wall_ms
         for position, (key, named_ms, size) in enumerate(zip(*message, strict=False)):
-            entry, time = self._map.visible(key, reading), min(named_ms, reading.wall_ms)
+            entry, time = self._map.visible(key, reading), min(named_ms, now_ms)
             if entry is None or entry[STATE] not in (LIVE, GHOST):
                 continue
             if key in self.taken:
@@ -110,7 +110,7 @@ class Selection:
         while not (self._count.fits(1) and self._bytes.fits(size)):
             victim = self._next_victim()
             victim_ms = self.own[victim] if victim is not None else NEVER
-            self.is_stale = self._oldest_taken < min(victim_ms, time)
+            self.is_stale = self._oldest_taken < victim_ms and self._oldest_taken < time
             if victim is None or self.is_stale or victim_ms >= time:
                 return False
             self._displaced += 1
@@ -177,7 +177,8 @@ class DrainReceiver:
             own, own_bytes = dict[Key, int](), 0
             for keys, times in self._uses.walk():
                 own.update(zip(keys, times, strict=True))
-                own_bytes += sum(map(table.budget.size_of, keys, map(table.entries.__getitem__, keys)))
+                values = [entry[VALUE] for entry in map(table.entries.__getitem__, keys)]
+                own_bytes += table.budget.index_bytes * len(keys) + weights(keys) + weights(values)
                 yield 0
             selection = Selection(self._map, own, own_bytes)
             while (may_choose := self._batches and not selection.is_stale) or self._fetching or self._sending:
@@ -220,7 +221,7 @@ class DrainReceiver:
         """Put the used values into the order of their last use, here or at a sender. Returns the times of a few."""
         table, uses, runs, since = self._map.table, self._uses, [], 0
         fresh: dict[Key, None] = {}  # the values that this process uses meanwhile, which must end up as the latest
-        for keys, _ in uses.walk():
+        for keys in uses.used():
             times = []
             for key in keys:
                 if (time := selection.taken.get(key)) is None:

@@ -16,13 +16,14 @@ large region would cost each of them that time at every close. And a rolling dep
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
 
-from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, VALUE, Key
 from crdtcache.core.gc.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
@@ -43,7 +44,7 @@ class _Share:
     """The keys for one receiver, the most recently used first, and how far it has come."""
 
     link: Link
-    run: Run = field(default_factory=lambda: Run([], []))
+    run: Run = field(default_factory=lambda: Run([], array("q")))
     decided: int = 0  # the receiver has taken, or has no need of, the keys before this position
     named: dict[Key, int] = field(default_factory=dict)  # the keys of the unanswered DRAIN, with their positions
     asked_ns: int = 0
@@ -109,10 +110,10 @@ class DrainSender:
 
     def _drain(self) -> Iterator[int]:
         """The whole drain. It yields the time to wait before the next step, in ns."""
-        table, runs = self._map.table, []
+        entries, runs = self._map.table.entries, []
         for keys, times in self._uses.walk():
             # A write or touch is a use, too, even if it has not moved the value.
-            written = [stamp_ms(table.entries[key][TOUCH]) for key in keys]
+            written = [entry[TOUCH] >> COUNTER_BITS for entry in map(entries.__getitem__, keys)]
             runs.append(Run(keys, list(map(max, times, written))).sorted(latest_first=True))
             yield 0
         runs.reverse()
@@ -126,7 +127,7 @@ class DrainSender:
             self._shares, runs = {}, [self._left_over(share, latest_ms) for share in shares]
 
     def _divide(self, runs: list[Run]) -> Generator[int, None, list[_Share]]:
-        """Give each key to one of the receivers that may still want it."""
+        """Move each key of `runs` to one of the receivers that may still want it."""
         shares, keyhash64 = list(map(_Share, self._receivers())), self._map.table.digest.keyhash64
         wanting = sorted(shares, key=lambda share: self._floors.get(share.link.number, -1))
         floors = [self._floors.get(share.link.number, -1) for share in wanting]
@@ -137,6 +138,7 @@ class DrainSender:
                 keys.append(key)
                 times.append(time)
             yield 0
+        runs.clear()  # or the collector would visit each key twice
         return [share for share in shares if share.run.keys]
 
     def _is_pending(self, share: _Share) -> bool:
@@ -158,14 +160,14 @@ class DrainSender:
         """Send the next DRAIN of a share. Values that have left the memory meanwhile are skipped."""
         entries, frame_bytes, (keys, times) = self._map.table.entries, self._map.tuning.frame_bytes, share.run
         key_room, value_room, sizes = frame_bytes // 2, _FRAMES_PER_BATCH * frame_bytes, []
-        share.named, share.asked_ns = {}, self._now_ns
+        share.named, share.asked_ns, most = {}, self._now_ns, self._map.tuning.step_entries
         for position in range(share.decided, 0 if share.is_full else len(keys)):
             entry = entries.get(key := keys[position])
             if entry is not None and entry[STATE] == LIVE:
                 share.named[key] = position
                 sizes.append(weight(entry[VALUE]))
                 key_room, value_room = key_room - wire_size(key) - 18, value_room - sizes[-1]
-                if min(key_room, value_room) <= 0 or len(sizes) >= self._map.tuning.step_entries:
+                if key_room <= 0 or value_room <= 0 or len(sizes) >= most:
                     break
         if not (share.named or share.is_full):
             share.decided = len(keys)
