@@ -70,11 +70,15 @@ def full_deploy(seed: int, nodes: int | None) -> Plan:
         for number in range(workers * len(waves))
     ]
     ops: list[Op] = []
+    used_at: dict[str, int] = {}
     for number, at_us in enumerate(sorted(rng.randrange(_WRITES_MS * 1_000) for _ in range(_WRITES_MS // 60))):
         ops.append(Op(at_us, rng.randrange(64), "put", f"k{number}", "v" * rng.choices((8, 5_000), (29, 1))[0]))
         if rng.random() < 0.3:  # its writer reads an earlier value
             earlier = rng.choice(ops[-2 * maxsize :])
-            ops.append(Op(at_us + 1, earlier.node, "use", earlier.key))
+            # Two uses claim that the value stayed in use (J9). That is untrue if half a cache was written in between.
+            if number - used_at.get(earlier.key, number) < maxsize // 2:
+                used_at[earlier.key] = number
+                ops.append(Op(at_us + 1, earlier.node, "use", earlier.key))
     return Plan(
         scenario="full-deploy",
         seed=seed,
