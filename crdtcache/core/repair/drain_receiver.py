@@ -55,6 +55,7 @@ class Selection:
         self.is_stale = False  # a taken value should give way next, so the table must be sorted first
         self._oldest_taken = NEVER
         self._victims, self._displaced = list(own), 0  # the own values before this position have made room
+        self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
         self._count = _Room(max(0, maxsize - budget.live), 3 * (maxsize - budget.pins) // 4 - len(own))
@@ -100,6 +101,8 @@ class Selection:
                 self._bytes.share -= table.budget.size_of(key, entry)
             elif time <= self.own.get(key, NEVER):
                 continue
+            elif key in self._given_up and not self._make_room(size, time):
+                return DrainReply(wanted, position, full=not self.is_stale)
             table.promote(key)
             self.taken[key], self._oldest_taken = time, min(self._oldest_taken, time)
         return DrainReply(wanted, len(message.keys), full=False)
@@ -114,6 +117,7 @@ class Selection:
             if victim is None or self.is_stale or victim_ms >= time:
                 return False
             self._displaced += 1
+            self._given_up.add(victim)
             self._count.grow(1)
             self._bytes.grow(weight(table.entries[victim][VALUE]))
         self._count.grow(-1)
