@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from crdtcache import Node
 from crdtcache.native import extension
 from tests.system.followers import support
 from tests.system.followers.support import Worker, eventually
@@ -114,3 +115,17 @@ def test_a_worker_adds_to_the_shared_sum_of_a_counter_without_caching_it(host):
             replica(f"[cache.{change}, cache.wait_replicated(to='all'), time.sleep(0.005)] and None")
             assert second("cache.incr('hits')") == (41 if "set" in change else 1), change
             second("cache.wait_replicated(to='all') and None")
+
+
+def test_a_sum_stays_in_shared_memory_when_another_replica_begins_to_count(host):
+    key = "__import__('crdtcache.core.table.table').core.table.table.sum_key('hits')"
+    shared = f"(entry := cache._state.table.shared({key}, int(time.time() * 1_000), True)) and entry[-1]"
+    with (
+        Worker(host) as replica,
+        Worker(host, replica.address) as worker,
+        Node([replica.address], listen=None, control=False) as other,
+    ):
+        assert worker("[cache.wait_ready(60), cache.incr('hits', ttl=600), cache.evict('hits')][1]") == 1
+        eventually(lambda: other.get("hits") == worker(shared) == 1)
+        other.incr("hits", ttl=600)
+        eventually(lambda: worker(shared) == 2)
