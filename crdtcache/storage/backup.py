@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.platforms import POSIX
+from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup_files import BadCopy, Progress, copy_entries, copy_evicted
 from crdtcache.storage.change_log_file import ENTRIES
 
@@ -148,7 +148,7 @@ def _settle(path: Path, owner: os.stat_result) -> None:
     if POSIX or path.is_file():
         file = os.open(path, os.O_RDONLY if POSIX else os.O_RDWR)
         try:
-            if POSIX and os.geteuid() == 0 and owner.st_uid != 0:
+            if is_root() and owner.st_uid != 0:
                 os.fchown(file, owner.st_uid, owner.st_gid)
             os.fsync(file)
         finally:
