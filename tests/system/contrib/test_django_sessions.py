@@ -51,6 +51,7 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
     import time
     from threading import Event, Thread
     from crdtcache.process.wait import wait_until
+    from tests.stalls import stall
     with LocalCluster(2) as cluster:
         one, other = cluster
         in_a_loop = [lambda session: asyncio.run(session.aflush())] if hasattr(Worker, "aflush") else []
@@ -61,10 +62,9 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
             request, session = Worker(other, log_in.session_key), Worker(one, log_in.session_key)
             request["calls"] = 1
             session._cache._wait_s = 30
-            key, deaf, hears = request._cache.make_key(request.cache_key), Event(), Event()
+            key, hears = request._cache.make_key(request.cache_key), Event()
             before = other.version(key)
-            other._lifecycle.driver.soon(lambda: (deaf.set(), hears.wait(30)))
-            assert deaf.wait(30)
+            stall(other, lambda: hears.wait(30))
             leaving, saving = Thread(target=log_out, args=[session]), Thread(target=request.save)
             leaving.start()
             assert wait_until(lambda: key not in one, 30)

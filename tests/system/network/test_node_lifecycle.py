@@ -26,6 +26,7 @@ from crdtcache.node import Node
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
+from tests.stalls import stall
 from tests.unit.network.test_handshake import HELLO
 from tests.waiting import aeventually, eventually
 
@@ -697,7 +698,7 @@ def test_aclose_in_trio_keeps_to_its_time(ends):
         with make(tuning=patient) as peer:
             async with make([address(peer)], tuning=patient) as node:
                 await node.aready()
-                peer._lifecycle.driver.soon(lambda: closed.wait(30 if ends == 1 else 0))
+                stall(peer, lambda: closed.wait(30 if ends == 1 else 0))
                 node["a"] = 1
                 began = time.monotonic()
                 async with trio.open_nursery() as nursery:

@@ -15,6 +15,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.process import platforms
 from crdtcache.storage.change_log_file import Database
+from tests.stalls import stall
 from tests.waiting import eventually
 
 TOP = Path(__file__).resolve().parents[3]
@@ -118,7 +119,7 @@ def test_entries_that_expired_while_the_machine_was_suspended_are_gone_at_once(m
         node.set("brief", 1, ttl=60)
         node["lasting"] = 1
         assert node.wait_replicated(timeout=60).ok  # or these writes would have waited for an hour
-        peer._lifecycle.driver.soon(lambda: time.sleep(1))  # it does not answer for a moment
+        stall(peer, lambda: time.sleep(1))  # it does not answer for a moment
         suspended = {time.CLOCK_BOOTTIME: hour_ns}
         monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: boot(clock) + suspended.get(clock, 0))
         monkeypatch.setattr(time, "time_ns", lambda: wall() + hour_ns)
