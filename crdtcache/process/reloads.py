@@ -102,11 +102,28 @@ def _watch(found: weakref.ref[Closable]) -> None:
         node = found()
         if node is None or not node.running:
             return
-        if _only_restarts():
+        if _shared_check():
             log.info("this process only restarts another one that serves: its node is closed")
             node.close(1.0)
             return
         del node  # so that a forgotten node is not kept while this thread sleeps
+
+
+class _SharedCheck:
+    """`_only_restarts`, at most once in `_POLL_S` for all nodes. Its cost grows with their threads."""
+
+    def __init__(self) -> None:
+        self._due_s, self._result = 0.0, False
+
+    def __call__(self) -> bool:
+        if time.monotonic() >= self._due_s:
+            self._due_s, self._result = time.monotonic() + _POLL_S, False  # first, so that no other thread begins one
+            self._result = _only_restarts()
+            self._due_s = time.monotonic() + _POLL_S
+        return self._result
+
+
+_shared_check: Final = _SharedCheck()
 
 
 def _only_restarts() -> bool:
