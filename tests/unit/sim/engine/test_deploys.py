@@ -36,5 +36,6 @@ def test_a_deploy_of_full_caches_keeps_the_values_in_use():
 @pytest.mark.parametrize("bug", ["leaver-keeps-its-values", "times-of-use-are-unknown"])
 def test_a_broken_drain_is_found(bug):
     with bugs.planted(bug):
-        found = next(filter(None, (run(find("full-deploy").draw(seed, None)).violation for seed in range(20))))
+        seeds = (101, *range(20))  # the first passes without the bug, as the test above shows
+        found = next(filter(None, (run(find("full-deploy").draw(seed, None)).violation for seed in seeds)))
     assert found.invariant == "V5"
