@@ -42,6 +42,9 @@ class Span:
 
     `slower` above 1 leaves the default tuning: the heartbeats, which cost nearly all the time of a run, are slower by
     this factor. All other timers stay as they are.
+
+    With `lasting_seeds`, the only seed is the first host, which an even seed of the plan never replaces. Otherwise
+    seeds fall silent at each deploy, and tombstones then wait for an hour (G1), which is growth in a shorter life.
     """
 
     days: int = 7
@@ -49,6 +52,7 @@ class Span:
     away_ms: int = 120 * _MINUTE_MS
     tick_ms: int = 10 * _MINUTE_MS
     slower: int = 1
+    lasting_seeds: bool = False
 
     def tuning(self) -> dict[str, int]:
         """What differs from the default tuning. Sweeps stay so frequent that a round ends within its time."""
@@ -116,7 +120,7 @@ class _Story:
                 index=len(self._machines),
                 region=region,
                 region_name=f"r{region}",
-                seeds=seeds,
+                seeds=seeds if not self._span.lasting_seeds else (0,) if self._machines else (),
                 start_ms=start_ms,
                 offset_ms=self._rng.randrange(-20, 20),
                 maxsize=100,

@@ -23,7 +23,7 @@ def test_the_week_has_the_default_tuning_daily_deploys_and_a_split_of_two_hours(
 @pytest.mark.slow
 def test_seven_short_days_with_the_default_tuning():
     # The first two days must outlast the first tombstones, or these would count as growth.
-    result = live(0, Span(day_ms=3 * MINUTE_MS, away_ms=30_000, tick_ms=10_000))
+    result = live(0, Span(day_ms=3 * MINUTE_MS, away_ms=30_000, tick_ms=10_000, lasting_seeds=True))
     assert result.violation is None
     assert result.counts["forgotten"] > 1_000
     assert result.coverage["follower takes over"] > 3
