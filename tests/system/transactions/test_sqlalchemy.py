@@ -57,6 +57,18 @@ def test_a_session_that_only_reads_fills_the_cache(sessions, price):
         assert (price(session), price.peek(None)) == (7, 7)
 
 
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_refresh_for_a_row_is_stored_unless_its_session_has_written(sessions, cache, has_written):
+    price = cache.cached(lambda item: item.price)
+    with sessions() as session:
+        item = session.get(Item, 1)
+        if has_written:
+            session.add(Item(id=2))
+        key = price.key(item)
+        assert price.refresh(item) == 7
+    assert cache.get(key) == (None if has_written else 7)
+
+
 def test_a_change_that_is_not_flushed_stays_out_of_the_cache(sessions, price):
     with sessions() as session:
         item = session.get(Item, 1)
