@@ -80,7 +80,8 @@ def test_the_log_asks_once_for_each_function_to_choose(node, caplog, options):
 
 
 @pytest.mark.parametrize("tags", [(), ["tag"]], ids=["short path", "long path"])
-def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_another(node, clock, caplog, tags):
+@pytest.mark.parametrize("caught", [Exception, BaseException])
+def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_another(node, clock, caplog, tags, caught):
     runs = []
 
     @node.cached(key="inner", ttl=5, tags=tags, background=False)
@@ -92,13 +93,28 @@ def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_anoth
     def outer():
         try:
             return inner()
-        except Exception:  # noqa: BLE001
+        except caught:
             return "fallback"
 
     outer()
     clock.tick(11)
     assert (outer(), outer(), runs) == (1, 2, ["caller", "caller"])
     assert "outer is not renewed in the background: it calls" in caplog.text
+
+
+def test_nor_does_such_a_renewal_get_the_hit_of_another_tenant(node, clock):
+    local = threading.local()
+
+    def tenant():
+        return getattr(local, "tenant", "all")
+
+    rows = node.cached(key=lambda: f"rows:{tenant()}", ttl=600, background=False)(tenant)
+    page = node.cached(key="page", ttl=10, stale_ttl=60, soft_timeout=LIMIT_S, background=True)(lambda: [rows()])
+    assert rows() == "all"
+    local.tenant = "acme"
+    page()
+    clock.tick(11)
+    assert page() == page() == ["acme"]
 
 
 def test_nor_does_it_run_in_a_task_group_of_such_a_renewal(node, clock, caplog):
