@@ -264,6 +264,44 @@ def test_the_last_worker_has_no_unsent_writes_if_the_replica_hangs_up_first(host
     assert run(host, code) == []
 
 
+def test_nor_has_a_worker_that_closes_together_with_the_last(host):
+    code = """
+        from crdtcache.followers.driver import FollowerDriver
+
+        def deliver(driver, seconds, original=FollowerDriver.deliver):
+            FollowerDriver.deliver = original
+            leaves, channel = original(driver, seconds), driver._connection.channel
+            last.close(60)
+            eventually(lambda: driver._connection.channel is not channel)
+            return leaves
+
+        FollowerDriver.deliver = deliver
+        logging.basicConfig(stream=sys.stdout)
+        first, last = (node(path=os.environ["TMPDIR"] + "/disk") for _ in range(2))
+        assert first.wait_ready(60) and last.wait_ready(60)
+        first.set("session", "Ada")
+        first.close(60)
+    """
+    assert "unsent" not in run(host, code)
+
+
+@pytest.mark.parametrize("call", ["work()", "in_worker(work)"], ids=["it ends", "it rests"])
+def test_the_last_worker_logs_what_the_closing_replica_leaves_on_its_disk(host, call):
+    with Node(listen=ANY, maxsize=10) as far:
+        code = f"""
+            def work():
+                cache = node([{address_of(far)!r}], maxsize=10, path=os.environ["TMPDIR"] + "/disk")
+                assert cache.wait_ready(60)
+                cache.set_many(dict.fromkeys(range(100), "Ada"))
+                assert cache.wait_replicated(to="all", timeout=60)
+                cache.close(60)
+
+            logging.basicConfig(stream=sys.stdout)
+            {call}
+        """
+        assert " ".join(run(host, code)).count("evicted values only in") == 1
+
+
 def test_wait_replicated_counts_only_other_hosts(host):
     address = f"127.0.0.1:{free_port()}"
     with worker(host, address) as only:
