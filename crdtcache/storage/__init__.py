@@ -1,1 +1,11 @@
-"""Keeps the entries of a node on disk, so that they are still there when all processes restart."""
+"""Keeps the entries of a node on disk, so that they are still there when all processes restart.
+
+- The entries: `change_log_thread` saves them to `change_log_file`, in the rows of `disk_format`.
+- Evicted values wait in `evicted_values`. `overflow_thread` writes them to `overflow_file`; both files open through
+  `sqlite_file`.
+- With `overflow=`, `store_threads` sends them to Redis instead (`store_records`, `store_client`, `store_shards`), and
+  `earlier_values` reads those that the folder still has.
+- `backup` (with `backup_files`) copies and restores a folder.
+
+The intervals of saves and retries are in `process.timeouts`.
+"""
