@@ -23,7 +23,8 @@ _MOST_KEPT: Final = 7  # a fifth of a token is kept, to tell keys apart, but no 
 
 # A token may contain punctuation, as base64, a UUID and a JWT do, but none of these characters.
 _PART: Final = re.compile(r"""[^\s:,'"()\[\]{}<>]+""")
-_PIECE: Final = re.compile(r"[A-Za-z0-9]+")
+# A code that is grouped for typing, such as "KQZT-WXPB-7RVD", is one piece.
+_PIECE: Final = re.compile(r"[A-Z0-9]{4,6}(?:-[A-Z0-9]{4,6}){2,}(?![A-Za-z0-9])|[A-Za-z0-9]+")
 _WORDS: Final = re.compile(r"(?:(?:[A-Z]{2,5}[a-z]{4}|[A-Z]?[a-z])[a-z]{,18}(?:[A-Z][a-z]{1,14}){,4}|[A-Z]{,19})\d{,6}")
 _HEX: Final = re.compile(r"[0-9a-fA-F]{8,}")
 _NO_VOWEL: Final = re.compile(r"[a-z][B-DF-HJ-NP-TV-XZ][^aeiouyA-Z]+(?:[A-Z]|$)")  # in a later word, as in "abcXkq"

@@ -37,6 +37,12 @@ def test_no_token_is_shown(kind, form):
         assert token not in group_of(form.format(token)).name
 
 
+@pytest.mark.parametrize("code", ["KQZT-WXPB-MRVD-HJNC", "4711-0815-1234", "AB123-77777-HOUSE"])
+def test_a_code_in_groups_is_cut(code):
+    assert without_tokens(f"reset:{code}:7") == f"reset:{code[: len(code) // 5]}…:7"
+    assert code not in group_of(f"{code}:7").name
+
+
 def test_tokens_in_tuples_numbers_and_bytes_are_cut():
     assert without_tokens(["reset", [TOKEN], 2**62, 42, None]) == ["reset", ["k3j2h4…"], "461…", 42, None]
     assert without_tokens(repr(("api", b"a:b,(\x8f'c \"d", 7))) == "('api', b'…', 7)"
