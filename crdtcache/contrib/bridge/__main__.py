@@ -148,8 +148,9 @@ def _needed_room(small: Both, caches: Mapping[str, Both], names: Mapping[str, li
 
 def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: str | None) -> Iterator[str]:
     """Copy to Redis, read the result back, and yield what has gone wrong."""
+    reads = {title: both.evidence.last_reads() for title, both in caches.items()}
     names = {
-        title: both.evidence.by_need(_own(title, own[title], {*both.redis.names(), *both.ours.names()}))
+        title: both.evidence.by_need(_own(title, own[title], {*both.redis.names(), *both.ours.names()}), reads[title])
         for title, both in caches.items()
     }
     for title, both in caches.items():
@@ -168,6 +169,8 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
                 "run without the bridge since the copy, and Redis has missed no write, they are current: add "
                 "`--evicted keep`. Otherwise they may be outdated: add `--evicted delete`."
             )
+    for title, both in caches.items():
+        both.evidence.note_copy_back(reads[title])
     for title, both in caches.items():
         missing = copying.evicted_again(both, names[title])
         full = f"{title}: Redis is full, and has evicted {len(missing):,} keys again"

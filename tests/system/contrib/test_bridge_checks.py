@@ -237,6 +237,7 @@ def test_a_rollback_to_a_full_redis_keeps_all_active_users(bridge, monkeypatch, 
         status, said = copy({"default": cache._both}, back=True), capsys.readouterr()
         assert status == (filler == SESSION)
         assert "Redis is full" in (said.err if status else said.out)
+        assert len(cache._both.evidence.last_reads()) == 50  # a repeated copy needs them
         assert len(bridge("redis", url=full.url).get_many(users)) == 50
 
 
@@ -249,6 +250,13 @@ def test_redis_learns_which_keys_are_read_from_crdtcache(bridge, server):
 
 
 # ---- report ----------------------------------------------------------------------------------------------------------
+
+
+def test_a_rollback_ends_the_record_of_the_copy(bridge):
+    both = bridge("crdtcache")._both
+    both.evidence.reset("copied")
+    assert copy({"default": both}, back=True) == 0
+    assert not both.evidence.totals()["copied"]
 
 
 def test_the_verdict_is_to_switch_only_after_a_copy_and_enough_equal_reads(bridge, capsys):
