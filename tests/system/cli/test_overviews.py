@@ -67,6 +67,14 @@ def test_clear_names_the_flag_that_removes_the_sessions_also_evicted_ones(run, t
         assert node.fetch(f"{prefix}price:7") == 1
 
 
+def test_clear_names_the_other_cluster_that_has_the_sessions(run):  # noqa: F811
+    with Node(listen=None, cluster="shop"), Node(listen=None, cluster="sessions") as sessions:
+        sessions.set_many(dict.fromkeys(SESSIONS, 1))
+        status, _, hint = run("clear", "--group", "django.contrib.sessions", "--cluster", "shop")
+        assert (status, hint) == (1, "cluster 'sessions' has such keys: add --cluster sessions")
+        assert len(sessions) == len(SESSIONS)
+
+
 def test_a_group_is_one_row_of_top(run):  # noqa: F811
     with Node(listen=None) as node:
         node.set_many(dict.fromkeys(["audit:1", "audit_2", "audit_3", "audit:trail:4", "audit_log_5", "auditor:6"], 1))
