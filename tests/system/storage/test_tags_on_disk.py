@@ -6,13 +6,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import Node, Tuning
 from crdtcache.node import assembly_of
 from crdtcache.testing import FakeClock
 from tests.ports import free_port
 from tests.waiting import LIMIT_S, eventually
 
-SMALL = {"maxsize": 50, "max_bytes": "400kB", "control": False}
+# To a node, a tick of the clock looks like a silent peer or a delayed frame. Neither may close the link here.
+LONGER_THAN_A_TICK = Tuning(silent_ms=300_000, max_frame_age_ms=300_000, min_dead_age_ms=600_000)
+SMALL = {"maxsize": 50, "max_bytes": "400kB", "control": False, "tuning": LONGER_THAN_A_TICK}
 
 
 def ghosts_fit(node):
