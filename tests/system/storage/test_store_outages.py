@@ -13,6 +13,7 @@ import pytest
 from redis.crc import key_slot
 
 from crdtcache import ConfigError, NoAnswer, Node
+from crdtcache.cli.commands import main
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.node import assembly_of
@@ -99,6 +100,16 @@ def test_a_long_outage_delays_only_its_first_requests_and_a_log_out_ends_the_wai
     assert time.monotonic() - began < 25
     del node["key:0"]
     assert waiting.result(30) == "gone"
+
+
+def test_the_command_get_tells_a_silent_store_from_a_miss(stack, capsys):
+    server = stack.enter_context(RedisServer())
+    node = stack.enter_context(lone(server, listen="127.0.0.1:0", control=True))
+    fill(node)
+    server.kill()
+    for key, message in [("key:0", "does not answer"), ("never written", "is not here")]:
+        assert main(["get", key, "--node", node.name]) == 1
+        assert message in capsys.readouterr().err
 
 
 def test_a_peer_answers_for_a_silent_store(stack):
