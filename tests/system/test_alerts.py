@@ -26,7 +26,7 @@ from crdtcache.process.conditions import KINDS
 from crdtcache.testing import LocalCluster
 from tests.extras import missing
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.waiting import LIMIT_S, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="hosts are addresses in 127/8")]
 
@@ -41,6 +41,12 @@ EXPECTED = {
     "disk": "CrdtcacheDiskFailing",
     "memory": "CrdtcacheMemory",
 }
+
+
+@pytest.fixture
+def prometheus():
+    if not (shutil.which("prometheus") and shutil.which("promtool")):
+        missing("needs Prometheus: apt-get install prometheus")
 
 
 class Faults:
@@ -136,11 +142,11 @@ class Service:
         assert len(self.nodes[-1]) == 2_000
 
 
-def start_prometheus(running, folder, targets):
+def start_prometheus(running, folder, targets, interval):
     """Returns a function that gives the (job, alert) of all alerts that have fired so far."""
     (folder / "rules.yml").write_text(re.sub(r"for: (\d+)s", lambda s: f"for: {int(s[1]) * 1_000 // FASTER}ms", RULES))
     jobs = [{"job_name": job, "static_configs": [{"targets": found}]} for job, found in targets.items()]
-    times = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
+    times = {"scrape_interval": interval, "evaluation_interval": "500ms"}
     (folder / "config.yml").write_text(
         json.dumps({"global": times, "rule_files": ["rules.yml"], "scrape_configs": jobs})
     )
@@ -168,24 +174,31 @@ def start_prometheus(running, folder, targets):
     }
 
 
-def test_each_fault_fires_its_alert_and_a_rolling_deploy_fires_none(tmp_path):
-    if shutil.which("prometheus") is None:
-        missing("needs Prometheus: apt-get install prometheus")
+@pytest.mark.usefixtures("prometheus")
+def test_each_fault_fires_its_alert(tmp_path):
+    """A scrape must end within its interval. Beside other tests, a process with so many nodes needs over a second."""
     with ExitStack() as running:
-        service, faults = Service(running), Faults(running, tmp_path)
+        faults = Faults(running, tmp_path)
         targets = {job: [getattr(faults, job)().status()["http"]] for job in EXPECTED}
-        fired = start_prometheus(running, tmp_path, {**targets, "deploy": [http for _, http in service.ports]})
-        service.deploy()
+        fired = start_prometheus(running, tmp_path, targets, interval="5s")
         with suppress(AssertionError):
-            eventually(lambda: time.sleep(0.5) or fired() >= EXPECTED.items())
+            eventually(lambda: time.sleep(0.5) or fired() >= EXPECTED.items(), 2 * LIMIT_S)
         assert fired() >= EXPECTED.items()
-        assert not [alert for job, alert in fired() if job == "deploy"]
 
 
+@pytest.mark.usefixtures("prometheus")
+def test_a_rolling_deploy_fires_no_alert(tmp_path):
+    with ExitStack() as running:
+        service = Service(running)
+        fired = start_prometheus(running, tmp_path, {"deploy": [http for _, http in service.ports]}, interval="1s")
+        service.deploy()
+        time.sleep(200 / FASTER)  # a condition that outlasts the deploy needs its `for` to fire
+        assert not fired()
+
+
+@pytest.mark.usefixtures("prometheus")
 def test_lost_metrics_fire_an_alert_but_a_restart_or_a_foreign_target_does_not(tmp_path):
     """In simulated time, with one sample a minute, and so with the real `for`."""
-    if shutil.which("promtool") is None:
-        missing("needs Prometheus: apt-get install prometheus")
     up_and_info = {
         "dead": ("1 1 0x30", "1 1 stale"),
         "without a node": ("1x32", "1 1 stale"),
