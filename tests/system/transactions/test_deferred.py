@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from crdtcache import MISSING, ConfigError, Node
+from crdtcache.loading.after_commit import Saving
 from crdtcache.loading.transactions import Transaction
 from crdtcache.testing import LocalCluster
 from tests.extras import needed
@@ -129,6 +130,30 @@ def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monke
             recheck()
         assert cluster.converged()
         assert here.get("row") == there.get("row") != "old"
+
+
+@pytest.mark.parametrize("apart_ms", [0, 1])
+def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(monkeypatch, apart_ms):
+    rechecks = []
+    monkeypatch.setattr("crdtcache.loading.after_commit.later", rechecks.append)
+    with LocalCluster(2) as cluster:
+        cluster.cut(0, 1)
+        running = cluster.clock.reading
+        wall_ms = running().wall_ms + 20
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster.clock, "reading", lambda: running()._replace(wall_ms=wall_ms))
+            last = Saving(cluster[0]._loads, "save", "row", ())
+            wall_ms += apart_ms
+            first = Saving(cluster[1]._loads, "save", "row", ())
+            for saving, row in (last, "committed last"), (first, "committed first"):
+                wall_ms += 1
+                saving.finish(row, None, 0, ())
+        cluster.heal()
+        assert cluster.converged(60)
+        for recheck in rechecks:
+            recheck()
+        assert cluster.converged(60)
+        assert cluster[0].get("row") == cluster[1].get("row") != "committed first"
 
 
 @pytest.mark.parametrize(
