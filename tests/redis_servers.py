@@ -67,6 +67,9 @@ def redis_cluster(*more: str, replicas: bool = False) -> Iterator[list[RedisServ
         buses = [free_port() for _ in range(6 if replicas else 3)]
         options = *more, "--repl-diskless-sync-delay", "0", "--cluster-enabled", "yes", "--cluster-port"
         servers = [stack.enter_context(RedisServer(*options, str(bus))) for bus in buses]
+        # As redis-cli does. While equal epochs are being resolved, a former owner can win back a slot that has moved.
+        for epoch, server in enumerate(servers, 1):
+            server.client.execute_command("CLUSTER", "SET-CONFIG-EPOCH", epoch)
         for number, server in enumerate(servers):
             slots = 16_384 * number // 3, 16_384 * (number + 1) // 3 - 1
             if number < 3:
