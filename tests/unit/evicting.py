@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crdtcache import testing
+from crdtcache.testing.local_cluster import _QUICK
 
 __all__ = ["UNCOMPARED"]
 
-UNCOMPARED = replace(testing._QUICK, compare_ms=3_600_000, compare_remote_ms=3_600_000)
+UNCOMPARED = replace(_QUICK, compare_ms=3_600_000, compare_remote_ms=3_600_000)
 """The tuning of a `LocalCluster` without comparisons. One that begins while a write travels offers its value again."""

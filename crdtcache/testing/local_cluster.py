@@ -1,0 +1,261 @@
+"""Real nodes in one process, a network that can be cut, and a clock that can be moved.
+
+    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+        eu, us = cluster
+        cluster.cut("eu", "us")
+        eu["a"] = 1
+        assert not cluster.converged(0.2) and "a" not in us
+        cluster.heal()
+        assert cluster.converged() and us["a"] == 1
+
+Each node is a `Node` as in production, in a thread of its own, with sockets on loopback. The bytes between two nodes
+pass a relay (`proxy`), which delays them by `latency` and cuts connections.
+
+Decision: the nodes are real, and only their clock is replaced. Nodes that call each other's methods would be faster,
+but no message would ever be late, and no connection would break in the middle of a message.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+from types import TracebackType
+from typing import Any, Self, TypeAlias, overload
+
+import trio
+
+from crdtcache import Node, Tuning
+from crdtcache.config.times_and_sizes import Seconds, seconds, span_ms
+from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
+from crdtcache.node import assembly_of
+from crdtcache.process.event_loops import refuse_loop
+from crdtcache.process.wait import await_until, wait_until
+from crdtcache.testing.fake_clock import FakeClock
+from crdtcache.testing.proxy import Relay
+
+__all__ = ["LocalCluster", "Place"]
+
+Place: TypeAlias = "Node[Any, Any] | int | str"
+"""Selects nodes of a `LocalCluster`: a node, its index, its name, or a region for all nodes in it."""
+
+_MEET_S = 10.0
+_OWN = {"peers", "name", "region", "listen", "advertise", "clock"}  # arguments that the cluster sets itself
+# Short intervals, so that tests do not wait.
+_QUICK = Tuning(context_ms=100, redial_ms=100, redial_slow_ms=100, compare_ms=1_000, compare_remote_ms=1_000)
+# In a cut, every node dials every node on the other side, and each node always dials its own address. All of them share
+# one GIL, which these dials would fill in a cluster of more than `_FEW` nodes. So such a cluster dials once a second.
+_FEW = 3
+_CALM = replace(_QUICK, redial_ms=1_000, redial_slow_ms=1_000)
+
+
+class _ClusterClock(FakeClock):
+    """The running clock of `nodes`. A frame that is in flight during a tick does not count as delayed by it.
+
+    Otherwise a tick of more than `max_frame_age_ms` would close those links that happen to carry a keepalive.
+    """
+
+    def __init__(self, nodes: Sequence[Node[Any, Any]]) -> None:
+        super().__init__(running=True)
+        self._nodes = nodes
+
+    def tick(self, seconds: Seconds) -> None:
+        states = [assembly_of(node).state for node in self._nodes]
+        with ExitStack() as locks:
+            for state in states:
+                locks.enter_context(state.lock)
+            super().tick(seconds)
+            for replica in filter(None, (state.replica for state in states)):
+                for link in replica._state.links.values():  # noqa: SLF001 - only a test can move all clocks at once
+                    link.times.age_ms = None
+
+
+class LocalCluster(Sequence[Node[Any, Any]]):
+    """`n` nodes that know each other, dealt out to `regions` in turn; started and closed by `with`.
+
+    It is the sequence of its nodes, called "eu-1", "us-1", "eu-2" and so on. `clock`: theirs, which runs, and which a
+    test can `tick`. `settings`: further arguments of each `Node`, such as `ttl` and `loader`. A node that was closed
+    can be started again. All may be used inside an event loop, but `converged`, whose twin is `aconverged`.
+    """
+
+    def __init__(self, n: int = 3, *, regions: Sequence[str] = ("node",), **settings: Any) -> None:
+        if n < 1 or not regions or isinstance(regions, str):
+            raise ConfigError(f"LocalCluster({n}, regions={regions!r}): at least one node, and a list of regions")
+        if own := ", ".join(sorted(_OWN & settings.keys())):
+            raise ArgumentTypeError(f"LocalCluster gives each node its own {own}; regions=[...] says where they are")
+        tuning = _QUICK if n <= _FEW else _CALM
+        self._settings = {"cluster": f"test-{secrets.token_hex(4)}", "tuning": tuning, **settings}
+        dealt = [regions[i % len(regions)] for i in range(n)]
+        self._regions = {f"{region}-{dealt[: i + 1].count(region)}": region for i, region in enumerate(dealt)}
+        self._nodes: list[Node[Any, Any]] = []
+        self.clock: FakeClock = _ClusterClock(self._nodes)
+        self._cuts: set[frozenset[str]] = set()
+        self._latency: dict[frozenset[str], float] = {}
+        self._relay = Relay(
+            {name: name for name in self._regions},
+            field="name",
+            target=self._address,
+            delay=lambda a, b: self._latency.get(frozenset((a, b)), 0.0),
+        )
+        self._thread = threading.Thread(target=lambda: trio.run(self._carry), name="crdtcache relay", daemon=True)
+        self._ports: dict[str, int] = {}
+        self._opened = threading.Event()
+
+    # ---- life -----------------------------------------------------------------------------------------------------
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        if not self._opened.wait(_MEET_S):
+            raise TimeoutError("the relay did not open its ports")
+        addresses = {name: f"127.0.0.1:{port}" for name, port in self._ports.items()}
+        try:
+            for name, region in self._regions.items():
+                node: Node[Any, Any] = Node(
+                    list(addresses.values()),
+                    name=name,
+                    region=region,
+                    listen="127.0.0.1:0",
+                    advertise=addresses[name],
+                    clock=self.clock,
+                    **self._settings,
+                )
+                self._nodes.append(node.start())
+            self._meet()
+        except BaseException:
+            self._close()
+            raise
+        return self
+
+    def _check_began(self) -> None:
+        if not self._nodes:
+            raise StateError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
+
+    def _have_met(self) -> bool:
+        return all(len(node.peers) >= len(self) - 1 and node.status()["ready"] is True for node in self)
+
+    def _meet(self) -> None:
+        if not wait_until(self._have_met, _MEET_S):
+            raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
+        # Wait a little for direct links, since nodes may so far know each other only by gossip. A timeout is no error:
+        # in a large cluster, some pairs never link (W4).
+        wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
+        self._close()
+
+    def _close(self) -> None:
+        # Hide the last node's warning that its entries are lost, which is expected at the end of a test.
+        def is_news(record: logging.LogRecord) -> bool:
+            return not str(record.msg).startswith("closing as the last")
+
+        logging.getLogger("crdtcache").addFilter(is_news)
+        try:
+            with ThreadPoolExecutor(len(self._regions)) as aside:  # in parallel, as each waits for its handover
+                list(aside.map(lambda node: node.close(), self._nodes))
+        finally:
+            logging.getLogger("crdtcache").removeFilter(is_news)
+        self._token.run_sync_soon(self._over.set)
+        self._thread.join()
+
+    async def _carry(self) -> None:
+        self._over = trio.Event()
+        self._token = trio.lowlevel.current_trio_token()
+        async with trio.open_nursery() as nursery:
+            self._ports = await self._relay.listen(nursery)
+            self._opened.set()
+            await self._over.wait()
+            nursery.cancel_scope.cancel()
+
+    def _address(self, name: str) -> tuple[str, int] | None:
+        """Where a node listens just now; another port after each start."""
+        [address] = [node.status()["address"] for node in self._nodes if node.name == name] or [""]
+        host, _, port = address.rpartition(":")
+        return (host, int(port)) if port else None
+
+    # ---- the network ----------------------------------------------------------------------------------------------
+
+    def cut(self, a: Place, b: Place | None = None) -> None:
+        """Cut every link between `a` and `b`, or between `a` and all others. Bytes on their way are lost."""
+        self._check_began()
+        self._cuts |= self._pairs(a, b)
+        cut = threading.Event()
+        self._token.run_sync_soon(self._reset_cut_links)
+        self._token.run_sync_soon(cut.set)
+        cut.wait()
+
+    def _reset_cut_links(self) -> None:
+        self._relay.cut(lambda source, target: frozenset((source, target)) in self._cuts)
+
+    def heal(self, a: Place | None = None, b: Place | None = None) -> None:
+        """End the cuts between `a` and `b`, between `a` and all others, or all. They connect again in a second."""
+        self._cuts -= self._pairs(a, b)
+
+    def latency(self, seconds: Seconds, a: Place | None = None, b: Place | None = None) -> None:
+        """Delay the bytes between `a` and `b` by `seconds` each way; between all nodes if both are left out."""
+        delay = span_ms(seconds, "latency") / 1_000
+        self._latency |= dict.fromkeys(self._pairs(a, b), delay)
+
+    def _pairs(self, a: Place | None, b: Place | None) -> set[frozenset[str]]:
+        here = self._named(a)
+        there = self._named(b) if a is None or b is not None else [name for name in self._regions if name not in here]
+        return {frozenset((one, other)) for one in here for other in there if one != other}
+
+    def _named(self, place: Place | None) -> list[str]:
+        """The names of the nodes of `place`. Raises ValueError, the caller's fault, where there are none."""
+        if place is None:
+            return list(self._regions)
+        if isinstance(place, Node):
+            place = place.name
+        places = enumerate(self._regions.items())
+        found = [name for number, (name, region) in places if place in (number, number - len(self), name, region)]
+        if not found:
+            raise ConfigError(f"{place!r} is no node and no region of this cluster: {', '.join(self._regions)}")
+        return found
+
+    # ---- results --------------------------------------------------------------------------------------------------
+
+    def converged(self, timeout: Seconds = 5.0) -> bool:
+        """Wait until all running nodes hold the same keys and values. Returns whether they did so within `timeout`.
+
+        A handler of the last change may run a moment later. Raises `WouldBlock` in an event loop: there it is
+        `await cluster.aconverged()`.
+        """
+        refuse_loop("converged()", "await cluster.aconverged()")
+        return wait_until(self._equal, seconds(timeout))
+
+    async def aconverged(self, timeout: Seconds = 5.0) -> bool:  # noqa: ASYNC109 - the twin of converged
+        """As `converged`, in trio or asyncio."""
+        return await await_until(self._equal, seconds(timeout))
+
+    def _equal(self) -> bool:
+        running = [node for node in self._nodes if node.running]
+        if len({node.digest() for node in running}) > 1:
+            return False
+        # Equal digests are not enough: a large value or the delete of a counter may still be in transit. So also check
+        # that each node has seen the last write of every node.
+        last = [assembly_of(node).state.written() for node in running]
+        parts = [*map(assembly_of, running)]
+        return all(part.waiting.wait(part.state.cluster.seen(each, 0), 0) for part in parts for each in last)
+
+    @overload
+    def __getitem__(self, number: int) -> Node[Any, Any]: ...
+    @overload
+    def __getitem__(self, number: slice) -> list[Node[Any, Any]]: ...
+    def __getitem__(self, number: int | slice) -> Node[Any, Any] | list[Node[Any, Any]]:
+        self._check_began()
+        return self._nodes[number]
+
+    def __len__(self) -> int:
+        return len(self._regions)
+
+    def __iter__(self) -> Iterator[Node[Any, Any]]:
+        self._check_began()
+        return iter(self._nodes)
+
+    def __repr__(self) -> str:
+        cuts = sorted("|".join(sorted(pair)) for pair in self._cuts)
+        return f"<LocalCluster {self._nodes}{' cut: ' + ' '.join(cuts) if cuts else ''}>"
