@@ -18,6 +18,7 @@ RELEASES: Final = {
     "0.3.0": "b1f9f9c1a785788a872c888053227e285f2bbe02",
     "0.4.0": "339e0aa9adb989fe25376047d064f04962b6182e",
     "0.5.0": "17e372e9b357e8565a4823d40891c70a549cf7d6",
+    "0.6.0": "90b7a075b0daff29fcacd11689c83df645729c5f",
 }
 """The commit of each release that newer nodes must work with."""
 

@@ -1,4 +1,4 @@
-"""A process of release 0.5.0, the first with `Node.lock`, and one of this checkout never hold one lock together."""
+"""A process of a release that has `Node.lock` and one of this checkout never hold one lock together."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import time
 import pytest
 
 from crdtcache import LockError, Node
-from tests.compat.conftest import unpacked
 from tests.compat.service import running
 from tests.waiting import LIMIT_S, eventually
 
@@ -26,8 +25,9 @@ node.take, node.release = take, blocks.close
 """
 
 
-def test_each_waits_for_the_lock_of_the_other_also_after_a_renewal(tmp_path_factory):
-    with running(unpacked("0.5.0", tmp_path_factory)) as old:
+@pytest.mark.parametrize("each_release", ["0.5.0", "0.6.0"], indirect=True)
+def test_each_waits_for_the_lock_of_the_other_also_after_a_renewal(each_release):
+    with running(each_release) as old:
         old(f"exec({DEFINE!r})")
         with Node([old("node.status()['address']")], listen="127.0.0.1:0") as new:
             assert new.wait_ready(LIMIT_S, min_peers=1)

@@ -1,10 +1,9 @@
-"""The records that release 0.5.0 wrote to an overflow store are still read, and it reads those of this checkout."""
+"""The records that a release wrote to an overflow store are still read, and it reads those of this checkout."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.compat.conftest import unpacked
 from tests.compat.release import TOP, output
 from tests.redis_servers import RedisServer
 
@@ -12,9 +11,10 @@ from tests.redis_servers import RedisServer
 @pytest.mark.slow
 @pytest.mark.parametrize("secret", ["", "the secret of this test's cluster"])
 @pytest.mark.parametrize("is_rollback", [False, True])
-def test_records_outlive_an_upgrade_and_a_rollback(tmp_path_factory, tmp_path, secret, is_rollback):
-    release = unpacked("0.5.0", tmp_path_factory)
-    writer, reader = (TOP, release) if is_rollback else (release, TOP)
+@pytest.mark.parametrize("each_release", ["0.5.0", "0.6.0"], indirect=True)
+def test_records_outlive_an_upgrade_and_a_rollback(each_release, tmp_path, secret, is_rollback):
+    writer = TOP if is_rollback else each_release
+    reader = each_release if is_rollback else TOP
     with RedisServer() as server:
         arguments = f"{server.url}?socket_timeout=60", tmp_path, secret
         output(writer, "stored_records", "write", *arguments)
