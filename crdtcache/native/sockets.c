@@ -99,14 +99,6 @@ static PyObject *list_ready(const struct epoll_event *events, int found)
     return ready;
 }
 
-/* ready_now(epoll): the descriptors that are ready, without a wait. */
-PyObject *ready_now(PyObject *module, PyObject *epoll)
-{
-    struct epoll_event events[MOST_READY];
-    int descriptor = descriptor_of(epoll);
-    return PyErr_Occurred() ? NULL : list_ready(events, descriptor < 0 ? 0 : epoll_wait(descriptor, events, MOST_READY, 0));
-}
-
 /* wait_ready(epoll, seconds, lock, mailbox): the descriptors that are ready, after a wait without the GIL.
  * From its end until the next wait, which includes the wait for the GIL, lookups watch the descriptor `mailbox`. */
 PyObject *wait_ready(PyObject *module, PyObject *arguments)

@@ -1,20 +1,20 @@
-"""While the thread that reads the sockets waits for the GIL, a lookup applies a few small frames in its place."""
+"""While the thread that reads the sockets waits for the GIL, a lookup steps aside, or helps a follower's."""
 
 from __future__ import annotations
 
 import itertools
-import os
 import sys
 import threading
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.cache import node_lock
 from crdtcache.native import compiled, extension
 from crdtcache.network.frame_mover import FrameMover
 from crdtcache.node import assembly_of
-from crdtcache.process.fork_hooks import unforked
 from tests.system.followers.support import address_of, following
 from tests.waiting import LIMIT_S, aeventually, eventually
 
@@ -86,88 +86,44 @@ def is_helped(writer, reader, stall, check=lambda: None):
 _numbers = itertools.count()
 
 
+@pytest.mark.parametrize("role", ["follower"])
+def test_a_lookup_outside_the_main_thread_applies_a_write_and_runs_no_handler(nodes):
+    writer, reader, _ = nodes
+    threads = []
+    reader.on("set", call=lambda _: threads.append(threading.current_thread().name))
+    with ThreadPoolExecutor(1) as pool:
+        eventually(lambda: pool.submit(is_helped, *nodes).result())
+    writer["key"] = "after"
+    assert set(eventually(lambda: threads)) == {"crdtcache handlers"}
+
+
 @both_roles
-def test_a_lookup_sees_a_write_that_the_thread_has_not_read(nodes):
-    eventually(lambda: is_helped(*nodes))
-
-
-def test_a_lookup_acknowledges_a_write(nodes):
+def test_a_lookup_steps_aside_until_the_thread_has_made_its_turn(nodes, monkeypatch):
     writer, reader, stall = nodes
+    waits = []
 
-    def is_acknowledged():
-        with stall(writer):
-            waiting = threading.Thread(target=lambda: acks.append(writer.wait_replicated(timeout=LIMIT_S)))
-            writer["key"], acks = "acknowledged", []
-            waiting.start()
-            eventually(lambda: reader.get("key") and (acks or not reader._state.lock.mailbox))
-            was_stalled = bool(acks and acks[0])
-        waiting.join()
-        return was_stalled
+    def let_the_thread_run(acquire, *_):
+        stall._may_run.set()
+        waits.append(acquire(timeout=LIMIT_S))
+        return True
 
-    eventually(is_acknowledged)
-
-
-def test_a_listing_names_no_key_whose_delete_the_next_lookup_would_apply(nodes):
-    writer, reader, stall = nodes
-
-    def is_left_out():
-        writer["gone"] = 1
-        eventually(lambda: reader.get("gone"))
-        with stall(writer):
-            del writer["gone"]
-            eventually(lambda: "gone" not in list(reader) or not reader._state.lock.mailbox)
-            return reader._state.lock.mailbox
-
-    eventually(is_left_out)
+    with stall(writer):
+        monkeypatch.setattr(node_lock, "briefly", let_the_thread_run)
+        writer["key"] = "after"
+        eventually(lambda: reader.get("key") == "after")
+    assert set(waits) == {True}
 
 
-HEAVY = {
-    "a large value": lambda node: node.set("heavy", "x" * 30_000),
-    "many writes": lambda node: node.set_many(dict.fromkeys([*range(100), "heavy"], 1)),
-    "a clear": lambda node: node.clear(),
-}
-
-
-@pytest.mark.parametrize("work", HEAVY)
-def test_a_lookup_leaves_heavy_frames_to_the_thread(nodes, work):
+@both_roles
+def test_the_main_thread_applies_no_frame_and_gives_up_on_a_slow_thread(nodes):
     writer, reader, stall = nodes
     writer["kept"] = 1
     eventually(lambda: reader.get("kept"))
     with stall(writer):
-        HEAVY[work](writer)
+        writer["kept"] = 2
         eventually(lambda: reader.get("kept") and not reader._state.lock.mailbox)
-        assert (reader.get("heavy"), reader.get("kept")) == (None, 1)
-    eventually(lambda: (reader.get("heavy"), reader.get("kept")) == (writer.get("heavy"), writer.get("kept")))
-
-
-@pytest.mark.parametrize("name", ["unforked", "turning"])
-def test_a_lookup_waits_for_no_lock(nodes, name):
-    writer, reader, stall = nodes
-    lock = unforked if name == "unforked" else reader._assembly.roles.pump.turning
-    is_taken, may_release = threading.Event(), threading.Event()
-
-    def hold():
-        with lock:
-            is_taken.set()
-            may_release.wait(2 * LIMIT_S)
-
-    holder = threading.Thread(target=hold)
-    with stall(writer):  # a frame waits from here on
-        holder.start()
-        is_taken.wait(LIMIT_S)
-        assert {reader.get("key") for _ in range(1_000)} == {"before"}
-        assert holder.is_alive()
-        may_release.set()
-        holder.join()
-
-
-def test_a_lookup_runs_no_handler(nodes):
-    writer, reader, stall = nodes
-    threads = []
-    reader.on("set", call=lambda _: threads.append(threading.current_thread().name))
-    eventually(lambda: is_helped(writer, reader, stall, check=threads.clear))
-    writer["key"] = "after"
-    assert set(eventually(lambda: threads)) == {"crdtcache handlers"}
+        assert reader.get("kept") == 1
+    eventually(lambda: reader.get("kept") == 2)
 
 
 @both_roles
@@ -177,29 +133,6 @@ def test_a_lookup_raises_nothing_when_its_peer_has_gone(nodes):
         writer.close(0.05)
         assert {reader.get("key") for _ in range(2_000)} <= {"before", None}
     eventually(lambda: not any(peer.connected for peer in reader.peers))
-
-
-def test_a_bug_in_the_turn_of_a_lookup_ends_only_the_link(nodes, monkeypatch):
-    writer, reader, stall = nodes
-    take, struck, found = FrameMover._take, [], []
-
-    def broken(mover, connection, *, is_helped=False):
-        if is_helped and not struck:
-            struck.append(True)
-            raise ZeroDivisionError
-        take(mover, connection, is_helped=is_helped)
-
-    def look():
-        with stall(writer):
-            writer["key"] = "after"
-            found.append(eventually(lambda: reader.get("key") and (struck or not reader._state.lock.mailbox)))
-
-    monkeypatch.setattr(FrameMover, "_take", broken)
-    while not struck:
-        (thread := threading.Thread(target=look)).start()
-        thread.join()
-        assert found.pop()
-    eventually(lambda: reader.get("key") == "after")
 
 
 class Alarm(TimeoutError):
@@ -230,39 +163,23 @@ def strike(reader, at, handler):
     return bool(struck)
 
 
-def raise_alarm():
-    raise Alarm
-
-
 @both_roles
-@pytest.mark.slow
-def test_a_signal_handler_that_raises_anywhere_in_the_turn_of_a_lookup_loses_no_write(nodes):
+def test_a_signal_handler_in_a_lookup_finds_the_lock_free_and_its_exception_loses_no_write(nodes):
     writer, reader, stall = nodes
-    interval, raised = sys.getswitchinterval(), 0
-    for at in range(0, 120, int(os.environ.get("STRIKE_STEP", "13"))):
-        with stall(writer):
-            writer["key"] = writer[at] = at
-            try:
-                assert not strike(reader, at, raise_alarm), "the exception was swallowed"
-            except Alarm:
-                raised += 1
-        reader[f"own {at}"] = at
-        eventually(lambda: reader.get("key") == reader.get(at) == writer.get(f"own {at}") == at)  # noqa: B023
-    assert raised > 2
+    interval = sys.getswitchinterval()
+    was_locked = []
+
+    def handler():
+        was_locked.append(reader._state.interrupts())
+        raise Alarm
+
+    for at in range(10):
+        with stall(writer), suppress(Alarm):
+            writer["key"] = at
+            assert not strike(reader, at, handler), "the exception was swallowed"
+        eventually(lambda: reader.get("key") == at)  # noqa: B023
+    assert set(was_locked) == {False}
     eventually(lambda: sys.getswitchinterval() == interval)
-
-
-@both_roles
-def test_what_a_signal_handler_does_in_the_turn_of_a_lookup_is_done_when_the_lookup_returns(nodes):
-    writer, reader, stall = nodes
-
-    def is_struck():
-        with stall(writer):
-            writer["key"] = "after"
-            return strike(reader, 8, lambda: reader.set("own", reader._state.interrupts())) and reader.get("own")
-
-    eventually(is_struck)
-    eventually(lambda: writer.get("own") and reader.get("key") == "after")
 
 
 async def test_a_node_in_the_applications_trio_loop_starts_no_thread_for_its_links():
