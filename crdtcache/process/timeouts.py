@@ -85,6 +85,12 @@ class Timeouts:
     port_release_s: float = 0.5
     """A node that ends does not answer any more, and frees its port within this time."""
 
+    confirm_s: float = 10.0
+    """How long a command waits for the other nodes to confirm a change, or to send their writes before a backup."""
+
+    backup_save_s: float = 30.0
+    """How long a backup waits for the saves of a node that it cannot ask."""
+
     worker_report_s: float = 2.0
     """A worker that takes longer to answer the command is reported as missing."""
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from io import BytesIO
 
+from crdtcache.core.entry import Value
 from crdtcache.core.link_state import Link
 from crdtcache.core.wire.messages import Fetch
 
@@ -25,6 +26,8 @@ class Transfer:
         # The links on which the first chunk was requested in parallel, each with the requested length.
         self.polled: dict[int, int] = {}
         self.far_ns: int | None = None  # since when the value is awaited from another region
+        self.takers: list[Callable[[Value], object]] = []  # each gets a copy of the value, for a backup
+        self.is_kept = True  # False while only `takers` want the value, which then does not enter the map
         self.heard_ns = 0  # when the last chunk came, or when a member was selected
         self.source: int | None = None  # the link on which chunks are requested; None: no member has the value now
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
