@@ -12,13 +12,13 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES, STATE
 from crdtcache.core.events import Change
 from crdtcache.core.members.clock_correction import offset_of
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Violation, Watched, misdated_share
 from sim.checks.excuses import circumstances_of
 from sim.checks.history import Call, Span
 from sim.checks.judge import Judge
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS
 
 __all__ = ["Clients"]
 

@@ -7,10 +7,10 @@ from ast import literal_eval
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import AS_OF, COUNT, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, is_misdated, latest_ms, misdated_share, outlives
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS
 
 __all__ = ["Counted", "KeptExpiry"]
 

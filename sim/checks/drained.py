@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import islice
 
 from crdtcache.core.entry import Key
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS
 
 __all__ = ["DrainKeepsValues"]
 

@@ -8,6 +8,7 @@ from itertools import takewhile
 from crdtcache.core.entry import DEAD, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Key, order_of
 from crdtcache.core.gc.evicted_keys import is_note
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of
 from sim.checks.clients import Clients
 from sim.checks.confirmed import LoggedOut, OneHolder
@@ -21,7 +22,6 @@ from sim.checks.slow_links import SLOW_LINKS
 from sim.checks.touches import Touched
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS, SECOND
 
 __all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps", "latest_round"]
 

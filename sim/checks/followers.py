@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Protocol
 from crdtcache.core.clock import NEVER, stamp_ms
 from crdtcache.core.entry import AS_OF, COUNT, GHOST, LIVE, ORIGIN, STATE, VALUE, Entry, Key, Order, order_of
 from crdtcache.followers.protocol.messages import WRITE, Broken, unpack
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.losses import is_unrecorded
-from sim.engine.timeline import MS, SECOND
 
 if TYPE_CHECKING:
     from crdtcache.followers.protocol.served_followers import FollowerState

@@ -11,11 +11,11 @@ from collections.abc import Container, Iterator, Sized
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key
 from crdtcache.core.map.replication_log import Log
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched
 from sim.checks.followers import FollowerCheck
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
-from sim.engine.timeline import MS
 
 __all__ = ["COUNTER", "HOT", "LASTING", "SESSION", "Level"]
 

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.clocks import EPOCH_MS
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, is_misdated
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
-from sim.engine.clocks import EPOCH_MS
-from sim.engine.timeline import MS
 
 __all__ = ["Prunes"]
 

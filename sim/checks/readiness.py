@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from crdtcache.core.entry import LIVE, STATE, Key
 from crdtcache.core.members.redial import IN_VAIN_MS
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Watched
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS, SECOND
 
 __all__ = ["ReadyMeansFilled"]
 

@@ -10,11 +10,11 @@ from collections import deque
 from crdtcache.core.entry import DEAD, LIVE, STATE, VALUE
 from crdtcache.core.events import Change
 from crdtcache.core.wire.regional import home_of
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.released import release_of
-from sim.engine.timeline import MS, SECOND
 
 __all__ = ["REGIONS", "AsksAtOnce", "Detoured", "LagEnds", "StaysHome"]
 

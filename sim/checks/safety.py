@@ -23,6 +23,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.events import Change
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
 from sim.checks.excuses import is_isolated
 from sim.checks.history import overlaps
@@ -34,7 +35,6 @@ from sim.checks.regions import REGIONS
 from sim.checks.upkeep import UPKEEP
 from sim.engine.adapter import SimNode
 from sim.engine.released import hidden
-from sim.engine.timeline import MS
 
 __all__ = [
     "SAFETY",

@@ -9,10 +9,10 @@ from __future__ import annotations
 from heapq import heappop, heappush
 
 from crdtcache.core.entry import order_of
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS, SECOND
 
 __all__ = ["SLOW_LINKS", "CatchesUp", "CrossesOnce", "NotStale"]
 

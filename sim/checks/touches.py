@@ -7,11 +7,11 @@ from math import inf
 
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.clocks import EPOCH_MS
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, expiry_ms, latest_ms, misdated_share
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
-from sim.engine.clocks import EPOCH_MS
-from sim.engine.timeline import MS
 
 __all__ = ["Touched"]
 

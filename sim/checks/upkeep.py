@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from crdtcache.core.entry import DEAD, STATE, Key
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.losses import is_unrecorded
 from sim.checks.verdicts import Verdicts
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS
 
 __all__ = ["UPKEEP", "FewPulls", "FrameAge", "Readable", "Stalled", "StaysForgotten"]
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import math
 
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import MS
 
 __all__ = ["Verdicts", "bound_ms"]
 

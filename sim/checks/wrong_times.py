@@ -11,12 +11,12 @@ from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
+from crdtcache.testing.engine.clocks import CLOCK_FAULTS, MachineClock
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.excuses import correct_skew_ms, settling_ms
 from sim.checks.history import Span, merged
-from sim.engine.clocks import CLOCK_FAULTS, MachineClock
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan
-from sim.engine.timeline import MS
 
 __all__ = ["WrongTimes", "wrong_times"]
 

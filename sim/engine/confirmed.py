@@ -15,10 +15,10 @@ from typing import Any, Final, Protocol
 from crdtcache.cluster import confirmed_add, wait_replicated
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS, SECOND, Engine, Rank
 from sim.checks.history import Call
 from sim.engine import released
 from sim.engine.thresholds import replaced
-from sim.engine.timeline import MS, SECOND, Engine, Rank
 
 __all__ = ["KINDS", "ConfirmedCalls"]
 

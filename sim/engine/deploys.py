@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crdtcache.testing.engine.timeline import MS, SECOND, Rank
 from sim.checks.base import Check
 from sim.checks.clients import Clients
 from sim.checks.drained import DrainKeepsValues
@@ -19,7 +20,6 @@ from sim.checks.readiness import ReadyMeansFilled
 from sim.checks.safety import SAFETY
 from sim.engine.plan import Op, Plan
 from sim.engine.pods import Worker
-from sim.engine.timeline import MS, SECOND, Rank
 from sim.engine.world import PlannedWorld
 
 __all__ = ["Deployment"]

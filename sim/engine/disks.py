@@ -18,8 +18,8 @@ from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
-from sim.engine.rand import Luck
-from sim.engine.timeline import MS
+from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.timeline import MS
 
 __all__ = ["DISKS", "READ_NS", "SAVE_NS", "SimDisk"]
 

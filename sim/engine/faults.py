@@ -9,12 +9,13 @@ Decision: faults may overlap, and add up. `KINDS` says what `amount` means for e
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
+from crdtcache.testing.engine.clocks import CLOCK_FAULTS
+from crdtcache.testing.engine.faults import Pairs, between
+from crdtcache.testing.engine.network import Network
 from sim.engine.adapter import SimNode
-from sim.engine.clocks import CLOCK_FAULTS
-from sim.engine.network import Network
 from sim.engine.plan import Fault, Plan
 
 __all__ = [
@@ -143,14 +144,6 @@ def _impair(site: Site, kind: str, a: int, b: int, amount: int) -> None:
 
 
 # ---- shapes: nodes to pairs ---------------------------------------------------------------------------------------
-
-Pairs = tuple[tuple[int, int], ...]
-
-
-def between(left: Iterable[int], right: Iterable[int]) -> Pairs:
-    """Every pair with one end on each side."""
-    other = list(right)
-    return tuple((min(a, b), max(a, b)) for a in left for b in other if a != b)
 
 
 def all_pairs(count: int) -> Pairs:

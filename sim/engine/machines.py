@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sim.engine.rand import Luck
+from crdtcache.testing.engine.rand import Luck
 
 __all__ = ["Machine", "address_of", "of_next_version", "origin_of"]
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
+from crdtcache.testing.engine.network import TcpConnection
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.engine.adapter import SimNode
-from sim.engine.network import TcpConnection
-from sim.engine.timeline import MS, Rank
 
 if TYPE_CHECKING:
     from sim.engine.machines import Machine

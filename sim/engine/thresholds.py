@@ -10,8 +10,9 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from crdtcache.core.spread import catch_up, forwarding, topology
+from crdtcache.testing.engine.timeline import Engine
 
-__all__ = ["THRESHOLDS", "lowered", "replaced"]
+__all__ = ["THRESHOLDS", "LoweredEngine", "lowered", "replaced"]
 
 THRESHOLDS: Final = {
     "groups": (topology, "GROUPS"),  # with the usual 20 trees, fewer than about 30 members are all linked (W4)
@@ -38,3 +39,16 @@ def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
         for name, value in thresholds.items():
             stack.enter_context(replaced(*THRESHOLDS[name], value))
         yield
+
+
+class LoweredEngine(Engine):
+    """An engine whose calls run with the thresholds of a plan."""
+
+    def __init__(self, thresholds: Mapping[str, int]) -> None:
+        super().__init__()
+        self._thresholds = thresholds
+
+    def run(self, until: int) -> None:
+        """Make every call that is due up to `until`."""
+        with lowered(self._thresholds):
+            super().run(until)

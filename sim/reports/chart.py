@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.oracle import Write
 from sim.engine.plan import Plan
-from sim.engine.timeline import MS, SECOND
 from sim.reports.record import Recording
 from sim.reports.svg import COLOURS, LEFT, RIGHT, WIDTH, Drawing
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crdtcache.testing.engine.timeline import SECOND
 from sim.engine.plan import Plan
-from sim.engine.timeline import SECOND
 
 __all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "History"]
 

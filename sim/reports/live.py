@@ -17,10 +17,10 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 from typing import Any, Protocol
 
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.engine.faults import between, cut
 from sim.engine.machines import Machine
 from sim.engine.plan import Op, Plan
-from sim.engine.timeline import MS, SECOND
 from sim.reports.history import NOTHING, Held, History
 
 __all__ = ["LiveCluster", "Scene", "fetch_ms"]

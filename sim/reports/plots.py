@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 
+from crdtcache.testing.engine.timeline import MS
 from sim.engine.faults import SHAPES, longest_cut, sides
 from sim.engine.plan import Fault, Plan
-from sim.engine.timeline import MS
 from sim.reports.chart import TOP, Axis, heals, in_words, legend, mark, named, seconds, shade, short, verticals
 from sim.reports.history import DOWN, NOTHING, TOMBSTONE, Held, History
 from sim.reports.record import LostWrite, Recording

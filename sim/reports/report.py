@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from html import escape
 
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.engine.faults import longest_cut
 from sim.engine.plan import Plan
-from sim.engine.timeline import MS, SECOND
 from sim.reports import plots
 from sim.reports.record import Recording
 from sim.reports.svg import Drawing, style

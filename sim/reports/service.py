@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sim.engine.timeline import SECOND
+from crdtcache.testing.engine.timeline import SECOND
 from sim.reports.chart import TOP, Axis, legend
 from sim.reports.svg import LEFT, Drawing
 

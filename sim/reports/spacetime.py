@@ -27,9 +27,9 @@ from crdtcache.core.wire.messages import (
     Slice,
     TooOld,
 )
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.engine.faults import longest_cut, sides
 from sim.engine.plan import Plan
-from sim.engine.timeline import MS, SECOND
 from sim.reports.chart import TOP, Axis, in_words, legend, mark, seconds, shade, short, verticals
 from sim.reports.record import Passage, Recording
 from sim.reports.svg import LEFT, Drawing

@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 from crdtcache.core.entry import DEAD, STATE, Order, order_of
 from crdtcache.core.events import Change
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Violation, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.plan import Fault, Plan
 from sim.engine.runs import world_of
-from sim.engine.timeline import MS, SECOND
 from sim.engine.world import PlannedWorld
 
 __all__ = ["why"]

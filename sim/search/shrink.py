@@ -18,11 +18,12 @@ from dataclasses import dataclass, replace
 from time import process_time
 from typing import TypeVar
 
+from crdtcache.testing.engine.shrinking import fewer
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.ending import ENDING
 from sim.checks.safety import SAFETY
 from sim.engine.plan import Fault, Op, Plan
 from sim.engine.runs import Result, run
-from sim.engine.timeline import MS
 
 __all__ = ["Shrunk", "shrink"]
 
@@ -125,20 +126,8 @@ class _Shrinker:
             self.attempt(plan.but(ops=ops))
 
     def fewer(self, items: Sequence[Item], rebuilt: Callable[[tuple[Item, ...]], Plan]) -> None:
-        """Leave out ever smaller pieces of a list (ddmin, by complements only)."""
-        left = list(items)
-        size = max(1, len(left) // 2)
-        while left and not self.spent:
-            at, before = 0, len(left)
-            while at < len(left) and not self.spent:
-                without = left[:at] + left[at + size :]
-                if self.attempt(rebuilt(tuple(without))):
-                    left = without
-                else:
-                    at += size
-            if size == 1 and len(left) == before:
-                return
-            size = max(1, size // 2)
+        """Leave out ever smaller pieces of a list."""
+        fewer(items, lambda kept: not self.spent and self.attempt(rebuilt(kept)))
 
     def whole_kinds(self) -> None:
         """Leave out every fault of one kind at once."""

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from crdtcache.core.entry import GHOST, LIVE, STATE
 from crdtcache.core.replica import Replica
+from crdtcache.testing.engine.timeline import MS
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
-from sim.engine.timeline import MS
 from sim.reports.chart import TOP, Axis, legend
 from sim.reports.curves import Curve, curves
 from sim.reports.svg import LEFT, Drawing

@@ -10,12 +10,12 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
+from crdtcache.testing.engine.network import Endpoint, TcpConnection
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.ending import NothingLost
 from sim.checks.followers import Mirrors, Tidy
 from sim.engine.machines import Machine
-from sim.engine.network import Endpoint, TcpConnection
 from sim.engine.plan import Op, Plan
-from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
 from sim.scenarios.making import WORLD_MS
 

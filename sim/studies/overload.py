@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from crdtcache.core.entry import LIVE, STATE
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
-from sim.engine.timeline import MS, Rank
 from sim.engine.world import PlannedWorld
 from sim.reports.curves import Curve, curves
 from sim.reports.svg import Drawing

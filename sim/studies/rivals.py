@@ -19,10 +19,10 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import NamedTuple, cast
 
-from sim.engine.network import Endpoint, Network
+from crdtcache.testing.engine.network import Endpoint, Network
+from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.timeline import MS, Engine, Rank
 from sim.engine.plan import Op, PlanError
-from sim.engine.rand import Luck
-from sim.engine.timeline import MS, Engine, Rank
 from sim.reports.history import NOTHING, TOMBSTONE, Held, History
 from sim.studies.spread import Copy, WriteSpread
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from crdtcache.core.wire.messages import Slice
+from crdtcache.testing.engine.timeline import MS
 from sim.engine.plan import Plan
-from sim.engine.timeline import MS
 from sim.reports.chart import TOP, legend
 from sim.reports.record import Recording
 from sim.reports.svg import WIDTH, Drawing

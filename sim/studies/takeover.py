@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import groupby
 from typing import NamedTuple
 
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.checks.ending import NothingLost
 from sim.checks.followers import FOLLOWERS
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
-from sim.engine.timeline import MS, Rank
 from sim.engine.world import PlannedWorld
 from sim.reports.chart import TOP, Axis, legend
 from sim.reports.svg import LEFT, Drawing

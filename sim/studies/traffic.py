@@ -17,13 +17,13 @@ from crdtcache.core.events import Change
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Slice
+from crdtcache.testing.engine.network import Endpoint, TcpConnection
+from crdtcache.testing.engine.timeline import MS, SECOND, Rank
 from sim.checks.base import Check, Watched
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.machines import Machine
-from sim.engine.network import Endpoint, TcpConnection
 from sim.engine.plan import Op, Plan
-from sim.engine.timeline import MS, SECOND, Rank
 from sim.engine.world import PlannedWorld
 from sim.scenarios.making import WORLD_MS
 

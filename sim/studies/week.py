@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from crdtcache.core.members import pauses
+from crdtcache.testing.engine.timeline import MS
 from sim.checks.lasting import LASTING
 from sim.engine.runs import Result, played
-from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
 from sim.scenarios.week import Span, week
 

@@ -14,8 +14,8 @@ from statistics import median
 from time import process_time
 
 from crdtcache import Node
+from crdtcache.testing.engine.timeline import MS
 from sim.engine.plan import Op
-from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
 from sim.scenarios.making import make
 

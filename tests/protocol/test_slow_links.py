@@ -11,13 +11,13 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE, STATE, VALUE
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery
+from crdtcache.testing.engine import network
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.checks.base import Check
 from sim.checks.slow_links import SLOW_LINKS
-from sim.engine import network
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan
 from sim.engine.runs import run
-from sim.engine.timeline import MS, Rank
 from sim.engine.world import PlannedWorld
 from sim.scenarios import find
 

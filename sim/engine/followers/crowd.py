@@ -13,6 +13,8 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRow
 from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.checks.base import Check
 from sim.checks.followers import FollowerCheck
 from sim.checks.losses import is_unrecorded
@@ -24,8 +26,6 @@ from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.site import FollowedWorld
 from sim.engine.followers.stream import Stream
 from sim.engine.plan import Op
-from sim.engine.rand import Luck
-from sim.engine.timeline import MS, Rank
 
 __all__ = ["MISHAPS", "Crowd"]
 

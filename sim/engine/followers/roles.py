@@ -7,11 +7,11 @@ from typing import Protocol
 
 from crdtcache.core.entry import Version
 from crdtcache.followers.protocol.role_machine import Retirement, Role, RoleMachine, unsent_writes
+from crdtcache.testing.engine.timeline import MS, SECOND, Rank
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.site import FollowedWorld
-from sim.engine.timeline import MS, SECOND, Rank
 
 __all__ = ["RoleChanges"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 
+from crdtcache.testing.engine.timeline import Rank
 from sim.engine.adapter import SimNode
-from sim.engine.timeline import Rank
 
 __all__ = ["DOWN", "UP", "Stream"]
 

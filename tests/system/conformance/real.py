@@ -24,14 +24,14 @@ from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 from crdtcache.core.events import Anew, Change
 from crdtcache.network.driver import Driver
 from crdtcache.network.tcp_sockets import REPLACEMENT, Listening, parse
+from crdtcache.testing.engine.network import TcpConnection
+from crdtcache.testing.engine.timeline import SECOND, Engine
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING
 from sim.checks.safety import SAFETY
 from sim.engine.adapter import SimNode
 from sim.engine.machines import address_of
-from sim.engine.network import TcpConnection
 from sim.engine.plan import Plan
-from sim.engine.timeline import SECOND, Engine
 from sim.engine.world import PlannedWorld
 
 __all__ = ["UNREAL", "play"]

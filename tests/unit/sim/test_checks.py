@@ -14,6 +14,7 @@ from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_ent
 from crdtcache.core.events import Change
 from crdtcache.core.gc.origins import prune
 from crdtcache.core.map import counter_writes
+from crdtcache.testing.engine.timeline import MS
 from sim.bugs import planted
 from sim.checks.base import Check, Violation
 from sim.checks.clients import Clients
@@ -45,7 +46,6 @@ from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.checks.verdicts import Verdicts, bound_ms
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
-from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
 from sim.scenarios import find
 from sim.scenarios.making import make

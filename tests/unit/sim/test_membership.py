@@ -11,9 +11,9 @@ import pytest
 
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Probe
+from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.engine import faults
 from sim.engine.plan import Fault, Plan
-from sim.engine.timeline import MS, SECOND
 from sim.engine.world import PlannedWorld
 from sim.scenarios.making import make
 

@@ -11,7 +11,7 @@ from sim.checks.clients import Clients
 from sim.checks.safety import Corrected
 from sim.checks.wrong_times import WrongTimes, wrong_times
 from sim.engine import world
-from sim.engine.clocks import ClockErrors
+from sim.engine.clock_errors import ClockErrors
 from sim.engine.faults import between, cut
 from sim.engine.plan import Fault
 from sim.engine.runs import run

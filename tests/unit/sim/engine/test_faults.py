@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from crdtcache.core.entry import VALUE
+from crdtcache.testing.engine.timeline import MS
 from sim.engine import faults
 from sim.engine.faults import KINDS
 from sim.engine.plan import Fault, Op
-from sim.engine.timeline import MS
 from sim.engine.world import PlannedWorld
 from sim.scenarios.making import make, rng_of
 

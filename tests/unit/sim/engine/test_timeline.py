@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from sim.engine.clocks import EPOCH_MS, MachineClock
-from sim.engine.rand import CoreRandom, Luck
-from sim.engine.timeline import MS, SECOND, Code, Engine, Rank
+from crdtcache.testing.engine.clocks import EPOCH_MS, MachineClock
+from crdtcache.testing.engine.rand import CoreRandom, Luck
+from crdtcache.testing.engine.timeline import MS, SECOND, Code, Engine, Rank
 
 
 def test_calls_are_made_by_time_then_rank_then_order():

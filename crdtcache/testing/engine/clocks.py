@@ -8,19 +8,16 @@ Decision: exact integers, so that a clock is the same function on every platform
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from math import inf
-
 from crdtcache.core.clock import Reading
-from sim.engine.timeline import MS
+from crdtcache.testing.engine.timeline import MS
 
-__all__ = ["CLOCK_FAULTS", "EPOCH_MS", "ClockErrors", "MachineClock"]
+__all__ = ["CLOCK_FAULTS", "EPOCH_MS", "MachineClock"]
 
 EPOCH_MS = 1_700_000_000_000
 """The Unix time, in ms, at which every simulated world begins."""
 
 CLOCK_FAULTS = ("step", "jump", "drift", "rogue", "wrong")
-"""The kinds of faults that change a wall clock (`faults.KINDS`)."""
+"""The kinds of faults that change a wall clock."""
 
 _MILLION = 1_000_000
 
@@ -41,9 +38,16 @@ class MachineClock:
         """Both clocks at true time `now` (ns)."""
         if self._read[0] == now:
             return self._read[1]
-        wall = (self._base + (now - self._since) * self._rate // _MILLION) // MS
-        self._read = now, Reading(wall, self._mono + now)
+        self._read = now, Reading(self.wall_ns(now) // MS, self.mono_ns(now))
         return self._read[1]
+
+    def wall_ns(self, now: int) -> int:
+        """The wall clock at true time `now`, as Unix time."""
+        return self._base + (now - self._since) * self._rate // _MILLION
+
+    def mono_ns(self, now: int) -> int:
+        """The monotonic clock at true time `now`."""
+        return self._mono + now
 
     def true_ns(self, mono_ns: int) -> int:
         """The true time at which the monotonic clock shows `mono_ns`."""
@@ -51,7 +55,7 @@ class MachineClock:
 
     def error_ms(self, now: int) -> int:
         """How far the wall clock is ahead of true time. This does not count as a reading."""
-        return (self._base + (now - self._since) * self._rate // _MILLION) // MS - (EPOCH_MS + now // MS)
+        return self.wall_ns(now) // MS - (EPOCH_MS + now // MS)
 
     def step(self, now: int, by_ms: int) -> None:
         """Set the wall clock forward by `by_ms`."""
@@ -84,39 +88,6 @@ class MachineClock:
             self.set_right(now)
 
     def _settle(self, now: int) -> None:
-        self._base += (now - self._since) * self._rate // _MILLION
+        self._base = self.wall_ns(now)
         self._since = now
         self._read = (-1, self._read[1])
-
-
-class ClockErrors:
-    """When the processes of one machine have used a time that was further than `tolerated_ms` from true time.
-
-    The plan says when they may (`allowed`), and these spans only narrow that to when they did. A wrong time at any
-    other moment excuses nothing: it is noted as `unexplained`.
-    """
-
-    def __init__(self, tolerated_ms: float = inf, allowed: Sequence[tuple[float, float]] = ()) -> None:
-        self.tolerated_ms = tolerated_ms
-        self.allowed = allowed
-        self.is_wrong = False
-        self.spans: list[tuple[float, float]] = []  # in ms of true time
-        self.unexplained: tuple[float, float] | None = None  # the first such moment, and the error then
-
-    def note(self, now_ms: float, error_ms: float, *, stamps_ahead: bool = False) -> None:
-        """A process has read its corrected clock. Its stamps may stay ahead after that clock is right again."""
-        until_ms = next((last for first, last in self.allowed if first <= now_ms <= last), None)
-        if until_ms is None and error_ms > self.tolerated_ms:
-            self.unexplained = self.unexplained or (now_ms, error_ms)
-        is_wrong = error_ms > self.tolerated_ms or stamps_ahead
-        if self.is_wrong and not (is_wrong and now_ms <= self.spans[-1][1]):
-            first, last = self.spans[-1]
-            self.spans[-1], self.is_wrong = (first, min(last, now_ms)), False
-        if is_wrong and not self.is_wrong and until_ms is not None:
-            self.spans.append((now_ms, until_ms))
-            self.is_wrong = True
-
-    def add(self, begin_ms: float, end_ms: float, allowed: Sequence[tuple[float, float]]) -> None:
-        """The writes of this span were given other times. That counts as far as it is `allowed`."""
-        common = [(max(begin_ms, first), min(end_ms, last)) for first, last in allowed]
-        self.spans[:0] = [(first, last) for first, last in common if first <= last]

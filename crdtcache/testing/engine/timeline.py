@@ -11,12 +11,10 @@ from __future__ import annotations
 
 import heapq
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from enum import IntEnum
 from hashlib import blake2b
 from typing import Any
-
-from sim.engine.thresholds import lowered
 
 __all__ = ["MS", "SECOND", "Code", "Engine", "Rank"]
 
@@ -64,7 +62,6 @@ class Engine:
         self.marks: list[str] = []
         self._heap: list[tuple[int, int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = 0
-        self.thresholds: Mapping[str, int] = {}  # they hold while it runs
         self._hash = blake2b(digest_size=16)
         self.tap: Callable[[Code, int, int, bytes], None] | None = None  # gets each line of the trace as well
 
@@ -75,12 +72,19 @@ class Engine:
 
     def run(self, until: int) -> None:
         """Make every call that is due up to `until`, in order, and set the clock there."""
-        heap, pop = self._heap, heapq.heappop
-        with lowered(self.thresholds):
-            while heap and heap[0][0] <= until:
-                self.now, _, _, call, args = pop(heap)
-                call(*args)
+        heap = self._heap
+        while heap and heap[0][0] <= until:
+            self.now, _, _, call, args = heapq.heappop(heap)
+            call(*args)
         self.now = until
+
+    def step(self) -> bool:
+        """Make the next call, whenever it is due. False if there is none."""
+        if not self._heap:
+            return False
+        self.now, _, _, call, args = heapq.heappop(self._heap)
+        call(*args)
+        return True
 
     def note(self, code: Code, node: int, other: int = 0, payload: bytes = b"") -> None:
         """Add an event to the trace: its kind, its node, the other node, and the bytes."""

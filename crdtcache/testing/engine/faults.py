@@ -1,0 +1,15 @@
+"""The links that a fault strikes, as pairs of the numbers of machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+__all__ = ["Pairs", "between"]
+
+Pairs = tuple[tuple[int, int], ...]
+
+
+def between(left: Iterable[int], right: Iterable[int]) -> Pairs:
+    """Every pair with one end on each side."""
+    other = list(right)
+    return tuple((min(a, b), max(a, b)) for a in left for b in other if a != b)
