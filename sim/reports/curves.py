@@ -11,8 +11,8 @@ import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sim.reports.chart import TOP
-from sim.reports.svg import LEFT, RIGHT, WIDTH, Drawing
+from crdtcache.testing.pictures.chart import TOP
+from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH, Drawing
 
 __all__ = ["Curve", "amount", "curves"]
 

@@ -9,19 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND
+from crdtcache.testing.pictures.history import DOWN, NOTHING, TOMBSTONE, Held
 from sim.engine.plan import Plan
 
 __all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "History"]
-
-
-class Held(NamedTuple):
-    """What one node holds for the key: `kind` is "value", "tombstone", "nothing" or "down"."""
-
-    kind: str
-    value: str = ""
-
-
-TOMBSTONE, NOTHING, DOWN = Held("tombstone"), Held("nothing"), Held("down")
 
 
 class History(NamedTuple):

@@ -12,13 +12,16 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 
 from crdtcache.testing.engine.timeline import MS
+from crdtcache.testing.pictures.chart import TOP, Axis, legend, seconds, shade, short
+from crdtcache.testing.pictures.history import Row
+from crdtcache.testing.pictures.history import history as draw_history
+from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS, Drawing
 from sim.engine.faults import SHAPES, longest_cut, sides
 from sim.engine.plan import Fault, Plan
-from sim.reports.chart import TOP, Axis, heals, in_words, legend, mark, named, seconds, shade, short, verticals
-from sim.reports.history import DOWN, NOTHING, TOMBSTONE, Held, History
+from sim.reports.history import History
+from sim.reports.marks import cuts_of, in_words, mark, named, verticals
 from sim.reports.record import LostWrite, Recording
 from sim.reports.spacetime import space_time
-from sim.reports.svg import COLOURS, LEFT, LEVELS, Drawing
 
 __all__ = ["conflicts", "history", "space_time", "staleness", "steps_of", "timeline"]
 
@@ -143,8 +146,8 @@ def staleness(recording: Recording) -> Drawing:
     axis = Axis(0, recording.end)
     drawing.rect(axis.left, TOP, axis.right - axis.left, y - TOP, "panel")
     drawing.rect(axis.left, curve_top, axis.right - axis.left, bottom - curve_top, "panel")
-    shade(drawing, axis, recording.result.plan, TOP, y)
-    shade(drawing, axis, recording.result.plan, curve_top, bottom)
+    shade(drawing, axis, cuts_of(recording.result.plan), TOP, y)
+    shade(drawing, axis, cuts_of(recording.result.plan), curve_top, bottom)
     axis.draw(drawing, TOP, bottom)
     every = max(1, round(12 / high + 0.4))
     for number, (name, _, nodes) in enumerate(rows):
@@ -251,7 +254,7 @@ def conflicts(recording: Recording) -> Drawing:
     drawing = Drawing(bottom + 62, "Conflicts, and who won" + (f" ({more} keys more)" if more else ""))
     axis = Axis(0, recording.end)
     drawing.rect(axis.left, TOP, axis.right - axis.left, bottom - TOP, "panel")
-    shade(drawing, axis, recording.result.plan, TOP, bottom)
+    shade(drawing, axis, cuts_of(recording.result.plan), TOP, bottom)
     axis.draw(drawing, TOP, bottom)
     verticals(drawing, axis, recording, TOP, bottom)
     y = TOP + 28.0
@@ -282,53 +285,25 @@ def conflicts(recording: Recording) -> Drawing:
 
 # ---- one key ------------------------------------------------------------------------------------------------------
 
-_VALUES = ("c4", "c2", "c3", "c0", "c5")  # colours of the values, in the order in which they were written
-
 
 def history(history: History) -> Drawing:
-    """What each node holds for one key: its value, a tombstone after a delete, or nothing."""
-    plan, row = history.plan, 34
-    bottom = TOP + row * max(len(plan.machines), 3)
-    drawing, axis = Drawing(bottom + 24, f"{history.key!r} on each node: {history.rule}"), Axis(0, history.end)
-    drawing.rect(axis.left, TOP, axis.right - axis.left, bottom - TOP, "panel")
-    shade(drawing, axis, plan, TOP, bottom)
-    axis.draw(drawing, TOP, bottom)
-    colours = _colours(history)
-    ends = [at for at, _ in history.steps[1:]] + [history.end]
+    """What each node holds for one key: its value, a tombstone after a delete, or nothing. Wrong clocks are marked."""
+    plan = history.plan
+    ops = [op for op in plan.ops if op.key == history.key and op.kind in ("put", "delete")]
+    clocks = [fault for fault in plan.faults if fault.kind in ("wrong", "rogue")]
+    rows = []
     for node in range(len(plan.machines)):
-        y = TOP + row * node
-        drawing.text(LEFT - 8, y + row / 2 + 4, history.names[node] if history.names else f"n{node}", "end")
-        spans = [(stored[node], at, end) for (at, stored), end in zip(history.steps, ends, strict=True)]
-        for stored, group in groupby(spans, lambda span: span[0]):
-            together = list(group)
-            if stored in colours:
-                _holding(drawing, axis, stored, colours[stored], (together[0][1], together[-1][2]), y + row / 2)
-    for op in plan.ops:
-        if op.key == history.key and op.kind in ("put", "delete"):
-            x, y = axis.x(op.at_us * 1_000), TOP + row * op.node
-            drawing.line(x, y + 1, x, y + row - 1, "rule thick", f"{op.kind} by n{op.node}")
-            drawing.text(x - 5, y + row / 2 + 4, op.kind, "end over head")
-    heals(drawing, axis, plan, TOP, bottom)
-    cut = [("shade", "a cut")] if longest_cut(plan) is not None else []
-    for number, (css, name) in enumerate(
-        [*((css, stored.value or stored.kind) for stored, css in colours.items()), *cut]
-    ):
-        drawing.rect(axis.right + 10, TOP + 20 * number, 14, 14, css)
-        drawing.text(axis.right + 30, TOP + 20 * number + 12, name)
-    return drawing
+        name = history.names[node] if history.names else f"n{node}"
+        steps = [(at, held[node]) for at, held in history.steps]
+        writes = [(op.at_us * 1_000, op.kind) for op in ops if op.node == node]
+        faults = [_wrong_clock(name, fault) for fault in clocks if node in fault.nodes]
+        rows.append(Row(name, steps, writes, faults))
+    return draw_history(f"{history.key!r} on each node: {history.rule}", rows, history.end, cuts_of(plan))
 
 
-def _colours(history: History) -> dict[Held, str]:
-    seen = dict.fromkeys(stored for _, nodes in history.steps for stored in nodes if stored != NOTHING)
-    values = [stored for stored in seen if stored.kind == "value"]
-    colours = {stored: _VALUES[number % len(_VALUES)] for number, stored in enumerate(values)}
-    return colours | {stored: css for stored, css in ((TOMBSTONE, "c1"), (DOWN, "down")) if stored in seen}
-
-
-def _holding(drawing: Drawing, axis: Axis, held: Held, css: str, span: tuple[int, int], y: float) -> None:
-    begin, end = axis.x(span[0]), axis.x(span[1])
-    name = held.value or held.kind
-    tip = f"{name}, {seconds(span[0])} to {seconds(span[1])}"
-    drawing.rect(begin, y - 12, end - begin, 24, css, tip)
-    if end - begin > 8 * len(name):
-        drawing.text(begin + 8, y + 4, name, "over")
+def _wrong_clock(name: str, fault: Fault) -> tuple[int, int, str]:
+    error_ms = abs(fault.amount)
+    units = (("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
+    error = next(f"{error_ms // ms:,} {unit}" for unit, ms in units if error_ms % ms == 0)
+    direction = "fast" if fault.amount > 0 else "slow"
+    return fault.start_ms * MS, fault.end_ms * MS, f"the clock of {name} is {error} {direction}"

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND
-from sim.reports.chart import TOP, Axis, legend
-from sim.reports.svg import LEFT, Drawing
+from crdtcache.testing.pictures.chart import TOP, Axis, legend
+from crdtcache.testing.pictures.svg import LEFT, Drawing
 
 __all__ = ["Request", "Run", "draw", "running"]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import combinations
 
-from sim.reports.chart import legend
-from sim.reports.svg import WIDTH, Drawing
+from crdtcache.testing.pictures.chart import legend
+from crdtcache.testing.pictures.svg import WIDTH, Drawing
 
 __all__ = ["draw"]
 

@@ -28,11 +28,12 @@ from crdtcache.core.wire.messages import (
     TooOld,
 )
 from crdtcache.testing.engine.timeline import MS, SECOND
+from crdtcache.testing.pictures.chart import TOP, Axis, legend, seconds, shade, short
+from crdtcache.testing.pictures.svg import LEFT, Drawing
 from sim.engine.faults import longest_cut, sides
 from sim.engine.plan import Plan
-from sim.reports.chart import TOP, Axis, in_words, legend, mark, seconds, shade, short, verticals
+from sim.reports.marks import cuts_of, in_words, mark, verticals
 from sim.reports.record import Passage, Recording
-from sim.reports.svg import LEFT, Drawing
 
 __all__ = ["space_time"]
 
@@ -94,7 +95,7 @@ def space_time(
     drawing = Drawing(bottom + 62, f"Frames sent between {seconds(begin)} and {seconds(end)}{marked}")
     axis = Axis(begin, _arrival(recording, begin, end), 40)
     drawing.rect(axis.left, TOP, axis.right - axis.left, bottom - TOP + 12, "panel")
-    shade(drawing, axis, recording.result.plan, TOP, bottom + 12)
+    shade(drawing, axis, cuts_of(recording.result.plan), TOP, bottom + 12)
     axis.draw(drawing, TOP, bottom + 12)
     heights = {node: TOP + 12 + row * number for number, node in enumerate(order)}
     for node, y in heights.items():

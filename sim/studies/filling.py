@@ -10,11 +10,11 @@ from typing import NamedTuple
 from crdtcache.core.entry import GHOST, LIVE, STATE
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
+from crdtcache.testing.pictures.chart import TOP, Axis, legend
+from crdtcache.testing.pictures.svg import LEFT, Drawing
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
-from sim.reports.chart import TOP, Axis, legend
 from sim.reports.curves import Curve, curves
-from sim.reports.svg import LEFT, Drawing
 
 __all__ = ["Moment", "draw_keys", "draw_memory", "fill"]
 

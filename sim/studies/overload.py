@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from crdtcache.core.entry import LIVE, STATE
 from crdtcache.testing.engine.timeline import MS, Rank
+from crdtcache.testing.pictures.svg import Drawing
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
 from sim.engine.world import PlannedWorld
 from sim.reports.curves import Curve, curves
-from sim.reports.svg import Drawing
 
 __all__ = ["Overload", "backlog", "play", "released", "staleness"]
 
@@ -89,7 +89,8 @@ def released() -> Overload:
 def staleness(runs: Mapping[str, Overload]) -> Drawing:
     """How long the far region has been serving a deleted session, in each of the named runs."""
     lines = [Curve(name, run.stale_s) for name, run in runs.items()]
-    return curves("A deleted session is still served in the far region", lines, x=_TIME, y="seconds since its delete")
+    title = "On an overloaded link, a log-out takes effect in about a second"
+    return curves(title, lines, x=_TIME, y="seconds that a deleted session is still served")
 
 
 def backlog(runs: Mapping[str, Overload]) -> Drawing:

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from crdtcache.core.wire.messages import Slice
 from crdtcache.testing.engine.timeline import MS
+from crdtcache.testing.pictures.chart import TOP, legend
+from crdtcache.testing.pictures.svg import WIDTH, Drawing
 from sim.engine.plan import Plan
-from sim.reports.chart import TOP, legend
 from sim.reports.record import Recording
-from sim.reports.svg import WIDTH, Drawing
 
 __all__ = ["Copy", "WriteSpread", "draw", "fastest", "race", "spread_of"]
 

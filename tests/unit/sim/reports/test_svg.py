@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 import xml.etree.ElementTree as ET
 
+from crdtcache.testing.pictures.svg import Drawing
 from sim.reports.curves import Curve, curves
-from sim.reports.svg import Drawing
+from tests.pages import TOP
 
 
 def looks(drawing):
@@ -23,6 +24,13 @@ def test_without_styles_each_shape_keeps_its_colour():
     paper, title, line, dot = looks(drawing)
     assert (paper["fill"], title["fill"], dot["fill"], dot["opacity"]) == ("#fff", "#1f2328", "#009e73", ".35")
     assert (line["stroke"], line["fill"], line["stroke-dasharray"]) == ("#d55e00", "none", "5 4")
+
+
+def test_only_dark_pages_need_css_variables():
+    saved = [path.read_text(encoding="utf-8") for path in TOP.glob("*/pictures/*.svg")]
+    assert saved
+    for picture in [str(Drawing(100, "new")), *saved]:
+        assert "var(" not in re.sub(r"@media\(prefers-color-scheme:dark\){.*?}}", "", picture)
 
 
 def test_names_of_curves_do_not_overlap():

@@ -8,8 +8,8 @@ Decision: a hundred lines of our own instead of a plotting library. There is not
 the same bytes. Pixel images have neither tips nor dark colours. The node colours are those of Okabe and Ito (2008),
 which colour-blind readers can tell apart. Amounts go from pale to dark, and on dark pages from dark to pale.
 
-Decision: each element has its light colours as attributes, too. Some code hosts remove all styles from the pictures of
-a notebook, and would show black boxes. Where the styles are kept, they win.
+Decision: each element has its light colours as plain attributes, and styles only add the dark ones. Some code hosts
+remove all styles from a notebook's pictures, and some viewers know no CSS variables. Both would show black boxes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import re
 from functools import cache
 from html import escape
 
-__all__ = ["COLOURS", "LEFT", "LEVELS", "RIGHT", "WIDTH", "Drawing", "style"]
+__all__ = ["COLOURS", "LEFT", "LEVELS", "RIGHT", "WIDTH", "Drawing", "printable", "style"]
 
 WIDTH, LEFT, RIGHT = 900, 96, 210
 """The width of every drawing in px, and the margins for labels. They are equal, so that all time axes are aligned."""
@@ -50,14 +50,26 @@ _RULES = (
 _RULES += "".join(f".h{i}{{fill:var(--h{i})}}" for i in range(1, LEVELS + 1))
 _RULES += "".join(f".c{i}{{fill:var(--c{i})}}.l{i}{{stroke:var(--c{i});fill:none}}" for i in range(COLOURS))
 _ONLY_STYLES = (  # a picture without styles does without them
-    "rect{shape-rendering:crispEdges}text.over{paint-order:stroke;stroke:var(--paper);stroke-width:3}"
+    ".crdt rect{shape-rendering:crispEdges}.crdt text.over{paint-order:stroke;stroke:#fff;stroke-width:3}"
 )
+_ONLY_DARK = "text.over{stroke:var(--paper)}"
 
 
 def style() -> str:
-    """The colours, as variables of the class `crdt`, and the rules of a drawing."""
-    rules = "".join(f".crdt {rule}}}" for rule in (_RULES + _ONLY_STYLES).split("}") if rule)
-    return f".crdt{{{_LIGHT}}}@media(prefers-color-scheme:dark){{.crdt{{{_DARK}}}}}{rules}"
+    """The colours, as variables of the class `crdt`, and the rules that apply them to a drawing on a dark page."""
+    rules = "".join(f".crdt {rule}}}" for rule in (_RULES + _ONLY_DARK).split("}") if rule)
+    return f".crdt{{{_LIGHT}}}{_ONLY_STYLES}@media(prefers-color-scheme:dark){{.crdt{{{_DARK}}}{rules}}}"
+
+
+def printable(text: str) -> str:
+    """The text with Python's escapes for control characters and surrogates, which XML forbids."""
+    if text.isprintable():
+        return text
+    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def _xml(text: str) -> str:
+    return escape("\n".join(map(printable, text.split("\n"))))
 
 
 @cache
@@ -117,11 +129,11 @@ class Drawing:
         """A line of text that begins at `x`. With the class `end` it ends there, with `mid` it is centred."""
         a, b = _px(x, y)
         if text:
-            self._parts.append(f'<text x="{a}" y="{b}" class="{css}"{_looks("text", css)}>{escape(text)}</text>')
+            self._parts.append(f'<text x="{a}" y="{b}" class="{css}"{_looks("text", css)}>{_xml(text)}</text>')
 
     def _put(self, element: str, shape: str, css: str, tip: str = "") -> None:
         start = f'<{element} {shape} class="{css}"{_looks(element, css)}'
-        self._parts.append(f"{start}><title>{escape(tip)}</title></{element}>" if tip else f"{start}/>")
+        self._parts.append(f"{start}><title>{_xml(tip)}</title></{element}>" if tip else f"{start}/>")
 
     def __repr__(self) -> str:
         return f"Drawing({self.title!r})"
@@ -129,7 +141,7 @@ class Drawing:
     def __str__(self) -> str:
         height = _px(self.height)[0]
         return (
-            f'<svg xmlns="http://www.w3.org/2000/svg" class="crdt" role="img" aria-label="{escape(self.title)}" '
+            f'<svg xmlns="http://www.w3.org/2000/svg" class="crdt" role="img" aria-label="{_xml(self.title)}" '
             f'viewBox="0 0 {WIDTH} {height}" width="100%" style="max-width:{WIDTH}px" '
             f'font-family="system-ui,sans-serif" font-size="13px">'
             f"<style>{style()}</style>{''.join(self._parts)}</svg>"

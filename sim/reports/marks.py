@@ -1,0 +1,49 @@
+"""Draws the simulator's own records on a time axis: writes, cuts and the violation."""
+
+from __future__ import annotations
+
+from crdtcache.testing.engine.timeline import MS
+from crdtcache.testing.pictures.chart import Axis, heals, seconds, short
+from crdtcache.testing.pictures.svg import COLOURS, Drawing
+from sim.checks.oracle import Write
+from sim.engine.plan import Plan
+from sim.reports.record import Recording
+
+__all__ = ["cuts_of", "in_words", "mark", "named", "verticals"]
+
+
+def mark(drawing: Drawing, axis: Axis, write: Write, y: float, radius: float, css: str, tip: str = "") -> None:
+    """A write: a dot, or a cross for a delete. The class `lost` makes it hollow."""
+    x, colour = axis.x(write.at), write.node % COLOURS
+    tip = tip or in_words(write)
+    if write.removal:
+        drawing.cross(x, y, radius, f"l{colour} thick {css}", tip)
+    elif css == "lost":
+        drawing.dot(x, y, radius, f"paper l{colour} thick", tip)
+    else:
+        drawing.dot(x, y, radius, f"c{colour} {css}", tip)
+
+
+def named(write: Write) -> str:
+    """The value of a write, or "delete"."""
+    return "delete" if write.removal else short(write.value, 8)
+
+
+def in_words(write: Write) -> str:
+    """A write in words: its value, its node and its time."""
+    return f"{named(write)} of n{write.node} at {seconds(write.at)}"
+
+
+def cuts_of(plan: Plan) -> list[tuple[int, int]]:
+    """The start and end of each cut, in ns."""
+    return [(fault.start_ms * MS, fault.end_ms * MS) for fault in plan.faults if fault.kind == "cut"]
+
+
+def verticals(drawing: Drawing, axis: Axis, recording: Recording, top: float, bottom: float) -> None:
+    """The heals, and the violation."""
+    heals(drawing, axis, cuts_of(recording.result.plan), top, bottom)
+    found = recording.result.violation
+    if found is not None and axis.start <= found.now <= axis.end:
+        x = axis.x(found.now)
+        drawing.line(x, top, x, bottom, "badline", str(found))
+        drawing.text(x, top - 5, found.invariant, "mid bad")
