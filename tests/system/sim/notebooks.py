@@ -22,20 +22,23 @@ METADATA = {
 
 
 COVERS = {
-    "a_slow_function": "Step 1",
+    "a_slow_function": "Step 4",
     "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
-    "a_slow_link": "still served",
+    "a_slow_link": "a log-out takes effect",
     "find_one_difference": "The way to",
     "deleted_stays_deleted": "each node: crdtcache",
     "wrong_clocks": "each node: crdtcache",
     "hundreds_of_nodes": "Time until",
     "small_memories": "The keys of a full cache",
-    "workers_take_over": "set-ups of a host",
+    "workers_take_over": "through a takeover",
     "your_topology": "Keys behind",
     "live_cluster": "real nodes",
 }
 """For each notebook, words in the title of the picture that the guide shows."""
+
+IN_THE_MANUAL = {"workers_take_over": {"host_setups": "set-ups of a host"}}
+"""Further pictures of a notebook: the name of the file, and words in the title."""
 
 
 def pictures(notebook: nbformat.NotebookNode) -> list[str]:
@@ -44,9 +47,13 @@ def pictures(notebook: nbformat.NotebookNode) -> list[str]:
     return [kinds["image/svg+xml"] for kinds in outputs if "image/svg+xml" in kinds]
 
 
-def cover(path: Path, notebook: nbformat.NotebookNode) -> str:
-    """The picture of a notebook that the guide shows."""
-    return next(drawing for drawing in pictures(notebook) if COVERS[path.stem] in drawing)
+def files(path: Path, notebook: nbformat.NotebookNode) -> dict[Path, str]:
+    """The pictures of a notebook that the guide and the manual show, by their files."""
+    wanted = {path.stem: COVERS[path.stem], **IN_THE_MANUAL.get(path.stem, {})}
+    return {
+        path.parent / "pictures" / f"{name}.svg": next(drawing for drawing in pictures(notebook) if words in drawing)
+        for name, words in wanted.items()
+    }
 
 
 def executed(path: Path) -> nbformat.NotebookNode:
@@ -68,4 +75,5 @@ if __name__ == "__main__":
     for path in [TOP / f"notebooks/{name}.ipynb" for name in sys.argv[1:]] or NOTEBOOKS:
         notebook = executed(path)
         nbformat.write(notebook, path)
-        (path.parent / "pictures" / f"{path.stem}.svg").write_text(cover(path, notebook) + "\n")
+        for file, picture in files(path, notebook).items():
+            file.write_text(picture + "\n")

@@ -12,7 +12,7 @@ pytest.importorskip("ipykernel", reason="needs pip install -e '.[notebooks]'")
 
 import nbformat
 
-from tests.system.sim.notebooks import NOTEBOOKS, TOP, cover, executed, pictures
+from tests.system.sim.notebooks import NOTEBOOKS, TOP, executed, files, pictures
 
 AGAIN = "the committed notebook is an old one: python -m tests.system.sim.notebooks"
 
@@ -35,8 +35,8 @@ def test_the_guide_shows_a_picture_of_each_notebook():
     assert sorted(re.findall(r"\((\w+)\.ipynb\)", guide)) == [path.stem for path in NOTEBOOKS]
     for path in NOTEBOOKS:
         assert f'"pictures/{path.stem}.svg"' in guide
-        picture = (TOP / f"notebooks/pictures/{path.stem}.svg").read_text()
-        assert picture.strip() == cover(path, nbformat.read(path, as_version=4)), AGAIN
+        for file, picture in files(path, nbformat.read(path, as_version=4)).items():
+            assert file.read_text().strip() == picture, AGAIN
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
