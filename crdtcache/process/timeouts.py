@@ -80,7 +80,7 @@ class Timeouts:
     """The interval between checks that the files of a running node are still in the folder of sockets."""
 
     resolve_s: float = 5.0
-    """The time limit for one round of name lookups. Late answers are dropped."""
+    """The time limit for one round of name lookups. Late answers serve the next round."""
 
     port_release_s: float = 0.5
     """A node that ends does not answer any more, and frees its port within this time."""
