@@ -91,7 +91,10 @@ class DrainSender:
         wait_ns = next(self._steps, None) if self._steps is not None else None
         self.due_ns = reading.mono_ns + wait_ns if wait_ns is not None else NEVER
         if wait_ns is None:
-            self._steps, self._shares = None, {}
+            self._steps = None
+            self._shares = {}
+            # If all receivers were lost, the drain begins again with the first member that returns.
+            self.has_begun = bool(self._receivers())
 
     def _stays(self, link: Link) -> bool:
         return link.number in self._state.links and not link.peer.leaves
