@@ -151,6 +151,9 @@ class Tuning:
     redial_patience_ms: int = 600_000
     # The longest pause between dials after redial_patience_ms. Raising it heals a long partition later.
     redial_slow_ms: int = 60_000
+    # How long a new replica waits for seeds that do not answer, before it founds a cluster. Raising it stops a deploy
+    # that cannot reach the running nodes, but delays a start beside a host that is off.
+    join_ms: int = 30_000
 
     # Housekeeping
 

@@ -62,6 +62,23 @@ def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
     return []
 
 
+def search_of(replica: Replica, now_ns: int) -> list[Condition]:
+    """The condition of a new replica that stays unready because seeds do not answer. The caller holds the lock."""
+    joining = replica.joining
+    if joining.searched_ms(now_ns) < _ALL_SILENT * replica.tuning.silent_ms:
+        return []
+    awaited = joining.silent_seeds()
+    if joining.lacks_addresses():
+        awaited.insert(0, "the lookup of peers=")
+    if not awaited:
+        return []
+    text = (
+        f"not ready: waiting up to {replica.tuning.join_ms / 1_000:g} s for an answer from {_some(awaited)}. Check the "
+        "firewall and DNS. If no node runs there, restart with CRDTCACHE_JOIN_TIMEOUT=1s to begin without its entries"
+    )
+    return [Condition("joining", "", text)]
+
+
 def unreachable_regions(own: str, peers: list[Peer]) -> list[str]:
     """The other regions that have members, all of which are down."""
     alive = {peer.region for peer in peers if _is_heard(peer)}

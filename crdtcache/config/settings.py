@@ -121,6 +121,8 @@ class Settings:
     negative_ttl: float | None = argument(argument_checks.positive, none=None)
     source_lag: float = argument(argument_checks.not_negative)
     sweep_interval: float | None = argument(argument_checks.positive, none=None)  # `of` copies it into `tuning`
+    join_timeout: float | None = argument(argument_checks.positive, none=None)  # likewise
+    close_timeout: float = argument(argument_checks.positive)
     codec: Any = argument(argument_checks.codec, read=None, none=None, show=None)
     pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(
         argument_checks.pickle_key, none=None, show=_masked
@@ -157,6 +159,8 @@ class Settings:
         tuning = given.tuning
         if given.sweep_interval is not None:
             tuning = replace(tuning, sweep_ms=milliseconds(given.sweep_interval, "sweep_interval"))
+        if given.join_timeout is not None:
+            tuning = replace(tuning, join_ms=milliseconds(given.join_timeout, "join_timeout"))
         # Raises if `source_lag` is longer than a load may take, since deletes are not remembered much longer.
         source_lag_ms(given.source_lag, tuning.load_ms())
         largest = given.max_value_bytes
@@ -176,6 +180,7 @@ class Settings:
             cluster=own_cluster(given.cluster),
             name=given.name or default_name(),
             max_value_bytes=largest,
+            join_timeout=tuning.join_ms / 1_000,
             sweep_interval=tuning.sweep_ms / 1_000,
             tuning=tuning,
         )

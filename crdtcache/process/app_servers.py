@@ -1,9 +1,11 @@
-"""Detects set-ups of gevent, gunicorn and uWSGI in which a node cannot run, so that `start()` can explain that."""
+"""What a node must know of gevent, gunicorn, uvicorn and uWSGI: where it cannot run, and when they stop."""
 
 from __future__ import annotations
 
 import os
+import signal
 import sys
+from typing import Any
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import missing_poller
@@ -17,6 +19,17 @@ _WAY_OUT = (
 def is_green() -> bool:
     """Whether gevent has patched this process, or will patch its workers. Trio cannot run there."""
     return bool(missing_poller()) or "gunicorn.workers.ggevent" in sys.modules
+
+
+def is_server_stopping() -> bool:
+    """Whether gunicorn or uvicorn has told this worker to finish its requests and end. Any thread may ask.
+
+    Neither has a hook for that moment. Both handle SIGTERM in a method of the object that has the flag.
+    """
+    server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    if isinstance(server, getattr(sys.modules.get("gunicorn.workers.base"), "Worker", ())):
+        return not server.alive and server.nr < server.max_requests  # otherwise it is only recycled
+    return isinstance(server, getattr(sys.modules.get("uvicorn.server"), "Server", ())) and server.should_exit
 
 
 def check_host(*, needs_trio: bool = True) -> None:

@@ -29,12 +29,13 @@ from functools import partial
 from typing import Any, Final
 
 from crdtcache.process.platforms import now
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.process.timeouts import CLOSE_S, TIMEOUTS
 
 _LAST_S: Final = 1.0
 # The cleanup calls, each with the pid that registered it. They run in reverse order.
 _calls: Final[dict[Callable[[], object], int]] = {}
-_locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # the locks that the cleanup calls take
+# The locks that the cleanup calls take, each with the `close_timeout` of its node.
+_locks: Final[weakref.WeakKeyDictionary[Any, float]] = weakref.WeakKeyDictionary()
 _hooked: Final[list[object]] = []
 _finalizers: Final[dict[Callable[[], object], Any]] = {}  # the `multiprocessing` finalizer of each call
 # The `_End` that is registered with `atexit`. The reference is weak, because the cleanup runs when that object is
@@ -95,9 +96,9 @@ def at_exit(call: Callable[[], object]) -> None:
         register_after_fork(at_exit, lambda _: _finalize(call))
 
 
-def needed_at_exit(lock: object) -> None:
+def needed_at_exit(lock: object, close_s: float = CLOSE_S) -> None:
     """Declare an RLock that cleanup takes. `os._exit` skips cleanup if its caller holds it, to avoid a deadlock."""
-    _locks.add(lock)
+    _locks[lock] = close_s
     # Wrap `os._exit` already now, not at the node's start, because `os._exit(main())` looks the function up before
     # `main` runs.
     _hook_into_os()
@@ -114,7 +115,8 @@ def _hook_into_os() -> None:
         try:
             operator.index(status)  # an invalid status makes `os._exit` raise, so leave the nodes open
             if _can_make_calls():
-                _make_calls_within(TIMEOUTS.exit_s)
+                longest_s = max([CLOSE_S, *_locks.values()])
+                _make_calls_within(TIMEOUTS.exit_s + longest_s - CLOSE_S)
         finally:
             exit_now(status)
 

@@ -10,6 +10,9 @@ The record has slots, so assigning a field that no longer exists raises.
 from dataclasses import dataclass
 from typing import Final
 
+CLOSE_S: Final = 10.0
+"""The default of `close_timeout`."""
+
 
 @dataclass(slots=True)
 class Timeouts:
@@ -74,7 +77,7 @@ class Timeouts:
     """The pause before a restart after a first failure. Each further one doubles it."""
 
     exit_s: float = 10.0
-    """How long `os._exit` waits for nodes to close, which usually takes some ms."""
+    """How long `os._exit` waits for nodes to close, which usually takes some ms. `close_timeout` can extend it."""
 
     socket_check_s: float = 3.0
     """The interval between checks that the files of a running node are still in the folder of sockets."""

@@ -17,7 +17,7 @@ from math import inf
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.network.shutdown import GOODBYE_S, STOP_S
+from crdtcache.network.shutdown import GOODBYE_S, handover_s
 from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 
 _log = logging.getLogger("crdtcache")
@@ -31,7 +31,8 @@ _unfinished: set[trio.lowlevel.Task] = set()
 class TrioLoop:
     """One run of trio. Each start makes a new object, so that an abandoned thread cannot disturb the next run."""
 
-    def __init__(self) -> None:
+    def __init__(self, close_s: float) -> None:
+        self._handover_s = handover_s(close_s)  # for a stop that names no time
         self.thread: threading.Thread | None = None
         self.ident = 0  # the identifier of `thread`, while it runs
         self.token: trio.lowlevel.TrioToken | None = None
@@ -43,7 +44,7 @@ class TrioLoop:
         # The time on trio's clock by which a requested stop must be over, and whether a driver is up and running.
         self._stop_by_s, self._is_serving = inf, False
         self._stopped, self._ended, self._pid = trio.Event(), threading.Event(), os.getpid()
-        self._at_exit = partial(despite_signals, partial(self.end_thread, 10.0), self._ended, GOODBYE_S)
+        self._at_exit = partial(despite_signals, partial(self.end_thread, close_s), self._ended, GOODBYE_S)
 
     # ---- in trio --------------------------------------------------------------------------------------------------
 
@@ -67,7 +68,7 @@ class TrioLoop:
 
     def left_s(self) -> float:
         """The seconds that the driver has left to hand its entries over to another node before it must end."""
-        return max(0.0, self._stop_by_s - trio.current_time()) if self.is_stopping else STOP_S
+        return max(0.0, self._stop_by_s - trio.current_time()) if self.is_stopping else self._handover_s
 
     def limit(self, *, is_serving: bool) -> None:
         """If a stop was requested, arrange that the driver's tasks are cancelled at the stop's deadline.
@@ -80,13 +81,13 @@ class TrioLoop:
             self._scope.deadline = inf if is_serving else self._stop_by_s
 
     def _request_stop(self, seconds: float) -> None:
-        end_s = trio.current_time() + (STOP_S if seconds == inf else seconds)
+        end_s = trio.current_time() + (self._handover_s if seconds == inf else seconds)
         self._stop_by_s = min(self._stop_by_s, end_s)
         self.limit(is_serving=self._is_serving)
         self.wakeup.set()
 
     async def stop(self, seconds: float = inf) -> None:
-        """Ask the node to stop within `seconds`, by default within `STOP_S`, and wait until it has stopped."""
+        """Ask the node to stop within `seconds`, by default `close_timeout`, and wait until it has stopped."""
         self._request_stop(seconds)
         if self.token is not None:
             await self._stopped.wait()
@@ -138,8 +139,7 @@ class TrioLoop:
         thread = self.thread
         if thread is None or thread is threading.current_thread() or self._pid != os.getpid():
             return
-        # Reserve up to 1.2 s of the timeout for the thread to exit after the handover.
-        self._ask_to_end(timeout - min(0.6 * timeout, 1.2))
+        self._ask_to_end(handover_s(timeout))
         await_end(thread, self._ended, timeout)
         if thread.is_alive():
             _log.warning("the network thread did not end within %g s and is left behind", timeout)

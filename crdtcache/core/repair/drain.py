@@ -31,9 +31,17 @@ class Drains:
         self.receiver.leave()
         if self.sender.has_begun or not self.sender.is_needed():
             return not self.sender.is_running
-        if may_begin and not self.receiver.is_running:
+        if may_begin and not (self.receiver.is_running or self.sender.is_running):
             self.sender.begin()
         return False
+
+    def begin_early(self) -> bool:
+        """Begin a drain that does not replace the one of `leave`. False while another one is under way."""
+        if self.sender.is_running or self.receiver.is_running:
+            return False
+        if self.sender.is_needed():
+            self.sender.begin(is_last=False)
+        return True
 
     def take(self, link: Link, message: Drain | DrainReply, reading: Reading) -> None:
         """Process a message of a drain."""

@@ -81,9 +81,12 @@ class DrainSender:
         is_tight = any(8 * budget.live > 7 * peer.maxsize or 8 * budget.bytes > 7 * peer.max_bytes for peer in peers)
         return bool(budget.sizes[GHOST]) or budget.is_filled(7) or is_tight
 
-    def begin(self) -> None:
-        """Start the drain."""
-        self._steps, self.has_begun, self.due_ns = self._drain(), True, 0
+    def begin(self, *, is_last: bool = True) -> None:
+        """Start a drain. `has_begun` tells only of the last one, after which the replica leaves."""
+        self._floors = {}
+        self._steps = self._drain()
+        self.has_begun = is_last
+        self.due_ns = 0
 
     def advance(self, reading: Reading) -> None:
         """Do the next step."""
@@ -93,8 +96,10 @@ class DrainSender:
         if wait_ns is None:
             self._steps = None
             self._shares = {}
+            if not self.has_begun:
+                self._failed = {}  # the last drain asks them again
             # If all receivers were lost, the drain begins again with the first member that returns.
-            self.has_begun = bool(self._receivers())
+            self.has_begun = self.has_begun and bool(self._receivers())
 
     def _stays(self, link: Link) -> bool:
         return link.number in self._state.links and not link.peer.leaves
