@@ -55,6 +55,35 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         asyncio.run(main())
     """,
+    ("docs/sessions.md", "FastAPI("): """
+        import asyncio, json
+
+        async def check_password(name, password):
+            return 42 if (name, password) == ("ada", "right") else None
+
+        async def ask(method, path, cookie=b"", **body):
+            said = {}
+            scope = {"type": "http", "method": method, "path": path, "query_string": b""}
+            scope["headers"] = [(b"cookie", cookie), (b"content-type", b"application/json")]
+            async def receive():
+                return {"type": "http.request", "body": json.dumps(body).encode()}
+            async def send(message):
+                said.update(message)
+            await app(scope, receive, send)
+            return said
+
+        async def main():
+            async with app.router.lifespan_context(app):
+                assert (await ask("GET", "/me"))["status"] == 401
+                assert (await ask("POST", "/login", name="ada", password="wrong"))["status"] == 401
+                welcome = await ask("POST", "/login", name="ada", password="right")
+                cookie = dict(welcome["headers"])[b"set-cookie"].partition(b";")[0]
+                assert (await ask("GET", "/me", cookie))["body"] == b"42"
+                await ask("POST", "/logout", cookie)
+                assert (await ask("GET", "/me", cookie))["status"] == 401
+
+        asyncio.run(main())
+    """,
     ("docs/django.md", '{"default": {"BACKEND"'): """
         from django.conf import settings
         settings.configure(CACHES=CACHES)

@@ -1,0 +1,139 @@
+"""`Sessions` on replicas. Followers and outages are in tests/system/followers/test_sessions.py."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+import pytest
+
+from crdtcache import ArgumentTypeError, ConfigError, Node, WouldBlock
+from crdtcache.contrib.sessions import SessionEnded, Sessions
+from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
+
+
+def log_in_by_recipe(node, token, user, *more_tags):
+    """The log-in that the manual of 0.6.0 gave to copy."""
+    space = node.namespace("session", ttl="30m", sliding=True)
+    assert space.set(token, {"user": user}, tags=[f"session:{token}", *more_tags])
+    return token
+
+
+def test_a_session_lasts_while_it_is_used():
+    clock = FakeClock()
+    sessions = Sessions(Node(clock=clock))
+    token = sessions.log_in(42, {"language": "fr"})
+    for _ in range(20):  # far longer than its tags would last by themselves
+        clock.tick("29m")
+        assert sessions.get(token) == {"user": 42, "language": "fr"}
+    clock.tick("31m")
+    assert sessions.get(token) is None
+    with pytest.raises(SessionEnded):
+        sessions.save(token, {})
+
+
+async def test_the_async_versions():
+    sessions = Sessions(Node())
+    phone, laptop = [await sessions.alog_in("ada") for _ in range(2)]
+    await sessions.asave(phone, {"theme": "dark"})
+    assert await sessions.aget(phone) == {"user": "ada", "theme": "dark"}
+    await sessions.alog_out(phone)
+    assert [await sessions.aget(phone), await sessions.aget(laptop)] == [None, {"user": "ada"}]
+    await sessions.alog_out_everywhere("ada")
+    assert await sessions.aget(laptop) is None
+    with pytest.raises(WouldBlock, match="aget"):
+        sessions.get(laptop)
+
+
+def test_the_next_request_sees_each_change_on_another_node():
+    with MemoryCluster(2) as cluster:
+        one, other = map(Sessions, cluster)
+        cluster.latency("5ms")
+        token = one.log_in(42)
+        other.save(token, {"theme": "dark"})
+        assert one.get(token) == {"user": 42, "theme": "dark"}
+        one.log_out(token)
+        assert other.get(token) is None
+
+
+@pytest.mark.parametrize("by_recipe", [False, True])
+@pytest.mark.parametrize("everywhere", [False, True])
+def test_a_later_save_beyond_a_partition_does_not_undo_a_log_out(everywhere, by_recipe):
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        eu, us = map(Sessions, cluster)
+        token = log_in_by_recipe(cluster[0], "k3Vq8", 42) if by_recipe else eu.log_in(42)
+        assert cluster.converged()
+        cluster.cut("eu")
+        if everywhere:
+            eu.log_out_everywhere(42)
+        else:
+            eu.log_out(token)
+        cluster.advance("3s")
+        us.save(token, {"theme": "dark"})
+        cluster.heal()
+        assert cluster.converged(30)
+        assert [us.get(token), eu.get(token)] == [None, None]
+
+
+@pytest.mark.parametrize("user", [42, "ada@example.org", UUID(int=7), "long" * 1_000], ids=type)
+def test_a_log_out_everywhere_ends_only_the_present_sessions_of_that_user(user):
+    node = Node()
+    sessions = Sessions(node)
+    admins = Sessions(node, name="admin-session")
+    ended = [sessions.log_in(user), sessions.log_in(user), log_in_by_recipe(node, "old", user)]
+    kept = [sessions.log_in(7), log_in_by_recipe(node, "other", 7)]
+    admin = admins.log_in(user)
+    sessions.save(ended[0], {})
+    with node.deferred():  # a change of the password, in a transaction
+        sessions.log_out_everywhere(str(user))
+        kept += [sessions.log_in(user), log_in_by_recipe(node, "new", user)]
+    node.invalidate_tags(f"user:{user}")  # the application's own tag
+    assert [sessions.get(token) for token in ended] == [None, None, None]
+    assert [sessions.get(token)["user"] for token in kept] == [7, 7, user, user]
+    assert admins.get(admin) == {"user": user}
+
+
+def test_processes_with_the_recipe_share_the_sessions():
+    node = Node()
+    sessions = Sessions(node)
+    old = log_in_by_recipe(node, "k3Vq8", 42, "user:42")
+    new = sessions.log_in(7)
+    sessions.save(old, {"theme": "dark"})
+    assert node.namespace("session").get_many([old, new]) == {old: {"user": 42, "theme": "dark"}, new: {"user": 7}}
+    node.invalidate_tags("user:42", f"session:{new}")
+    assert [sessions.get(old), sessions.get(new)] == [None, None]
+
+
+def test_an_evicted_session_is_found_and_saved():
+    with MemoryCluster(2) as cluster:
+        sessions = Sessions(cluster[0])
+        token = sessions.log_in(42)
+        cluster[0].clear(local=True)
+        sessions.save(token, {"theme": "dark"})
+        cluster[0].clear(local=True)
+        assert sessions.get(token) == {"user": 42, "theme": "dark"}
+
+
+@pytest.mark.parametrize("cookie", [None, "", "unknown", "x" * 5_000, "\0\udc80"], ids=range(5))
+def test_any_cookie_that_is_no_token_has_no_session(cookie):
+    sessions = Sessions(Node())
+    token = sessions.log_in(42)
+    assert sessions.get(cookie) is None
+    with pytest.raises(SessionEnded):
+        sessions.save(cookie, {"user": 42})
+    sessions.log_out(cookie)
+    assert sessions.get(token) == {"user": 42}
+
+
+def test_mistakes_are_refused():
+    sessions = Sessions(Node())
+    token = sessions.log_in(42)
+    with pytest.raises(ConfigError, match="another user"):
+        sessions.save(token, {"user": 7})
+    with pytest.raises(ArgumentTypeError, match="id of the user"):
+        sessions.log_out_everywhere(object())
+    with pytest.raises(ArgumentTypeError, match="is text"):
+        sessions.log_out(token.encode())
+    with pytest.raises(ConfigError, match="ttl="):
+        Sessions(Node(), ttl=None)
+    assert sessions.get(token) == {"user": 42}
