@@ -59,6 +59,12 @@ def group_line(name: str, size: int) -> str:
     return f"still stored: {_count(size, 'key')} of the group {name!r}, which `{command}` deletes"
 
 
+def beginning_line(text: str, size: int) -> str:
+    """As `group_line`, for the keys that begin with `text`."""
+    command = f"crdtcache clear --starts-with {shlex.quote(text)}"
+    return f"still stored: {_count(size, 'key')} beginning with {text!r}, which `{command}` deletes"
+
+
 def node_line(node: dict[str, Any]) -> str:
     """A line of `crdtcache nodes`."""
     known = node.get("error") or f"{node['cluster']}/{node['region']:<16} {_count(node['keys'], 'key')}"

@@ -179,8 +179,8 @@ def test_all_commands_name_the_key_of_a_framework_until_it_is_deleted(run, store
             assert hint.startswith(f"did you mean {stored!r}?"), words
             assert "deleted everywhere" not in said
         assert node[stored] == -1
-        assert run("del", stored) == (0, "deleted", "")
-        assert run("del", "price")[2] == ""
+        assert run("del", stored) == (0, "deleted", f"confirmed by 1 of 1 nodes ({node.name})")
+        assert "did you mean" not in run("del", "price")[2]
 
 
 def test_del_tells_a_script_which_keys_it_has_left(run):

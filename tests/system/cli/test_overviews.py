@@ -62,7 +62,11 @@ def test_clear_names_the_flag_that_removes_the_sessions_also_evicted_ones(run, t
         assert (status, said.startswith("nothing matched")) == (1, True)
         assert f"4 keys of the group {group!r}, which `crdtcache clear --group " in hint
         assert [node.fetch(key) for key in keys] == [1] * 4
-        assert run("clear", "--group", group) == (0, f"deleted on every node: 4 keys of the group {group!r}", "")
+        assert run("clear", "--group", group) == (
+            0,
+            f"deleted on every node: 4 keys of the group {group!r}",
+            f"confirmed by 1 of 1 nodes ({node.name})",
+        )
         assert [node.fetch(key) for key in keys] == [None] * 4
         assert node.fetch(f"{prefix}price:7") == 1
 
@@ -71,7 +75,7 @@ def test_clear_names_the_other_cluster_that_has_the_sessions(run):  # noqa: F811
     with Node(listen=None, cluster="shop"), Node(listen=None, cluster="sessions") as sessions:
         sessions.set_many(dict.fromkeys(SESSIONS, 1))
         status, _, hint = run("clear", "--group", "django.contrib.sessions", "--cluster", "shop")
-        assert (status, hint) == (1, "cluster 'sessions' has such keys: add --cluster sessions")
+        assert (status, hint.splitlines()[-1]) == (1, "cluster 'sessions' has such keys: add --cluster sessions")
         assert len(sessions) == len(SESSIONS)
 
 
@@ -81,7 +85,10 @@ def test_a_group_is_one_row_of_top(run):  # noqa: F811
         node.incr("audit_7")
         status, said, hint = run("clear", "audit")
         assert (status, said) == (0, "deleted on every node: all keys of 'audit', of which 2 were here")
-        assert hint == "still stored: 3 keys of the group 'audit', which `crdtcache clear --group audit` deletes"
+        assert (
+            hint.splitlines()[-1]
+            == "still stored: 3 keys of the group 'audit', which `crdtcache clear --group audit` deletes"
+        )
         node["audit:trail:4"] = 1
         assert json.loads(run("clear", "--group", "audit", "--json")[1]) == {"cleared": 3}
         assert sorted(node) == ["audit:trail:4", "audit_log_5", "auditor:6"]

@@ -62,7 +62,10 @@ def test_a_flag_that_is_stored_as_text_is_said_to_be_true(run):
     with served("side"):
         status, _, hint = run("set", "flag", "false")
         assert status == 0
-        assert hint == "stored the text 'false', which Python counts as true; for the value false, add --json-value"
+        assert (
+            hint
+            == "stored the text 'false', which Python counts as true; for the value false, add --json-value\nconfirmed by 1 of 1 nodes (side)"
+        )
         assert run("set", "flag", "false", "--json-value")[2] == ""
         assert run("set", "name", "Ada")[2] == ""
 
@@ -83,7 +86,7 @@ def test_a_node_is_asked_by_command(run):
         assert run("inspect", '["user", 42]', "--json-key")[1].startswith("('user', 42) is here")
         assert run("get", '["user", 42]')[0] == run("get", "42", "--json-key")[0] == 1
         assert run("del", "[", "--json-key")[0] == run("del", "1.5", "--json-key")[0] == 2
-        assert run("del", "k") == (0, "deleted", "")
+        assert run("del", "k") == (0, "deleted", "confirmed by 1 of 1 nodes (side)")
         assert run("del", "k")[1].startswith("not visible here")
         assert run("inspect", "k")[1].startswith("'k' is not here: deleted ")
         everything = json.loads(run("status", "--json")[1])

@@ -1,0 +1,57 @@
+"""What the commands that ask a running node share: their requests, their keys, and the printing of answers."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from crdtcache.cli.output import similar_line, write_lines
+from crdtcache.errors import ConfigError
+
+Ask: TypeAlias = Callable[..., dict[str, Any]]
+
+
+def asker(path: Path) -> Ask:
+    """A function that sends its keyword arguments to the node at `path`. A refusal raises `ConfigError`."""
+    from crdtcache.network.control_client import ask
+
+    def asked(timeout_s: float = 5.0, **request: Any) -> dict[str, Any]:
+        try:
+            return ask(path, request, timeout_s)
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
+
+    return asked
+
+
+def print_answer(options: argparse.Namespace, answer: object, *lines: str) -> None:
+    """Print `answer` as JSON if `--json` is given, else `lines`."""
+    write_lines(sys.stdout, [json.dumps(answer)] if options.json else lines)
+
+
+def name_similar(ask: Ask, name: Any, *, is_prefix: bool = False, shown: Callable[[Any], Any] = list) -> list[Any]:
+    """Name on stderr the stored keys that the user may have meant by `name`, and return them."""
+    try:
+        answer = ask(do="similar", name=name, is_prefix=is_prefix)
+    except (ConfigError, OSError):  # releases up to 0.4 do not know this request, and the command works without it
+        return []
+    if answer["keys"]:
+        write_lines(sys.stderr, [similar_line(name, shown(answer["keys"]), django=answer["django"])])
+    return list(answer["keys"])
+
+
+def key_of(options: argparse.Namespace) -> Any:
+    """The key that the command line names."""
+    return parsed_json(options.key) if options.json_key else options.key
+
+
+def parsed_json(text: str) -> Any:
+    """The value of an argument in JSON. Raises `ConfigError`."""
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(f"{text!r} is not JSON: {error}") from None

@@ -1,0 +1,148 @@
+"""`crdtcache set`, `del` and `clear`. Each succeeds only when all nodes have confirmed its change."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import sys
+from contextlib import suppress
+from typing import Any
+
+from crdtcache.cli.asking import Ask, asker, key_of, name_similar, parsed_json, print_answer
+from crdtcache.cli.output import beginning_line, group_line, text_of, write_lines
+from crdtcache.errors import ConfigError
+from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
+from crdtcache.process.tokens import CUT, without_tokens
+
+_SCAN_S = 600.0  # the longest wait for a node that goes through all its keys, or saves them
+
+
+def confirm(ask: Ask) -> Confirmation:
+    """Wait until all nodes have the changes of the asked one, and say on stderr which of them do.
+
+    That leaves stdout to the answer, which scripts parse.
+    """
+    try:
+        confirmation = Confirmation(**ask(do="confirm", timeout_s=_SCAN_S))
+        line = f"confirmed by {confirmation.summary}"
+    except ConfigError:  # releases up to 0.6 do not know this request
+        status = ask(do="status")
+        confirmation = confirmation_of(
+            status, [peer["name"] for peer in status["peers"] if peer["standing"] == "suspect"]
+        )
+        line = f"sent to {confirmation.summary}, but a node of an earlier release cannot confirm that"
+    write_lines(sys.stderr, [line, *confirmation.problems])
+    return confirmation
+
+
+def run_set(options: argparse.Namespace, ask: Ask) -> int:
+    """Store a value."""
+    value = parsed_json(options.value) if options.json_value else options.value
+    ttl = {"ttl": None if options.ttl.lower() == "none" else options.ttl} if options.ttl is not None else {}
+    answer = ask(do="set", key=key_of(options), value=value, **ttl)
+    print_answer(options, answer, answer["version"])
+    name_similar(ask, key_of(options))
+    if value in ("true", "false", "null"):
+        # Warn that the word was stored as text. Python counts the text "false" as true, so such a flag would be on.
+        hint = f"stored the text {value!r}, which Python counts as true; for the value {value}, add --json-value\n"
+        sys.stderr.write(hint)
+    return 1 if confirm(ask).problems else 0
+
+
+def run_del(options: argparse.Namespace, ask: Ask) -> int:
+    """Delete a key. It fails if there was none, while Django has stored that name behind its prefix."""
+    from crdtcache.monitoring.similar_keys import is_djangos
+
+    answer = ask(do="del", key=key_of(options))
+    similar = name_similar(ask, key_of(options))
+    confirmation = confirm(ask)
+    if similar:
+        answer["similar"] = similar
+        absent = "" if answer["was_visible"] else ", which was not visible here"
+        line = f"still stored: {', '.join(map(text_of, similar))}; deleted only {options.key!r}{absent}"
+    elif confirmation.problems:
+        line = f"deleted {_where(confirmation)}"
+    else:
+        line = "deleted" if answer["was_visible"] else "not visible here; deleted everywhere all the same"
+    print_answer(options, answer, line)
+    has_missed = not answer["was_visible"] and any(is_djangos(key, options.key) for key in similar)
+    return 1 if confirmation.problems or has_missed else 0
+
+
+def run_clear(options: argparse.Namespace, ask: Ask) -> int:
+    """Clear a namespace, a group, or a beginning. It fails if nothing matched although keys have that name."""
+    name = _name_to_clear(options)
+    is_namespace = not (options.group or options.starts_with)
+    if is_namespace:
+        found = _groups_like(ask, name)
+        answer = ask(do="clear", namespace=name, timeout_s=_SCAN_S)
+        matched = max(answer["cleared"], found["in_namespace"])
+        deleted = f"all keys of {name!r}, of which {matched} were here"
+        wanted = f"begins with {name + ':'!r}"
+        name_similar(ask, f"{name}:", is_prefix=True, shown=without_tokens)
+    else:
+        answer = ask(do="clear_group" if options.group else "clear_start", name=name, timeout_s=_SCAN_S)
+        found = _groups_like(ask, name)
+        matched = answer["cleared"]
+        deleted = f"{matched:,} keys {'of the group' if options.group else 'that begin with'} {name!r}"
+        wanted = f"{'is in the group' if options.group else 'begins with'} {name!r}"
+    confirmation = confirm(ask)
+    groups = found["groups"]
+    meant = {group: size for group, size in groups.items() if f":{group}".endswith(f":{name}")}
+    named = meant if matched else groups
+    beginnings = {} if meant else found.get("beginnings", {})
+    cluster = ask(do="node")["cluster"]
+    done = f"deleted {_where(confirmation)}: {deleted}"
+    nothing = f"nothing matched: no key of cluster {cluster!r} on this host {wanted}"
+    print_answer(options, {**answer, **({"groups": named} if named else {})}, done if matched else nothing)
+    write_lines(sys.stderr, [group_line(group, size) for group, size in named.items()])
+    write_lines(sys.stderr, [beginning_line(without_tokens(text), size) for text, size in beginnings.items()])
+    if matched:
+        return 1 if confirmation.problems else 0
+    others = _other_clusters_with(name, cluster)
+    write_lines(sys.stderr, [f"cluster {each!r} has such keys: add --cluster {shlex.quote(each)}" for each in others])
+    has_missed = meant or beginnings or (options.group and (groups or others))
+    return 1 if confirmation.problems or has_missed else 0
+
+
+def _where(confirmation: Confirmation) -> str:
+    return f"so far on {confirmation.summary}" if confirmation.problems else "on every node"
+
+
+def _name_to_clear(options: argparse.Namespace) -> str:
+    name: str = options.prefix
+    if options.starts_with:
+        if not name or CUT in name:
+            raise ConfigError(f"{name!r} is no beginning of keys: `crdtcache keys` shows them in full")
+    elif options.group:
+        if not name or name.startswith("("):
+            raise ConfigError(f"{name!r} is no group that can be cleared: name a function or prefix of `crdtcache top`")
+    else:
+        name = name.removesuffix(":*").removesuffix(":")
+        if not name or "*" in name:
+            raise ConfigError(
+                f"{options.prefix!r} is no namespace: `crdtcache clear page` deletes page:1, page:2 and so on. "
+                "For a function or prefix that `crdtcache top` shows, add --group"
+            )
+    return name
+
+
+def _other_clusters_with(name: str, own: str) -> list[str]:
+    """The clusters of this host, other than `own`, that have a namespace or a group like `name`."""
+    from crdtcache.network.control_client import NotRunning, choose, nodes
+
+    having = []
+    with suppress(OSError, ConfigError):  # with --control, the folder of the sockets may be unusable
+        for cluster in sorted({node.get("cluster", own) for _, node in nodes()} - {own}):
+            with suppress(NotRunning, ConfigError):
+                found = _groups_like(asker(choose(None, cluster)), name)
+                if found["in_namespace"] or found["groups"] or found.get("beginnings"):
+                    having.append(cluster)
+    return having
+
+
+def _groups_like(ask: Ask, name: str) -> dict[str, Any]:
+    try:
+        return ask(do="groups", name=name, timeout_s=_SCAN_S)
+    except ConfigError:  # releases up to 0.5 do not know this request
+        return {"in_namespace": 0, "groups": {}}
