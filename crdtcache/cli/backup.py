@@ -8,47 +8,88 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from typing import Final
 
+from crdtcache.cli.backup_source import FolderSource, replicas_for
 from crdtcache.cli.output import write_lines
 from crdtcache.config.env_and_url import from_env
 from crdtcache.errors import ConfigError
-from crdtcache.network.control_client import NotRunning, ask, nodes
-from crdtcache.storage.backup import Copied, back_up, restore
-from crdtcache.storage.backup_files import Progress
+from crdtcache.process.platforms import POSIX, is_root
+from crdtcache.storage.backup import Copies, back_up, clusters_in, restore
+from crdtcache.storage.backup_cluster import Copied
+from crdtcache.storage.backup_contents import Place
+from crdtcache.storage.backup_files import BadCopy, Progress
+from crdtcache.storage.backup_owner import named_owner, owner_name
+from crdtcache.storage.change_log_file import ENTRIES
 from crdtcache.usage.host_table import size_text
 
 _REDRAW_S: Final = 0.1
 
 
 def run_backup(options: argparse.Namespace) -> int:
-    """Copy the folder of the nodes into a backup. It fails if a running node cannot save there."""
+    """Copy the folder of the nodes into a backup. It fails if that lacks something that the cluster serves."""
     folder, backup = _folders(options)
+    clusters = clusters_in(folder)
+    copied_folders = [(folder / cluster).resolve() for cluster in clusters]
+    replicas = replicas_for(copied_folders)
+    sources = {cluster: FolderSource(folder / cluster, replicas) for cluster in clusters}
+    problems = [
+        f"{each.status['name']} has saved nothing in {each.folder}: `crdtcache status` says why"
+        for each in replicas
+        if each.folder and each.folder not in copied_folders and each.folder.is_relative_to(folder.resolve())
+    ]
+
+    def accept(copies: Copies) -> None:
+        for cluster, source in sources.items():
+            problems.extend(f"{cluster / ENTRIES}: {problem}" for problem in source.problems)
+            if copies[cluster].places[Place.UNKNOWN]:
+                problems.append(f"{_line(cluster, copies[cluster])}: {source.cure}")
+        _refuse(problems, options)
+
     with _progress_bar() as progress:
-        copied = back_up(folder, backup, progress)
-    write_lines(sys.stdout, [*map(_line, copied), f"backed up to {backup}, and verified"])
-    worst = 0
-    for cluster, states in _disk_states(folder).items():
-        if "failing" in states:
-            text = f"the copy of cluster {cluster!r} is out of date: its node cannot save; `crdtcache status` says why"
-            write_lines(sys.stderr, [text])
-            worst = 1
-        elif not states:
-            write_lines(sys.stderr, [f"not in this backup: cluster {cluster!r}, which does not save below {folder}"])
-    return worst
+        copies = back_up(folder, backup, sources, accept, progress)
+    write_lines(sys.stdout, [f"{_line(cluster, copies[cluster])}; {sources[cluster].checked}" for cluster in clusters])
+    write_lines(sys.stdout, [f"backed up to {backup}, {'in part' if problems else 'and verified'}"])
+    write_lines(sys.stderr, problems)
+    saved = {each.status["cluster"] for each in replicas if each.folder in copied_folders}
+    for name in sorted({each.status["cluster"] for each in replicas} - saved):
+        write_lines(sys.stderr, [f"not in this backup: cluster {name!r}, which does not save below {folder}"])
+    return 0
 
 
 def run_restore(options: argparse.Namespace) -> int:
     """Copy a backup into the empty folder of the nodes."""
     folder, backup = _folders(options)
+    if options.owner is not None and not is_root():
+        raise ConfigError("only root can give files to another user: leave out --owner, or use sudo")
+    owner = named_owner(options.owner) if options.owner is not None else None
+    problems: list[str] = []
+
+    def accept(copies: Copies) -> None:
+        for cluster, copied in copies.items():
+            if copied.damaged and copied.places[Place.UNKNOWN]:
+                problems.append(f"{_line(cluster, copied)}: {copied.damaged:,} evicted values are damaged or missing")
+        _refuse(problems, options)
+
     with _progress_bar() as progress:
-        copied = restore(backup, folder, progress)
-    undone = "deletes and log-outs after the backup are undone, unless a node that knows them still runs"
-    write_lines(sys.stdout, [*map(_line, copied), f"restored to {folder}, and verified", undone])
+        copies = restore(backup, folder, owner, accept, progress)
+    lines = [_line(cluster, copied) for cluster, copied in copies.items()]
+    lines.append(f"restored to {folder}, {'in part' if problems else 'and verified'}")
+    if POSIX:
+        user = owner_name(folder / min(copies) / ENTRIES)
+        lines.append(f"only the user {user} can read it; for a service of another user, root restores with --owner")
+    lines.append("deletes and log-outs after the backup are undone, unless a node that knows them still runs")
+    write_lines(sys.stdout, lines)
+    write_lines(sys.stderr, problems)
     return 0
+
+
+def _refuse(problems: list[str], options: argparse.Namespace) -> None:
+    if problems and not options.partial:
+        raise BadCopy(f"{'. '.join(problems)}. No copy was kept; to accept an incomplete one, add --partial")
 
 
 def _folders(options: argparse.Namespace) -> tuple[Path, Path]:
@@ -61,22 +102,12 @@ def _folders(options: argparse.Namespace) -> tuple[Path, Path]:
     return Path(os.path.expanduser(folder)), Path(os.path.expanduser(options.backup))  # noqa: PTH111 - as for path=
 
 
-def _line(copied: Copied) -> str:
-    evicted = f", with {copied.evicted:,} evicted values" if copied.evicted else ""
-    return f"{copied.file}: {size_text(copied.size)}{evicted}"
-
-
-def _disk_states(folder: Path) -> dict[str, set[str]]:
-    """For each cluster with a replica on this host, the `disk` states of its nodes that use `folder` or a subfolder."""
-    found: dict[str, set[str]] = {}
-    with suppress(OSError):  # without the sockets' folder, no node can be asked
-        for socket, _ in nodes():
-            with suppress(NotRunning):
-                if not (status := ask(socket, {"do": "status"}))["partial"]:
-                    states, path = found.setdefault(status["cluster"], set()), status["settings"]["path"]
-                    if path and Path(path).resolve().is_relative_to(folder.resolve()):
-                        states.add(status["disk"])
-    return found
+def _line(cluster: Path, copied: Copied) -> str:
+    places = copied.places
+    held = (Place.ENTRIES, Place.EVICTED)
+    parts = [size_text(copied.size), f"{sum(places[place] for place in held):,} values of {places.total():,} keys"]
+    parts += [f"{places[place]:,} {place}" for place in Place if places[place] and place not in held]
+    return f"{cluster / ENTRIES}: {', '.join(parts)}"
 
 
 @contextmanager

@@ -17,12 +17,12 @@ from crdtcache.process.platforms import unix_user
 from crdtcache.process.timeouts import TIMEOUTS
 
 
-def directory() -> Path:
-    """The directory with the control sockets of this user: `crdtcache-UID` in TMPDIR, by default /tmp.
+def directory(user: int | None = None) -> Path:
+    """The directory with the control sockets of `user`, by default this one: `crdtcache-UID` in TMPDIR or /tmp.
 
     Raises `Unsupported`, an OSError, on a system without Unix sockets.
     """
-    return Path(tempfile.gettempdir()) / f"crdtcache-{unix_user()}"
+    return Path(tempfile.gettempdir()) / f"crdtcache-{unix_user() if user is None else user}"
 
 
 def own_directory() -> Path:
@@ -87,12 +87,12 @@ def other_users() -> list[str]:
     return found
 
 
-def check_own(place: Path) -> None:
-    """Raise PermissionError if another user could put a socket into `place`, and so pose as one of our nodes."""
+def check_own(place: Path, user: int | None = None) -> None:
+    """Raise PermissionError if others than `user`, by default this one, could put a false socket into `place`."""
     found = place.lstat()
     if stat.S_ISLNK(found.st_mode):
         what = "is a symbolic link"
-    elif found.st_uid != unix_user():
+    elif found.st_uid != (unix_user() if user is None else user):
         what = f"belongs to another user ({found.st_uid})"
     elif found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         what = f"can be written by others (mode {stat.S_IMODE(found.st_mode):o})"

@@ -5,7 +5,8 @@
   `sqlite_file`.
 - With `overflow=`, `store_threads` sends them to Redis instead (`store_records`, `store_client`, `store_shards`), and
   `earlier_values` reads those that the folder still has.
-- `backup` (with `backup_files`) copies and restores a folder.
+- `backup` copies and restores a folder. `backup_cluster` does so for one cluster: it copies with `backup_files`, and
+  reads back with `backup_contents`. `backup_owner` chooses the owner of restored files.
 
 The intervals of saves and retries are in `process.timeouts`.
 """

@@ -10,37 +10,38 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
-from crdtcache.storage.backup_files import BadCopy, Progress, copy_entries, copy_evicted
+from crdtcache.storage.backup_cluster import Copied, Source, copy_cluster
+from crdtcache.storage.backup_files import BadCopy, Progress
+from crdtcache.storage.backup_owner import Owner, heir, owner_of, record_owner
 from crdtcache.storage.change_log_file import ENTRIES
 
 _LIST: Final = "SHA256SUMS"
 _UNFINISHED: Final = ".unfinished"
 _IGNORED: Final = (_UNFINISHED, "lost+found")  # a folder with only these counts as empty
 
-
-class Copied(NamedTuple):
-    """The copy of one cluster: its `cache.db` below the folder, the bytes of all its files, and its evicted values."""
-
-    file: Path
-    size: int
-    evicted: int
+Copies: TypeAlias = dict[Path, Copied]
+"""The copy of each cluster, by its folder relative to the top one."""
 
 
-def back_up(folder: Path, backup: Path, progress: Progress) -> list[Copied]:
-    """Copy all clusters below `folder`, whose nodes may be running, into the empty or missing folder `backup`.
+def back_up(
+    folder: Path, backup: Path, sources: Mapping[Path, Source], accept: Callable[[Copies], None], progress: Progress
+) -> Copies:
+    """Copy the clusters of `sources`, which are below `folder`, into the empty or missing folder `backup`.
 
-    Raises `ConfigError` for the wrong folders, and OSError if there is no verified copy.
+    `accept` raises if the copies lack too much. Raises `ConfigError` for the wrong folders, and OSError if there is no
+    verified copy.
     """
-    clusters = _clusters(folder)
-    with _filling(backup, folder, "name a new folder") as target:
-        copied = [_copy(folder, target, cluster, progress) for cluster in clusters]
+    with _filling(backup, folder, None, "name a new folder") as target:
+        copied = {each: copy_cluster(folder / each, target / each, sources[each], progress) for each in sources}
+        accept(copied)
+        record_owner(folder / min(sources) / ENTRIES, target)
         names = sorted(file.relative_to(target).as_posix() for file in target.rglob("*") if file.is_file())
         lines = [f"{digest}  {name}\n" for name, digest in _digests(target, names, progress)]
         (target / _LIST).touch(0o600)
@@ -48,7 +49,9 @@ def back_up(folder: Path, backup: Path, progress: Progress) -> list[Copied]:
     return copied
 
 
-def restore(backup: Path, folder: Path, progress: Progress) -> list[Copied]:
+def restore(
+    backup: Path, folder: Path, owner: Owner | None, accept: Callable[[Copies], None], progress: Progress
+) -> Copies:
     """Copy all clusters of `backup` into the empty or missing `folder`. It raises the same as `back_up`.
 
     A plain copy of a node's folder has no list of files, and is checked only by the checksums inside them.
@@ -59,12 +62,16 @@ def restore(backup: Path, folder: Path, progress: Progress) -> list[Copied]:
         _check_list(backup, progress)
     elif inner := sorted(backup.rglob(_LIST)):  # their files would land in subfolders, where no node looks for them
         raise ConfigError(f"{backup} is no backup, but contains some: name one of them, such as {inner[-1].parent}")
-    clusters = _clusters(backup)
-    with _filling(folder, backup, "stop the processes that use it, and move its files aside") as target:
-        return [_copy(backup, target, cluster, progress) for cluster in clusters]
+    clusters = clusters_in(backup)
+    if owner is None and is_root():
+        owner = heir(backup, folder)
+    with _filling(folder, backup, owner, "stop the processes that use it, and move its files aside") as target:
+        copied = {each: copy_cluster(backup / each, target / each, None, progress) for each in clusters}
+        accept(copied)
+    return copied
 
 
-def _clusters(folder: Path) -> list[Path]:
+def clusters_in(folder: Path) -> list[Path]:
     """The folders at and below `folder` that have entries, relative to it. One that cannot be read is an error."""
 
     def fail(error: OSError) -> None:
@@ -78,15 +85,6 @@ def _clusters(folder: Path) -> list[Path]:
     if not found:
         raise BadCopy(f"there is no {ENTRIES} in or below {folder}, so nothing was copied")
     return found
-
-
-def _copy(source: Path, target: Path, cluster: Path, progress: Progress) -> Copied:
-    # The entries come first. Each value that they name as evicted is then in the other file already.
-    (target / cluster).mkdir(mode=0o700, parents=True, exist_ok=True)
-    copy_entries(source / cluster, target / cluster, progress)
-    evicted = copy_evicted(source / cluster, target / cluster, progress)
-    size = sum(file.stat().st_size for file in (target / cluster).rglob("*") if file.is_file())
-    return Copied(cluster / ENTRIES, size, evicted)
 
 
 def _check_list(backup: Path, progress: Progress) -> None:
@@ -112,8 +110,11 @@ def _digests(folder: Path, names: list[str], progress: Progress) -> Iterator[tup
 
 
 @contextmanager
-def _filling(folder: Path, source: Path, cure: str) -> Iterator[Path]:
-    """A hidden subfolder of the empty `folder`. Its contents move up if the block succeeds, and are removed if not."""
+def _filling(folder: Path, source: Path, owner: Owner | None, cure: str) -> Iterator[Path]:
+    """A hidden subfolder of the empty `folder`. Its contents move up if the block succeeds, and are removed if not.
+
+    Root gives all that it makes to `owner`, by default that of the folder.
+    """
 
     def check_empty() -> None:
         if found := sorted(each.name for each in folder.iterdir() if each.name not in _IGNORED):
@@ -121,35 +122,38 @@ def _filling(folder: Path, source: Path, cure: str) -> Iterator[Path]:
 
     if folder.resolve().is_relative_to(source.resolve()):
         raise ConfigError(f"{folder} is inside {source}, or the same folder: keep the backup apart from the cache")
-    is_new, hidden = not folder.exists(), folder / _UNFINISHED
+    made = [each for each in (folder, *folder.parents) if not each.exists()]
+    hidden = folder / _UNFINISHED
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    owner = owner or owner_of(folder)
     check_empty()
     shutil.rmtree(hidden, ignore_errors=True)  # left by a command that was killed
     hidden.mkdir(mode=0o700)
     try:
         yield hidden
         for path in [*hidden.rglob("*"), hidden]:
-            _settle(path, folder.stat())
+            _settle(path, owner)
         check_empty()  # a node may have started meanwhile
         for path in sorted(hidden.iterdir()):
             path.rename(folder / path.name)
     except BaseException:
         shutil.rmtree(hidden, ignore_errors=True)
-        if is_new:
+        if made:
             with suppress(OSError):
                 folder.rmdir()
         raise
     hidden.rmdir()
-    _settle(folder, folder.stat())
+    for path in made or [folder]:
+        _settle(path, owner)
 
 
-def _settle(path: Path, owner: os.stat_result) -> None:
-    """Write `path` through to the disk. Root gives it to the folder's `owner`, since the service must open it."""
+def _settle(path: Path, owner: Owner) -> None:
+    """Write `path` through to the disk. Root gives it to `owner`, since the service must open it."""
     if POSIX or path.is_file():
         file = os.open(path, os.O_RDONLY if POSIX else os.O_RDWR)
         try:
-            if is_root() and owner.st_uid != 0:
-                os.fchown(file, owner.st_uid, owner.st_gid)
+            if is_root() and owner.user != 0:
+                os.fchown(file, *owner)
             os.fsync(file)
         finally:
             os.close(file)

@@ -37,15 +37,17 @@ class _AnyDatabase(Database):
         """Accept the file of any cluster, and keep its mark."""
 
 
-def copy_entries(source: Path, target: Path, progress: Progress) -> None:
-    """Copy `cache.db` as a crash would have left it, and merge its journal into the copy."""
+def copy_entries(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
+    """Copy `cache.db` as a crash would have left it, merge its journal into the copy, and return its context.
+
+    `read` gets each row of the copy, and returns whether it is readable.
+    """
     for _ in range(_ATTEMPTS):
         before = _generation(source)
         for name in (ENTRIES, _JOURNAL):
             _copy(source / name, target / name, progress)
         if _generation(source) == before:
-            _verify(source, target, progress)
-            return
+            return _verify(source, target, read, progress)
         time.sleep(_PAUSE_S)
     raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of its volume instead")
 
@@ -79,45 +81,44 @@ def _copy(source: Path, target: Path, progress: Progress) -> None:
             progress("copying entries", reader.tell(), size)
 
 
-def _verify(source: Path, target: Path, progress: Progress) -> None:
+def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
     size, done = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*")), 0
 
     def take(row: bytes) -> bool:
         nonlocal done
         done += len(row)
         progress("checking entries", done, size)
-        return True
+        return read(row)
 
     try:
         with _AnyDatabase(target, "", nullcontext()) as database:
-            problem = "" if size and database.load(take).whole else "a part of it is damaged or missing"
+            context, whole = database.load(take)
+        if size and whole:
+            return context
+        problem = "a part of it is damaged or missing"
     except (Unreadable, sqlite3.Error, UnicodeDecodeError) as error:
         if not isinstance(error, Unreadable) and not is_damage(error):
             raise BadCopy(f"the copy in {target} cannot be checked: {error}") from None
         problem = str(error)
-    if problem:
-        raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
+    raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
 
 
-def copy_evicted(source: Path, target: Path, progress: Progress) -> int:
-    """Copy the evicted values that have a valid checksum, and return their number.
+def copy_evicted(source: Path, target: ValueFile, progress: Progress) -> int:
+    """Copy the evicted values that have a valid checksum, and return the number of the others.
 
     A full cache changes this file all the time. So it is read in short portions, and not as a whole.
     """
     if not has_values(source):
         return 0
     rows, end = _portion(source, 0)
-    start, count = rows[0].number if rows else 0, 0
-    try:
-        with ValueFile(target, nullcontext(), 0) as file:
-            while rows:
-                count += file.add_rows(rows)
-                progress("copying evicted values", rows[-1].number - start, end - start)
-                # Stop at the row that was the last one at the beginning, since a node may evict faster than this reads.
-                rows = _portion(source, rows[-1].number)[0] if rows[-1].number < end else []
-    except sqlite3.Error as error:
-        raise BadCopy(f"the evicted values cannot be written to {target}: {error}") from None
-    return count
+    start = rows[0].number if rows else 0
+    damaged = 0
+    while rows:
+        damaged += len(rows) - target.add_rows(rows)
+        progress("copying evicted values", rows[-1].number - start, end - start)
+        # Stop at the row that was the last one at the beginning, since a node may evict faster than this reads.
+        rows = _portion(source, rows[-1].number)[0] if rows[-1].number < end else []
+    return damaged
 
 
 def _portion(source: Path, after: int) -> tuple[list[StoredRow], int]:

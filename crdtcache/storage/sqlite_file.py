@@ -70,8 +70,7 @@ class SqliteFile:
 
     def claim(self, cluster: str) -> None:
         """Mark the file as that of `cluster`. Raises `Foreign` if it is that of another one."""
-        # A hash of the cluster's name, cut to 31 bits to fit SQLite's signed `application_id`.
-        mark = xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF
+        mark = _mark_of(cluster)
         [[found]] = self._run("PRAGMA application_id")
         # A mark that differs in only one byte is taken to be ours, damaged. Another cluster's mark is that close once
         # in 2 million.
@@ -95,6 +94,17 @@ class SqliteFile:
     def _run(self, statement: str, *values: object) -> list[Any]:
         with self._fork_lock:
             return self._connection.execute(statement, values).fetchall()
+
+
+def _mark_of(cluster: str) -> int:
+    """A hash of the cluster's name, cut to 31 bits to fit SQLite's signed `application_id`."""
+    return xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF
+
+
+def is_of_cluster(path: Path, cluster: str) -> bool:
+    """Whether the closed file at `path` has the mark of `cluster`, which SQLite keeps at byte 68 of its header."""
+    with path.open("rb") as file:
+        return file.read(72)[68:] == _mark_of(cluster).to_bytes(4)
 
 
 def is_damage(error: Exception) -> bool:

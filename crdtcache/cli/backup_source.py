@@ -1,0 +1,140 @@
+"""Finds the node that uses a folder, has it save before a backup, and asks it for the values that the folder lacks."""
+
+from __future__ import annotations
+
+import os
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
+from crdtcache.network.control_client import NotRunning, ask
+from crdtcache.process.platforms import is_root, lock_for_file, unix_user
+from crdtcache.process.socket_folder import directory
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.process.wait import wait_until
+from crdtcache.storage.backup_cluster import unasked
+from crdtcache.storage.backup_contents import ANY_SIZE, Place
+from crdtcache.storage.change_log_file import ENTRIES
+from crdtcache.storage.disk_format import decode_changes, encode_changes
+from crdtcache.storage.sqlite_file import is_of_cluster
+
+_ANSWER_S: Final = 600.0
+_AS_THE_SERVICE: Final = "run this as the user of the service and with its TMPDIR"
+
+
+class Running(NamedTuple):
+    """A replica of this host: its control socket, its user, and its status."""
+
+    socket: Path
+    user: int
+    status: dict[str, Any]
+
+    @property
+    def folder(self) -> Path | None:
+        """The folder in which it saves."""
+        path = self.status["settings"]["path"]
+        return Path(path).resolve() if path else None
+
+    def ask(self, **request: Any) -> dict[str, Any]:
+        """Its answer to `request`. Raises as `control_client.ask`."""
+        return ask(self.socket, request, _ANSWER_S, self.user)
+
+
+def replicas_for(folders: Sequence[Path]) -> list[Running]:
+    """The replicas of this user. Root also asks those of the users whose files it copies."""
+    found = []
+    with suppress(OSError):  # without the sockets' folder, no node can be asked
+        owners = [(folder / ENTRIES).stat().st_uid for folder in folders] if is_root() else []
+        for user in sorted({unix_user(), *owners}):
+            for socket in sorted(directory(user).glob("*.sock")):
+                with suppress(OSError, ValueError):
+                    found.append(Running(socket, user, ask(socket, {"do": "status"}, user=user)))
+    return [each for each in found if not each.status["partial"]]
+
+
+class FolderSource:
+    """The `Source` of `folder`. `checked` says how current its copy is, and `problems` why it may lack something."""
+
+    def __init__(self, folder: Path, replicas: Sequence[Running]) -> None:
+        self.checked = "no node uses this folder, so no peer was asked"
+        self.problems: list[str] = []
+        #: What to do about values whose place is unknown.
+        self.cure = "start the node, so that it asks its peers and its overflow store"
+        self._folder = folder
+        self._replicas = replicas
+        savers = (each for each in replicas if each.folder == folder.resolve() and each.status["disk"] != "standby")
+        self._node = next(savers, None)
+
+    def save(self) -> None:
+        """Bring the folder up to date, or note why it is not."""
+        if self._node is not None:
+            self._ask_to_save(self._node)
+        elif _is_locked(self._folder):
+            self._await_saves()
+        else:
+            for each in self._replicas:
+                if is_of_cluster(self._folder / ENTRIES, each.status["cluster"]):
+                    where = f"saves in {each.folder}: give that as --path" if each.folder else "has no path="
+                    self.problems = [f"no node uses this folder, while {each.status['name']} of its cluster {where}"]
+
+    def _ask_to_save(self, node: Running) -> None:
+        try:
+            confirmation = Confirmation(**node.ask(do="save"))
+        except ValueError:  # releases up to 0.6 do not know this request, but save twice a second
+            time.sleep(4 * TIMEOUTS.log_save_s)
+            status = node.ask(do="status")
+            self._node = None
+            self.checked = "its node is of an earlier release, so the last changes were not checked"
+            self.cure = "restart the node with this release, so that it can fetch them"
+            self.problems = confirmation_of(status).problems
+            if status["disk"] != "saving":
+                self.problems.append("its node cannot save: `crdtcache status` says why")
+        else:
+            self.checked = f"with the writes of {confirmation.summary}"
+            self.cure = "a peer, disk or store that may have them does not send them, see `crdtcache status`"
+            self.problems = confirmation.problems
+
+    def _await_saves(self) -> None:
+        """Wait for two saves, since the first may have begun before this call. Each sets the time of the lock file."""
+        times = set()
+
+        def has_saved_twice() -> bool:
+            times.add((self._folder / "lock").stat().st_mtime_ns)
+            return len(times) > 2
+
+        self.checked = "its node does not answer this command, so no peer was asked"
+        self.cure = f"{_AS_THE_SERVICE}, so that its node can fetch them"
+        if not wait_until(has_saved_twice, TIMEOUTS.backup_save_s):
+            self.problems = [f"a node has locked this folder, but neither saves nor answers: {_AS_THE_SERVICE}"]
+
+    def fetch(self, ghosts: Sequence[tuple[Key, Entry]]) -> Sequence[Entry | Place]:
+        """For each ghost, the entry with its value, or why there is none."""
+        if self._node is None:
+            return unasked(ghosts)
+        try:
+            answer = self._node.ask(do="values", ghosts=b64encode(encode_changes(ghosts)).decode())
+        except (NotRunning, ValueError) as error:
+            self._node = None
+            self.cure = f"try again ({error})"
+            return unasked(ghosts)
+        values = iter([entry for _, entry in decode_changes(b64decode(answer["values"]), ANY_SIZE) if entry])
+        return [next(values) if place is None else Place[place] for place in answer["places"]]
+
+
+def _is_locked(folder: Path) -> bool:
+    try:
+        file = os.open(folder / "lock", os.O_RDONLY)
+    except FileNotFoundError:
+        return False
+    try:
+        lock_for_file(file)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(file)
+    return False

@@ -1,0 +1,66 @@
+"""Decides who gets the files that root restores. The service must open them, and nobody else may."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from crdtcache.errors import ConfigError
+from crdtcache.process.platforms import POSIX
+
+_RECORD: Final = "OWNER"
+
+
+class Owner(NamedTuple):
+    """The ids of a user and a group."""
+
+    user: int
+    group: int
+
+
+def owner_of(path: Path) -> Owner:
+    """The owner of a file or folder."""
+    found = path.stat()
+    return Owner(found.st_uid, found.st_gid)
+
+
+def owner_name(path: Path) -> str:
+    """The name of the user who owns `path`, or the number of one without a name."""
+    try:
+        return path.owner()
+    except KeyError:
+        return str(path.stat().st_uid)
+
+
+def named_owner(name: str) -> Owner:
+    """The user with this name or number. Raises `ConfigError`."""
+    import pwd
+
+    is_number = name.isascii() and name.isdecimal() and len(name) <= 10 and int(name) < (1 << 32) - 1
+    try:
+        user = pwd.getpwuid(int(name)) if is_number else pwd.getpwnam(name)
+    except (KeyError, ValueError):
+        if is_number:
+            return Owner(int(name), int(name))
+        raise ConfigError(f"this host has no user {name!r}: name the user of the service with --owner") from None
+    return Owner(user.pw_uid, user.pw_gid)
+
+
+def record_owner(file: Path, backup: Path) -> None:
+    """Note the owner of a node's `file` in `backup`, whose own files change hands on their way to another host."""
+    if POSIX:
+        (backup / _RECORD).touch(0o600)
+        (backup / _RECORD).write_text(f"{owner_name(file)}\n", encoding="utf-8")
+
+
+def heir(backup: Path, folder: Path) -> Owner:
+    """The first of these owners that is not root: of `folder`, as recorded, of `backup`, of the folder above."""
+    if folder.exists() and (owner := owner_of(folder)).user:
+        return owner
+    with suppress(FileNotFoundError):  # release 0.6.0 recorded none
+        if (owner := named_owner((backup / _RECORD).read_text(encoding="utf-8-sig", errors="replace").strip())).user:
+            return owner
+    if (owner := owner_of(backup)).user:
+        return owner
+    return owner_of(next((each for each in folder.absolute().parents if each.exists()), folder))
