@@ -155,5 +155,10 @@ class Timeouts:
     bridge_lag_s: float = 1.0
     """The time allowed between a bridge's change of Redis and the arrival of its change of crdtcache here."""
 
+    # ---- tests -------------------------------------------------------------------------------------------------------
+
+    simulation_stall_s: float = 5.0
+    """A simulated thread that neither runs nor waits in virtual time for this long, in real time, is reported."""
+
 
 TIMEOUTS: Final = Timeouts()

@@ -1,0 +1,117 @@
+"""The time and the random numbers of simulated threads."""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import random
+import time
+from collections import Counter
+from collections.abc import Callable
+from datetime import UTC, datetime, tzinfo
+from hashlib import shake_128
+from typing import Any
+
+from crdtcache.testing.virtual.patches import Patches, either
+from crdtcache.testing.virtual.scheduler import current
+
+
+def install(patches: Patches, seed: int) -> None:
+    """Replace the clocks of `time` and `datetime`, `time.sleep`, and the sources of `random`, `secrets` and `uuid`."""
+    patches.function(time.time_ns, _wall_ns)
+    patches.function(time.time, _wall_s)
+    patches.function(time.monotonic_ns, _monotonic_ns)
+    patches.function(time.monotonic, _monotonic_s)
+    patches.function(time.perf_counter_ns, _monotonic_ns)
+    patches.function(time.perf_counter, _monotonic_s)
+    patches.function(time.clock_gettime_ns, _clock_ns)
+    patches.function(time.clock_gettime, lambda which: _clock_ns(which) / 1e9)
+    patches.function(time.gmtime, _now_by_default(time.gmtime))
+    patches.function(time.localtime, _now_by_default(time.localtime))
+    patches.function(time.sleep, _sleep)
+    _replace_in_datetime(patches, "now", _datetime_now)
+    _replace_in_datetime(patches, "utcnow", lambda kind: _datetime_now(kind, UTC).replace(tzinfo=None))
+
+    patches.function(os.urandom, _random_bytes)
+    patches.method(random.Random, "seed", _seed)
+    patches.callback(random.setstate, random.getstate())
+    random.seed(seed)
+
+
+def _wall_ns() -> int:
+    task = current()
+    return task.process.machine.clock.wall_ns(task.scheduler.engine.now)
+
+
+def _wall_s() -> float:
+    return _wall_ns() / 1e9
+
+
+def _monotonic_ns() -> int:
+    task = current()
+    return task.process.machine.clock.mono_ns(task.scheduler.engine.now)
+
+
+def _monotonic_s() -> float:
+    return _monotonic_ns() / 1e9
+
+
+def _clock_ns(which: int) -> int:
+    return _wall_ns() if which == time.CLOCK_REALTIME else _monotonic_ns()
+
+
+def _now_by_default(convert: Callable[[float], object]) -> Callable[..., object]:
+    return lambda seconds=None: convert(_wall_s() if seconds is None else seconds)
+
+
+def _sleep(seconds: float) -> None:
+    if seconds < 0:
+        raise ValueError("sleep length must be non-negative")
+    current().sleep(seconds)
+
+
+def _datetime_now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
+    return kind.fromtimestamp(_wall_s(), tz)
+
+
+def _replace_in_datetime(patches: Patches, name: str, virtual: Callable[..., datetime]) -> None:
+    """Replace a class method inside the built-in class. Serializers look that class up, so no subclass would do."""
+    [methods] = gc.get_referents(vars(datetime))
+    real = methods[name]
+    call = either(real, virtual)
+
+    def assign(method: object) -> None:
+        former = methods[name]  # keep it alive while the cache of methods may point to it
+        methods[name] = method
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime))
+        del former
+
+    def replacement(kind: type, /, *args: Any, **kwargs: Any) -> Any:
+        return call(kind, *args, **kwargs)
+
+    patches.callback(assign, real)
+    assign(classmethod(replacement))
+
+
+def _draws() -> Counter[tuple[int, int]]:
+    return Counter()
+
+
+def _random_bytes(size: int) -> bytes:
+    """Bytes that depend on the process and the time, so that a step which shrinking leaves out changes no others."""
+    process = current().process
+    draw = (process.scheduler.engine.now, size)
+    draws = process.own(_draws)
+    draws[draw] += 1
+    return shake_128(f"{process.scheduler.seed} {process.name} {draw} {draws[draw]}".encode()).digest(size)
+
+
+def _seed(real: Callable[..., None], generator: random.Random, a: object = None, version: int = 2) -> None:
+    real(generator, _random_bytes(20) if a is None else a, version)
+
+
+def generator_for(purpose: str) -> random.Random:
+    """A generator of the running process that does not depend on when it is made."""
+    process = current().process
+    return random.Random(f"{process.scheduler.seed} {process.name} {purpose}")

@@ -1,0 +1,123 @@
+"""Replaces functions and objects for the threads of a simulation. All other threads keep the real ones.
+
+A replacement takes the place of the original under each global name of each module, so `from time import sleep` gets it
+too. One that some object keeps beyond the simulation acts as the original from then on.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from types import MethodType, ModuleType
+from typing import Any
+
+from crdtcache.testing.virtual.scheduler import here
+
+_ABSENT = object()
+
+
+def either(real: Callable[..., Any], virtual: Callable[..., Any]) -> Callable[..., Any]:
+    """A function that calls `virtual` in a simulated thread, and `real` in any other."""
+
+    def call(_: object, /, *args: Any, **kwargs: Any) -> Any:
+        if here.task is None:
+            return real(*args, **kwargs)
+        return virtual(*args, **kwargs)
+
+    # Bound, so that it gets no `self` as the attribute of a class, just like a built-in function.
+    return MethodType(call, real)
+
+
+class PerProcess:
+    """Stands for a global object, of which each simulated process has its own, from `make`."""
+
+    def __init__(self, real: object, make: Callable[[], object]) -> None:
+        self._real = real
+        self._make = make
+
+    def _new(self) -> object:
+        return self._make()
+
+    def _target(self) -> Any:
+        return self._real if here.task is None else here.task.process.own(self._new)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._target(), name)
+
+    def __call__(self, *args: Any) -> Any:  # noqa: D102
+        return self._target()(*args)
+
+    def __getitem__(self, key: object) -> Any:
+        return self._target()[key]
+
+    def __setitem__(self, key: object, value: object) -> None:
+        self._target()[key] = value
+
+    def __delitem__(self, key: object) -> None:
+        del self._target()[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._target()
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._target())
+
+    def __len__(self) -> int:
+        return len(self._target())
+
+    def __bool__(self) -> bool:
+        return bool(self._target())
+
+
+class Patches(ExitStack):
+    """Collects replacements, and undoes them when it is closed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._pairs: list[tuple[object, object]] = []
+
+    def everywhere(self, real: object, replacement: object) -> None:
+        """Replace `real` in all modules, from `apply` on."""
+        self._pairs.append((real, replacement))
+
+    def function(self, real: Callable[..., Any], virtual: Callable[..., Any]) -> None:
+        """Let simulated threads call `virtual` in place of `real`."""
+        self.everywhere(real, either(real, virtual))
+
+    def per_process(self, real: object, make: Callable[[], object]) -> None:
+        """Give each process its own result of `make` in place of `real`."""
+        self.everywhere(real, PerProcess(real, make))
+
+    def method(self, kind: type, name: str, virtual: Callable[..., Any]) -> None:
+        """Let simulated threads call `virtual(real, self, ...)` in place of a method."""
+        real = getattr(kind, name)
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if here.task is None:
+                return real(*args, **kwargs)
+            return virtual(real, *args, **kwargs)
+
+        self.attribute(kind, name, call)
+
+    def attribute(self, owner: object, name: str, value: object) -> None:
+        """Set one attribute of a class or a module, for all threads."""
+        before = vars(owner).get(name, _ABSENT)
+        setattr(owner, name, value)
+        if before is _ABSENT:
+            self.callback(delattr, owner, name)
+        else:
+            self.callback(setattr, owner, name, before)
+
+    def apply(self) -> None:
+        """Make the replacements of `everywhere`. Closing also undoes them in modules that were imported meanwhile."""
+        self.callback(_rebind, {id(replacement): real for real, replacement in self._pairs})
+        _rebind({id(real): replacement for real, replacement in self._pairs})
+
+
+def _rebind(by_id: dict[int, object]) -> None:
+    for module in list(sys.modules.values()):
+        if issubclass(type(module), ModuleType):
+            names = object.__getattribute__(module, "__dict__")  # which loads no lazy module
+            if not by_id.keys().isdisjoint(map(id, names.values())):
+                names.update({name: by_id[id(value)] for name, value in list(names.items()) if id(value) in by_id})

@@ -1,0 +1,122 @@
+"""Puts the nodes that a service makes into the simulated cluster, whatever hosts its configuration names.
+
+A node joins if it has `peers`, or comes from `Node.from_env`, `Node.from_url` or an adapter. Any other stays local.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+from urllib.parse import quote
+
+from crdtcache.assembly import Assembly
+from crdtcache.config.private import with_privacy
+from crdtcache.config.settings import ARGUMENTS, Settings
+from crdtcache.errors import ConfigError
+from crdtcache.process.clocks import SystemClock
+from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Process, current, refuse
+
+ALL_HOSTS: Final = ("simulation.invalid",)
+"""A value of `peers=` for a node that is to join."""
+
+_FIRST_PORT: Final = 2738
+_CHOSEN: Final = ("peers", "listen", "advertise", "name", "region", "zone", "control")
+_REFUSED: Final = {
+    "overflow": "its Redis server runs in real time; give the simulation overflow=None, and path= for a disk",
+    "resp": "no client could connect; give the simulation resp=None",
+    "http": "no client could connect; give the simulation http=None",
+    "clock": 'each host has a virtual clock; give the simulation clock=None, and use `sleep` or the fault "skew"',
+    "follow": 'no host would have a replica; give the simulation follow=False and one_copy_per_host="process"',
+}
+
+
+def check(settings: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` unless a simulation can give these arguments to its nodes."""
+    for name, value in settings.items():
+        if name not in ARGUMENTS:
+            raise ConfigError(f"{name}= is an argument of neither Simulation nor Node")
+        if name in _CHOSEN:
+            raise ConfigError(f"a simulation chooses {name}= for each node: give it the number of hosts, and regions=")
+        ARGUMENTS[name].checked(value, name)
+    if why := _objection(settings):
+        raise NotSimulated(why)
+
+
+def _objection(arguments: Mapping[str, Any]) -> str:
+    return next((f"{name}= is not simulated: {why}" for name, why in _REFUSED.items() if arguments.get(name)), "")
+
+
+def _no_nodes() -> list[Assembly]:
+    return []
+
+
+def nodes_of(process: Process) -> list[Assembly]:
+    """The nodes of `process` that belong to a cluster."""
+    return process.own(_no_nodes)
+
+
+class Placement:
+    """`settings` override the arguments of each node that joins."""
+
+    def __init__(self, machines: Sequence[Machine], settings: Mapping[str, Any]) -> None:
+        self._machines = machines
+        self._settings = settings
+        self._ports: dict[str, int] = {}  # by cluster
+        self._owners: dict[SystemClock, Process] = {}
+
+    def install(self, patches: Patches) -> None:
+        """Take part in the construction of nodes, and refuse a node that belongs to another process."""
+        patches.function(with_privacy, lambda overrides: {**overrides, "peers": ALL_HOSTS})
+        patches.method(Settings, "of", lambda real, arguments: real(self._placed(arguments)))
+        patches.method(Assembly, "__init__", _note_node)
+        patches.method(SystemClock, "__init__", self._note_clock)
+        patches.method(SystemClock, "reading", self._read_own_clock)
+
+    def _placed(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        process = current().process
+        machine = process.machine
+        if process.kind == "replica":  # its worker has passed the placed arguments on
+            return arguments
+        joins = bool(arguments["peers"])
+        placed = {**arguments, **(self._settings if joins else {})}
+        if why := _objection(placed):
+            refuse(why)
+        placed |= {"listen": None, "advertise": None, "zone": None, "control": False, "region": machine.region}
+        placed["name"] = f"{process.name}.{len(nodes_of(process))}".removesuffix(".0")
+        if placed["path"] is not None:
+            name = partial(quote, safe="")
+            placed["path"] = machine.folder / f"disk-{name(placed['cluster'])}-{name(os.fspath(placed['path']))[-99:]}"
+        if not joins:
+            return placed
+        if machine not in self._machines:
+            refuse("the test itself runs on no host: use the cache in a function, and pass that to sim.call")
+        port = self._ports.setdefault(placed["cluster"], _FIRST_PORT + len(self._ports))
+        placed["listen"] = f"{machine.ip}:{port}"
+        placed["peers"] = [f"{each.ip}:{port}" for each in self._machines]
+        placed["insecure"] = True  # which lets it do without a secret
+        return placed
+
+    def _note_clock(self, real: Callable[[SystemClock], None], clock: SystemClock) -> None:
+        real(clock)
+        self._owners[clock] = current().process
+
+    def _read_own_clock(self, real: Callable[[SystemClock], object], clock: SystemClock) -> object:
+        process = current().process
+        owner = self._owners.get(clock)
+        if owner is not process and not process.scheduler.is_ending:
+            made = "outside the simulation" if owner is None else f"by {owner.name}"
+            refuse(
+                f"{process.name} uses a node that was made {made}. Each process needs its own copy of the modules "
+                'that keep a node or a cached function: name the service as "package.module", list further ones as '
+                "modules=[...], and reach them through the first argument of a request"
+            )
+        return real(clock)
+
+
+def _note_node(real: Callable[..., None], assembly: Assembly, *args: Any, **kwargs: Any) -> None:
+    real(assembly, *args, **kwargs)
+    if assembly.settings.peers:
+        nodes_of(current().process).append(assembly)

@@ -1,0 +1,395 @@
+"""Virtual time for ordinary blocking code. Each task has a real thread, but only one of them runs at a time.
+
+A task runs until it waits. Its thread then plays the events of the engine until some task can go on, and passes the
+baton to that one. So the order of all steps depends on the seed alone, and computing takes no virtual time.
+
+The tasks of a killed process are never resumed, so no `finally` of theirs has an effect. They are unwound at the end.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import gc
+import itertools
+import math
+import select
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NoReturn, TypeVar
+
+from crdtcache.errors import ConfigError
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.testing.engine.clocks import MachineClock
+from crdtcache.testing.engine.timeline import SECOND, Engine, Rank
+
+T = TypeVar("T")
+
+_SHORTEST_NS: Final = 1_000  # each wait takes this long at least, so that a loop of waits reaches its deadline
+_STEPS_PER_COLLECTION: Final = 50_000
+_BUSY_ROUNDS: Final = 12  # a task may compute for this many times `TIMEOUTS.simulation_stall_s` without a wait
+_MOST_UNWINDS: Final = 1_000
+
+
+class NotSimulated(ConfigError):
+    """Raised when code in a simulation needs something outside of it. The message names it, and a way out."""
+
+
+class Ended(BaseException):
+    """Unwinds the tasks that still wait when the simulation ends."""
+
+
+@dataclass(eq=False)
+class Machine:
+    """What the processes of one host share. `index` and `region_index` are its place in the network."""
+
+    name: str
+    region: str
+    index: int
+    region_index: int
+    ip: str
+    folder: Path
+    clock: MachineClock
+    processes: list[Process] = field(default_factory=list)  # the living ones
+    pauses: int = 0
+    held_back: list[Task] = field(default_factory=list)  # the tasks that were woken during a pause
+
+
+class Process:
+    """The owner of tasks, sockets and nodes."""
+
+    def __init__(self, scheduler: Scheduler, machine: Machine, kind: str, parent: Process | None = None) -> None:
+        self.scheduler = scheduler
+        self.machine = machine
+        self.kind = kind
+        self.parent = parent
+        self.pid = next(scheduler.pids.setdefault(machine, itertools.count(100)))
+        self.name = f"{machine.name}-{kind}-{self.pid}"
+        self.is_dead = False
+        #: What the kernel does at its end, such as closing its sockets.
+        self.at_death: list[Callable[[], object]] = []
+        self._own: dict[object, Any] = {}
+        machine.processes.append(self)
+        scheduler.processes.append(self)
+
+    def own(self, make: Callable[[], T]) -> T:
+        """This process's result of `make`, which is called at the first use."""
+        if make not in self._own:
+            self._own[make] = make()
+        found: T = self._own[make]
+        return found
+
+    def kill(self) -> None:
+        """End the process at once."""
+        if not self.is_dead:
+            self.is_dead = True
+            self.machine.processes.remove(self)
+            for call in self.at_death:
+                call()
+
+    def free(self) -> None:
+        """Drop its memory, after its tasks have been unwound."""
+        self._own.clear()
+        self.at_death.clear()
+
+
+class Task:
+    """One thread of a process."""
+
+    def __init__(self, process: Process, thread: threading.Thread) -> None:
+        self.process = process
+        self.scheduler = process.scheduler
+        self.thread = thread
+        with outside():
+            self.baton = threading.Lock()
+        self.baton.acquire()
+        self.is_waiting = False
+        self.is_done = False
+        self.joiners: list[Task] = []
+        self.waits = 0
+        self.polls = 0  # the polls without a timeout since its last wait
+        self.unwinds = 0
+        #: Cancels the tasks of the event loop that runs in this thread, which cannot be unwound by an exception.
+        self.cancel_loop: Callable[[], None] | None = None
+
+    def wake(self) -> None:
+        """End the current wait, if any."""
+        if self.is_waiting:
+            self.is_waiting = False
+            self.scheduler.runnable.append(self)
+
+    def wait_for(self, check: Callable[[], T], seconds: float | None, queue: list[Task] | None = None) -> T:
+        """Wait until `check` returns something true, and return its last result. The task is in `queue` meanwhile."""
+        engine = self.scheduler.engine
+        end_ns = None
+        if seconds is not None and seconds != math.inf:
+            end_ns = engine.now + max(_SHORTEST_NS, math.ceil(seconds * SECOND))
+        queue = [] if queue is None else queue
+        queue.append(self)
+        try:
+            while not (result := check()) and (end_ns is None or engine.now < end_ns):
+                self.scheduler.suspend(self, end_ns)
+            return result
+        finally:
+            queue.remove(self)
+
+    def sleep(self, seconds: float) -> None:
+        """Let virtual time pass."""
+        self.wait_for(bool, seconds)
+
+
+class _Here(threading.local):
+    #: None in a thread outside the simulation, and while the scheduler itself runs.
+    task: Task | None = None
+
+
+here: Final = _Here()
+
+
+def current() -> Task:
+    """The task of the calling thread, which must be simulated."""
+    assert here.task is not None
+    return here.task
+
+
+@contextmanager
+def outside() -> Iterator[None]:
+    """Give the calling thread the real system for a block."""
+    task = here.task
+    here.task = None
+    try:
+        yield
+    finally:
+        here.task = task
+
+
+def refuse(why: str) -> NoReturn:
+    """Raise `NotSimulated` here and in the test, because the service may swallow it."""
+    error = NotSimulated(why)
+    current().scheduler.fail(error)
+    raise error
+
+
+class Descriptors:
+    """Calls functions while real file descriptors are ready. Unix sockets are ready as soon as the sender returns."""
+
+    def __init__(self) -> None:
+        self._poll = select.poll()
+        self._watchers: dict[int, dict[Callable[[], object], int]] = {}
+
+    def watch(self, number: int, events: int, call: Callable[[], object]) -> None:
+        """Set the `select.POLL*` events that `call` waits for; 0 ends the watch."""
+        watchers = self._watchers.setdefault(number, {})
+        watchers[call] = events
+        if not events:
+            del watchers[call]
+        wanted = 0
+        for each in watchers.values():
+            wanted |= each
+        if wanted:
+            self._poll.register(number, wanted)
+        else:
+            with suppress(KeyError):
+                self._poll.unregister(number)
+
+    def notify(self) -> None:
+        """Call the watchers of all ready descriptors."""
+        for number, events in self._poll.poll(0):
+            for call, wanted in list(self._watchers[number].items()):
+                if events & (wanted | select.POLLHUP | select.POLLERR | select.POLLNVAL):
+                    call()
+
+
+class Scheduler:
+    """Runs the tasks of one simulation. The thread that makes it is the task `test`, on `machine`."""
+
+    def __init__(self, seed: int, machine: Machine) -> None:
+        self.seed = seed
+        self.engine = Engine()
+        self.descriptors = Descriptors()
+        self.runnable: deque[Task] = deque()
+        self.pids: dict[Machine, Iterator[int]] = {}
+        self.processes: list[Process] = []
+        self.tasks: dict[threading.Thread, Task] = {}  # those that are not done
+        self.steps = 0
+        self.is_ending = False
+        #: Called before a task of this process runs, and after it has run.
+        self.before_step: Callable[[Process], object] = lambda _: None
+        self.after_step: Callable[[Process], object] = lambda _: None
+        self.test = Task(Process(self, machine, "test"), threading.current_thread())
+        self._running = self.test
+        self._exiting: threading.Thread | None = None
+        self._failure: BaseException | None = None
+
+    @property
+    def now(self) -> float:
+        """The true time, in seconds since the start."""
+        return self.engine.now / SECOND
+
+    def fail(self, error: BaseException) -> None:
+        """Raise `error` in the test, at the end of its wait."""
+        if self._failure is None and not self.is_ending:
+            self._failure = error
+            self.test.wake()
+
+    # ---- tasks ----------------------------------------------------------------------------------------------------
+
+    def spawn(self, process: Process, name: str, work: Callable[[], object]) -> None:
+        """Run `work` in a new thread of `process`."""
+        self.start(process, threading.Thread(target=partial(contextvars.Context().run, work), name=name))
+
+    def start(self, process: Process, thread: threading.Thread) -> None:
+        """Start `thread` as a task. An exception that ends it fails the test."""
+        if self.is_ending:
+            raise RuntimeError("the simulation has ended")
+        if thread.ident is not None:
+            raise RuntimeError("threads can only be started once")
+        task = Task(process, thread)
+        vars(thread)["run"] = partial(self._main, task, thread.run)
+        thread.daemon = True
+        with outside():
+            thread.start()
+        self.tasks[thread] = task
+        self.runnable.append(task)
+
+    def _main(self, task: Task, work: Callable[[], object]) -> None:
+        task.baton.acquire()
+        try:
+            self._resume(task)
+            work()
+        except (Ended, SystemExit):
+            pass
+        except BaseException as error:  # noqa: BLE001 - the test raises it
+            self.fail(error)
+        del vars(task.thread)["run"]
+        task.is_done = True
+        self.tasks.pop(task.thread, None)
+        wake_all(task.joiners)
+        if not self.is_ending:
+            following = self._next(task)
+            self._exiting = task.thread
+            following.baton.release()
+
+    def suspend(self, task: Task, end_ns: int | None) -> None:
+        """In `task`: let others run until it is woken, at the latest at `end_ns`."""
+        self._check(task)
+        task.waits += 1
+        task.polls = 0
+        task.is_waiting = True
+        if end_ns is not None:
+            self.engine.at(end_ns, Rank.TIMER, _time_out, task, task.waits)
+        following = self._next(task)
+        if following is not task:
+            following.baton.release()
+            if task is self.test:
+                self._await_baton()
+            else:
+                task.baton.acquire()
+        self._resume(task)
+
+    def _next(self, last: Task) -> Task:
+        """Play events until a task can run, and return it."""
+        try:
+            self.after_step(last.process)
+            here.task = None
+            self.steps += 1
+            # Collect at fixed steps only, or finalizers would run at other moments in each run.
+            if self.steps % _STEPS_PER_COLLECTION == 0:
+                gc.collect(0)
+            self._running = self._await_runnable()
+        except Exception as error:  # noqa: BLE001 - the test raises it
+            here.task = None
+            self._failure = error
+            self._running = self.test
+        return self._running
+
+    def _await_runnable(self) -> Task:
+        while True:
+            while self.runnable:
+                task = self.runnable.popleft()
+                if task.process.is_dead:
+                    continue
+                if not task.process.machine.pauses:
+                    return task
+                task.process.machine.held_back.append(task)
+            self.descriptors.notify()
+            if not self.runnable and not self.engine.step():
+                raise NotSimulated("all threads of the simulation wait for ever")
+
+    def _resume(self, task: Task) -> None:
+        # A thread frees its thread-local objects after it has passed the baton on. Nothing may run beside that.
+        if self._exiting is not None:
+            self._exiting.join()
+            self._exiting = None
+        self.before_step(task.process)
+        here.task = task
+        self._check(task)
+
+    def _check(self, task: Task) -> None:
+        if self.is_ending:
+            task.unwinds += 1
+            if task.unwinds > _MOST_UNWINDS and task is not self.test:
+                task.baton.acquire()  # for ever, because it catches each exception and waits again
+            raise Ended
+        if task is self.test and (failure := self._failure) is not None:
+            self._failure = None
+            raise failure
+
+    def _await_baton(self) -> None:
+        """In the test: wait in real time, and notice a task that is stuck outside the simulation."""
+        seen = None
+        rounds = 0
+        while not self.test.baton.acquire(timeout=TIMEOUTS.simulation_stall_s):
+            task = self._running
+            progress = (self.steps, _cpu_ns(task.thread))
+            rounds = rounds + 1 if seen is not None and seen[0] == self.steps else 0
+            if progress == seen or rounds > _BUSY_ROUNDS:
+                raise NotSimulated(
+                    f"{task.thread.name} in {task.process.name} waits for something outside the simulation, or loops "
+                    "without a wait. Create its locks, queues and thread pools in the service or in the test, and "
+                    "replace servers by objects in memory"
+                )
+            seen = progress
+
+    def unpause(self, machine: Machine) -> None:
+        """End one pause of `machine`."""
+        machine.pauses -= 1
+        self.runnable.extend(machine.held_back)
+        machine.held_back.clear()
+
+    def end(self) -> None:
+        """Unwind all tasks, one at a time. Event loops come last, because they wait for their worker threads."""
+        self.is_ending = True
+        here.task = None
+        if self._running is not self.test:  # the test was interrupted, or that task is stuck
+            self._running.thread.join(1.0)
+        for task in sorted(self.tasks.values(), key=lambda task: (task is self._running, task.cancel_loop is not None)):
+            with suppress(RuntimeError):  # it has just been passed the baton
+                task.baton.release()
+            task.thread.join(TIMEOUTS.simulation_stall_s)
+        self.before_step(self.test.process)
+        for process in self.processes:
+            process.kill()
+
+
+def wake_all(tasks: Sequence[Task]) -> None:
+    """Let these tasks check their conditions again."""
+    for task in tasks:
+        task.wake()
+
+
+def _time_out(task: Task, wait: int) -> None:
+    if task.waits == wait:
+        task.wake()
+
+
+def _cpu_ns(thread: threading.Thread) -> int:
+    """How long the kernel has run this thread; the same for the whole process if it does not tell."""
+    with suppress(OSError):
+        return int(Path(f"/proc/self/task/{thread.native_id}/schedstat").read_text().split()[0])
+    return time.process_time_ns()

@@ -1,0 +1,78 @@
+"""Sets the virtual system up, and takes it down without a trace."""
+
+from __future__ import annotations
+
+import gc
+import select
+import sys
+import tempfile
+import threading
+import warnings
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from crdtcache.errors import StateError
+from crdtcache.followers import shared_memory
+from crdtcache.testing.engine.clocks import MachineClock
+from crdtcache.testing.virtual import clock, polling, processes, threads
+from crdtcache.testing.virtual.modules import OwnModules
+from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.placement import Placement
+from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Scheduler, here
+from crdtcache.testing.virtual.tcp import Tcp
+
+_in_use: Final = threading.Lock()
+
+
+class System:
+    """The machines of `hosts`, which maps names to regions. Closing `patches` ends the system."""
+
+    def __init__(self, patches: Patches, seed: int, hosts: Mapping[str, str]) -> None:
+        if not hasattr(select, "epoll"):
+            raise NotSimulated("a simulation needs the epoll of Linux, which gevent also removes; use LocalCluster")
+        if not _in_use.acquire(blocking=False):
+            raise StateError("another simulation is running in this process")
+        patches.callback(_in_use.release)
+        self._patches = patches
+        folder = Path(patches.enter_context(tempfile.TemporaryDirectory(prefix="crdtcache-"))).resolve()
+        patches.callback(processes.close_files_in, folder)
+        regions = list(dict.fromkeys(hosts.values()))
+
+        def machine(index: int, name: str, region: str) -> Machine:
+            own = folder / str(index)
+            own.mkdir()
+            return Machine(name, region, index, regions.index(region), f"192.0.2.{index + 1}", own, MachineClock(index))
+
+        self.machines = [machine(index, name, region) for index, (name, region) in enumerate(hosts.items())]
+        self.scheduler = Scheduler(seed, machine(len(hosts), "the", regions[0]))
+        self.tcp = Tcp(self.scheduler, self.machines, folder)
+
+    def enter(self, settings: Mapping[str, Any], modules: Sequence[str], *, shares_memory: bool) -> None:
+        """Make the calling thread the task of the test."""
+        patches = self._patches
+        if gc.isenabled():
+            gc.collect(0)
+            gc.disable()
+            patches.callback(gc.enable)
+        clock.install(patches, self.scheduler.seed)
+        threads.install(patches)
+        polling.install(patches)
+        processes.install(patches)
+        self.tcp.install(patches)
+        Placement(self.machines, settings).install(patches)
+        OwnModules(modules, self.scheduler.test.process).install(patches)
+        if not shares_memory:
+            patches.function(shared_memory.offer, lambda _: None)
+        patches.apply()
+        patches.callback(self._end)
+        here.task = self.scheduler.test
+
+    def _end(self) -> None:
+        """End all processes. What they leave half done is no fault of the service, so it is not reported."""
+        with Patches() as quiet, warnings.catch_warnings(action="ignore"):
+            quiet.attribute(sys, "unraisablehook", lambda _: None)
+            self.scheduler.end()
+            for process in self.scheduler.processes:
+                process.free()
+            gc.collect(1)

@@ -1,0 +1,131 @@
+"""The threads, locks and queues of simulated threads. Events, conditions and futures are made of these."""
+
+from __future__ import annotations
+
+import _thread
+import queue
+import threading
+from collections.abc import Callable
+from functools import partial
+from types import GenericAlias
+from typing import Any, Final
+
+from crdtcache.testing.virtual.patches import Patches, either
+from crdtcache.testing.virtual.scheduler import Task, current, here, wake_all
+
+_new_real_lock: Final = partial(_thread.allocate_lock)  # wrapped, or this name would be replaced too
+
+
+def install(patches: Patches) -> None:
+    """Replace them."""
+    patches.function(_thread.allocate_lock, _Lock)
+    patches.function(threading.RLock, _RLock)
+    if threading.Lock is not _thread.allocate_lock:  # type: ignore[comparison-overlap]  # a class from Python 3.13 on
+        patches.everywhere(threading.Lock, _either_class(threading.Lock, _Lock))
+    patches.everywhere(queue.SimpleQueue, _either_class(queue.SimpleQueue, queue.Queue))
+    patches.function(_thread.start_new_thread, _start_new_thread)
+    patches.method(threading.Thread, "start", _start)
+    patches.method(threading.Thread, "join", _join)
+
+
+def _either_class(real: type, virtual: type) -> type:
+    """Like `either`, but a class, which annotations may subscript or unite with None."""
+    make = either(real, virtual)
+    return type(real.__name__, (), {"__new__": lambda _: make(), "__class_getitem__": classmethod(GenericAlias)})
+
+
+class _Lock:
+    """A lock for which tasks wait in virtual time. It is a real one too, as it may outlive the simulation."""
+
+    def __init__(self) -> None:
+        self._real = _new_real_lock()
+        self._waiting: list[Task] = []
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if self._real.acquire(False):
+            return True
+        if here.task is None or not blocking:
+            return self._real.acquire(blocking, timeout)
+        return here.task.wait_for(partial(self._real.acquire, False), None if timeout < 0 else timeout, self._waiting)
+
+    __enter__ = acquire
+
+    def release(self, *_: object) -> None:
+        self._real.release()
+        if self._waiting:
+            wake_all(self._waiting)
+
+    __exit__ = release
+
+    def locked(self) -> bool:
+        return self._real.locked()
+
+    _at_fork_reinit = __init__
+
+
+class _RLock:
+    """The same for `threading.RLock`, with the methods that `threading.Condition` looks for."""
+
+    def __init__(self) -> None:
+        self._lock = _Lock()
+        self._owner = 0
+        self._depth = 0
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        caller = threading.get_ident()
+        if self._owner != caller:
+            if not self._lock.acquire(blocking, timeout):
+                return False
+            self._owner = caller
+        self._depth += 1
+        return True
+
+    __enter__ = acquire
+
+    def release(self, *_: object) -> None:
+        if self._owner != threading.get_ident():
+            raise RuntimeError("cannot release un-acquired lock")
+        self._depth -= 1
+        if not self._depth:
+            self._owner = 0
+            self._lock.release()
+
+    __exit__ = release
+
+    def locked(self) -> bool:
+        return self._lock.locked()
+
+    def _is_owned(self) -> bool:
+        return self._owner == threading.get_ident()
+
+    def _release_save(self) -> int:
+        depth = self._depth
+        self._depth = 1
+        self.release()
+        return depth
+
+    def _acquire_restore(self, depth: int) -> None:
+        self.acquire()
+        self._depth = depth
+
+    _at_fork_reinit = __init__
+
+
+def _start(_real: object, thread: threading.Thread) -> None:
+    task = current()
+    task.scheduler.start(task.process, thread)
+
+
+def _start_new_thread(work: Callable[..., object], args: tuple[Any, ...], kwargs: Any = None) -> int | None:
+    thread = threading.Thread(target=work, args=args, kwargs=kwargs)
+    thread.start()
+    return thread.ident
+
+
+def _join(real: Callable[..., None], thread: threading.Thread, timeout: float | None = None) -> None:
+    task = current()
+    other = task.scheduler.tasks.get(thread)
+    if other is None or other is task:
+        real(thread, timeout)
+    else:
+        task.wait_for(lambda: other.is_done, timeout, other.joiners)
