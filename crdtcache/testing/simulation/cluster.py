@@ -1,0 +1,311 @@
+"""Runs a service on real nodes in virtual time, under faults that depend only on a seed."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import math
+import random
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from http.cookiejar import CookieJar
+from typing import Any, Final, Self
+
+from crdtcache.config.times_and_sizes import Seconds, seconds
+from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
+from crdtcache.testing.simulation import services
+from crdtcache.testing.simulation.faults import OF_LINKS, Faults, check_kind
+from crdtcache.testing.simulation.hosts import Host, Worker
+from crdtcache.testing.simulation.services import Handler, Service
+from crdtcache.testing.simulation.shown import Shown
+from crdtcache.testing.simulation.steps import Fault, Logged, Request
+from crdtcache.testing.virtual import placement
+from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.scheduler import Scheduler, Task, current, here
+from crdtcache.testing.virtual.system import System
+
+_PATIENCE_S: Final = 300.0
+_CALM_S: Final = 0.25  # the interval at which `settle` compares the nodes
+_MOST_PROCESSES: Final = 200
+
+
+def sleep(time: Seconds) -> None:
+    """Let virtual time pass: in the test, or in a request, as the query of a fake database would.
+
+    In a simulation, `time.sleep` and `asyncio.sleep` do the same. Raises `StateError` outside of one.
+    """
+    if here.task is None:
+        raise StateError("sleep() lets virtual time pass, and this thread is not inside `with Simulation(...)`")
+    here.task.sleep(seconds(time))
+
+
+class Simulation:
+    """`n` hosts, each with `workers` processes of `service`. Use it in a `with` block, or through `chaos`.
+
+    `service` has one of three forms, and determines the first argument of each request's handler:
+
+    - a function or class that takes a ready node. Handlers get its result.
+    - a module, such as "shop". Each process imports it anew, and handlers get that copy.
+    - a WSGI or ASGI app, such as "shop.main:app". Handlers get a client of httpx. All clients share their cookies.
+
+    `regions`: the hosts are dealt to these in turn, and named "eu-1", "us-1", "eu-2" and so on.
+    `faults`: the kinds of `fault` that strike at random, one at a time, until `settle`.
+    `modules`: the modules and packages that each process imports anew; by default the top package of the service.
+    `without`: the numbers of the steps to leave out, for shrinking.
+    `shared_memory`: lets workers read their replica's shared memory. A seed then differs on the Python table.
+    `settings`: arguments of `Node`, which override those of the service. `path=` is a folder of each host.
+
+    Raises `ConfigError` for what cannot be simulated, such as `overflow=` or a connection to a real server.
+    """
+
+    def __init__(
+        self,
+        service: Service,
+        n: int = 3,
+        *,
+        regions: Sequence[str] = ("node",),
+        workers: int = 1,
+        seed: int = 0,
+        faults: Sequence[str] = (),
+        modules: Sequence[str] | None = None,
+        without: Collection[int] = (),
+        shared_memory: bool = False,
+        **settings: Any,
+    ) -> None:
+        for name, count in ("n", n), ("workers", workers):
+            if not isinstance(count, int) or not 1 <= count <= _MOST_PROCESSES:
+                raise ConfigError(f"{name}={count!r}: a number from 1 to {_MOST_PROCESSES}")
+        if not isinstance(seed, int):
+            raise ArgumentTypeError(f"seed={seed!r}: an integer")
+        regions = _names(regions, "regions")
+        if not 1 <= len(regions) <= n or len(set(regions)) < len(regions):
+            raise ConfigError(
+                f"regions={regions!r}: different names, at least one, and at most one for each of {n} hosts"
+            )
+        self._kinds = _names(faults, "faults")
+        for kind in self._kinds:
+            check_kind(kind)
+            if n == 1 and kind in OF_LINKS:
+                raise ConfigError(f"a {kind} needs two hosts: give more, or choose other faults=")
+        placement.check(settings)
+        self._service = services.checked(service)
+        self._modules = services.own_modules(self._service, None if modules is None else _names(modules, "modules"))
+        self._regions = {
+            f"{regions[i % len(regions)]}-{i // len(regions) + 1}": regions[i % len(regions)] for i in range(n)
+        }
+        self._workers = workers
+        self._without = without
+        self._shared_memory = shared_memory
+        self._settings = settings
+        self.seed = seed
+        #: The names of the hosts.
+        self.hosts = list(self._regions)
+        #: For the test's own random choices.
+        self.random = random.Random(f"{seed} requests")
+        #: All requests and faults so far, in the order of their beginnings.
+        self.steps: list[Fault | Request] = []
+        #: The warnings and errors of all nodes. They are not printed.
+        self.log: list[Logged] = []
+        self._numbers = itertools.count()
+        self._shown = Shown(self.hosts)
+        self._observers: list[Task] = []
+        self._scheduler: Scheduler | None = None
+        self._end_s: float | None = None
+
+    def __enter__(self) -> Self:
+        if self._scheduler is not None:
+            raise StateError("a Simulation runs once: make a new one")
+        with Patches() as patches:
+            logging.getLogger("crdtcache").addFilter(self._keep_record)
+            patches.callback(logging.getLogger("crdtcache").removeFilter, self._keep_record)
+            self._start(patches)
+            self._close = patches.pop_all().close
+        return self
+
+    def _start(self, patches: Patches) -> None:
+        system = System(patches, self.seed, self._regions)
+        scheduler = self._scheduler = system.scheduler
+        scheduler.after_step = self._shown.look
+        if isinstance(self._service, str) and ":" in self._service:
+            services.separate_django(patches)
+        system.enter(self._settings, self._modules, shares_memory=self._shared_memory)
+        start = partial(services.Running, self._service, CookieJar())
+        self._hosts = [Host(scheduler, machine, self._workers, start, self._observers) for machine in system.machines]
+        self._faults = Faults(system, self._hosts, self.steps, self._without, self._observers)
+        for host in self._hosts:
+            host.resume()
+        self.settle()
+        self._faults.random_kinds = self._kinds
+        scheduler.spawn(scheduler.test.process, "the faults", self._faults.strike)
+
+    def __exit__(self, *_: object) -> None:
+        self._end_s = self.now
+        self._close()
+
+    def _keep_record(self, record: logging.LogRecord) -> bool:
+        if (task := here.task) is None:
+            return True
+        if record.levelno >= logging.WARNING and not task.scheduler.is_ending:
+            self.log.append(Logged(self.now, task.process.name, record.levelno, logging.Formatter().format(record)))
+        return False
+
+    @property
+    def now(self) -> float:
+        """The true time, in seconds since the start."""
+        if self._end_s is not None:
+            return self._end_s
+        return 0.0 if self._scheduler is None else self._scheduler.now
+
+    # ---- requests -------------------------------------------------------------------------------------------------
+
+    def request(
+        self, handler: Handler, *args: Any, at: str | None = None, worker: int | None = None, after: Seconds = 0
+    ) -> Request:
+        """Begin `handler(service, *args)` after a random pause of up to `after`, and return without waiting for it.
+
+        `handler` may be an `async def`, or the name of a function of the service. A random worker serves it, of the
+        host or region `at` if given. `worker` chooses one by its index. If none is up, the request stays unanswered.
+        An error such as `LockError` or `NoAnswer` is kept in the result, and any other fails the test.
+        """
+        candidates = self._candidates(at, worker)
+        if pause_s := seconds(after, "after"):
+            sleep(self.random.uniform(0, pause_s))
+        self.random.shuffle(candidates)
+        return self._begin(next(self._numbers), candidates, handler, args)
+
+    def call(self, handler: Handler, *args: Any, at: str | None = None, worker: int | None = None) -> Any:
+        """Make a request on the first worker that is up, and return its result or raise its error.
+
+        Shrinking never leaves it out. Raises AssertionError if its process dies, so `settle` random faults first.
+        """
+        candidates = self._candidates(at, worker)
+        self._await(lambda: _first_serving(candidates), "no worker is up")
+        request = self._begin(None, candidates, handler, args)
+        self._await(lambda: request.ended is not None, f"{request.name}() still runs")
+        if request.error is not None:
+            raise request.error
+        if not request.answered:
+            raise AssertionError(f"{request.name}() has died with its process; use sim.request while faults strike")
+        return request.result
+
+    def _candidates(self, place: str | None, worker: int | None) -> list[tuple[Host, int]]:
+        if worker is not None and worker not in range(self._workers):
+            raise ConfigError(f"worker={worker!r}: a number from 0 to {self._workers - 1}")
+        hosts = self._hosts_at("all" if place is None else place)
+        return list(itertools.product(hosts, range(self._workers) if worker is None else [worker]))
+
+    def _begin(
+        self, number: int | None, candidates: list[tuple[Host, int]], handler: Handler, args: tuple[Any, ...]
+    ) -> Request:
+        if not (isinstance(handler, str) or callable(handler)):
+            raise ArgumentTypeError(f"a request needs a function or the name of one, not {handler!r}")
+        name = handler if isinstance(handler, str) else getattr(handler, "__name__", type(handler).__name__)
+        worker = _first_serving(candidates)
+        host = candidates[0][0].name if worker is None else worker.process.machine.name
+        request = Request(number, host, name, args, self.now)
+        if number not in self._without:
+            self.steps.append(request)
+        if number in self._without or worker is None:
+            request.ended = self.now
+        else:
+            worker.begin(request, handler)
+        return request
+
+    def _hosts_at(self, place: str) -> list[Host]:
+        self._check_running()
+        hosts = [host for host in self._hosts if place in (host.name, host.machine.region, "all")]
+        if not hosts:
+            places = dict.fromkeys([*self.hosts, *self._regions.values(), "all"])
+            raise ConfigError(f"there is no host or region {place!r}: choose from {', '.join(places)}")
+        return hosts
+
+    def _check_running(self) -> None:
+        if here.task is None or here.task.scheduler is not self._scheduler:
+            raise StateError("this simulation is not running: use it inside `with Simulation(...) as sim:`")
+
+    # ---- faults ---------------------------------------------------------------------------------------------------
+
+    def fault(self, kind: str, place: str, lasts: Seconds, *, by: Seconds = 0.0) -> None:
+        """Begin a fault of a host, a region or "all", and return at once. Faults may overlap.
+
+        - "cut": no packet passes between the place and the other hosts, and nobody is told.
+        - "delay": these packets take `by` longer.
+        - "crash": all processes are killed. New ones start at the end, with the same disk.
+        - "kill": one random process of each host is killed, a worker or the replica.
+        - "pause": all processes stand still.
+        - "skew": the wall clock is set forward by `by`, or back by a negative number, and right at the end.
+        - "deploy": each host in turn stops gracefully, is down for `lasts`, and starts again with the same disk.
+        """
+        hosts = self._hosts_at(place)
+        lasts_s = seconds(lasts, "lasts")
+        by_s = by if isinstance(by, int | float) else seconds(by, "by")
+        if not math.isfinite(lasts_s + by_s):
+            raise ConfigError(f"a {kind} needs a finite length and amount")
+        self._faults.begin(next(self._numbers), kind, hosts, lasts_s, by_s)
+
+    def settle(self) -> None:
+        """Begin no more random faults, and wait until all faults and requests are over and the nodes agree.
+
+        Raises AssertionError if that takes five virtual minutes after the last fault.
+        """
+        self._check_running()
+        self._faults.random_kinds = ()
+        current().wait_for(lambda: not self._faults.open, None, self._observers)
+        self._await(lambda: all(host.is_ready for host in self._hosts), "a worker has not started")
+        self._await(lambda: all(step.ended is not None for step in self.steps), "a request still runs")
+        for _ in range(round(_PATIENCE_S / _CALM_S)):
+            sleep(_CALM_S)
+            if self._nodes_agree():
+                return
+        raise self._timed_out("the nodes do not agree")
+
+    def _await(self, check: Callable[[], object], problem: str) -> None:
+        if not current().wait_for(check, _PATIENCE_S, self._observers):
+            raise self._timed_out(problem)
+
+    def _timed_out(self, problem: str) -> AssertionError:
+        last = f". {self.log[-1].process} has logged: {self.log[-1].text}" if self.log else ""
+        return AssertionError(f"{problem} after {_PATIENCE_S:g} virtual seconds{last}")
+
+    def _nodes_agree(self) -> bool:
+        """Whether the replicas of each cluster are connected and have one digest, and all followers are served."""
+        processes = [process for host in self._hosts for process in host.machine.processes]
+        nodes = [node for process in processes for node in placement.nodes_of(process) if node.lifecycle.driver]
+        for node in nodes:
+            if not node.lifecycle.running:
+                return False
+            if (connection := node.roles.connection) is not None:
+                if connection.follower.queue.waiting or not connection.attachment.welcomed:
+                    return False
+        replicas = [node.roles.replica for node in nodes if node.roles.replica is not None]
+        for one, other in itertools.permutations(replicas, 2):
+            if one.profile.cluster == other.profile.cluster:
+                peers = [peer for peer in one.report.peers() if peer.name == other.name and peer.standing == "alive"]
+                is_linked = any(peer.connected or one.profile.region != other.profile.region for peer in peers)
+                if not is_linked or one.report.digest() != other.report.digest():
+                    return False
+        return True
+
+    # ---- reports --------------------------------------------------------------------------------------------------
+
+    def __str__(self) -> str:
+        """One line for each step."""
+        return "\n".join(f"{step.began:8.3f} s  {step.host}  {step}" for step in self.steps)
+
+    def picture(self) -> str:
+        """An SVG with a lane for each host: its faults, its requests, and the values that have changed most."""
+        return self._shown.picture(f"Seed {self.seed}", self.steps, self.now)
+
+    _repr_svg_ = picture
+
+
+def _first_serving(candidates: list[tuple[Host, int]]) -> Worker | None:
+    return next((host.workers[index] for host, index in candidates if host.workers[index] in host.serving), None)
+
+
+def _names(given: Sequence[str], what: str) -> tuple[str, ...]:
+    if isinstance(given, str):
+        return tuple(given.replace(",", " ").split())
+    if not isinstance(given, Collection) or not all(isinstance(name, str) for name in given):
+        raise ArgumentTypeError(f"{what}={given!r}: a list of names")
+    return tuple(given if isinstance(given, Sequence) else sorted(given))

@@ -1,0 +1,149 @@
+"""The workers of one host, and the supervisor that starts and stops them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, cast
+
+from crdtcache import Node
+from crdtcache.errors import CrdtCacheError, WouldBlock
+from crdtcache.testing.simulation.services import READY_S, Handler, Running
+from crdtcache.testing.simulation.steps import Request
+from crdtcache.testing.virtual.placement import nodes_of
+from crdtcache.testing.virtual.processes import exit_gracefully
+from crdtcache.testing.virtual.scheduler import Machine, Process, Scheduler, Task, current, wake_all
+
+_REQUESTS_S: Final = 30.0  # how long a stopping worker waits for its open requests, as gunicorn does
+_GRACE_S: Final = 120.0  # how long a supervisor waits before it kills what is left
+
+
+class Worker:
+    """One process of the service. It wakes `observers` when it is ready, has answered, or ends."""
+
+    def __init__(self, supervisor: Process, start: Callable[[], Running], observers: list[Task]) -> None:
+        self.process = Process(supervisor.scheduler, supervisor.machine, "worker", supervisor)
+        self.is_serving = False
+        self._scheduler = supervisor.scheduler
+        self._observers = observers
+        self._service: Running | None = None
+        self._open: dict[int, Request] = {}
+        self.process.at_death.append(self._drop_requests)
+        self._scheduler.spawn(self.process, "the start", partial(self._start, start))
+
+    def _start(self, start: Callable[[], Running]) -> None:
+        service = start()
+        for assembly in nodes_of(self.process):  # as the readiness probe does
+            if assembly.lifecycle.running:
+                cast("Node[Any, Any]", assembly.node).wait_ready(READY_S)
+        self._service = service
+        self.is_serving = True
+        wake_all(self._observers)
+
+    def begin(self, request: Request, handler: Handler) -> None:
+        """Serve a request in a thread of its own."""
+        self._open[id(request)] = request
+        self._scheduler.spawn(self.process, f"{request.name}()", partial(self._serve, request, handler))
+
+    def _serve(self, request: Request, handler: Handler) -> None:
+        assert self._service is not None
+        result = None
+        try:
+            result = self._service.handle(handler, request.args)
+        except Exception as error:  # noqa: BLE001 - it is kept for the test
+            request.error = error
+            # `Simulation.call` raises the error by itself.
+            if request.number is not None and not _is_caused_by_faults(error):
+                self._scheduler.fail(error)
+        if not self._scheduler.is_ending:
+            request.result = result
+            request.answered = True
+            request.ended = self._scheduler.now
+            del self._open[id(request)]
+            wake_all(self._observers)
+
+    def stop(self) -> None:
+        """Begin what a server does after SIGTERM."""
+        self.is_serving = False
+        self._scheduler.spawn(self.process, "the stop", self._stop)
+
+    def _stop(self) -> None:
+        current().wait_for(lambda: not self._open, _REQUESTS_S, self._observers)
+        if self._service is not None:
+            self._service.stop()
+        exit_gracefully()
+        self.process.kill()
+
+    def _drop_requests(self) -> None:
+        self.is_serving = False
+        self._service = None
+        if not self._scheduler.is_ending:
+            for request in self._open.values():
+                request.ended = self._scheduler.now
+        wake_all(self._observers)
+
+
+def _is_caused_by_faults(error: Exception) -> bool:
+    """Whether a correct service may get this error, such as `LockError` or `NoAnswer`."""
+    return isinstance(error, CrdtCacheError) and not isinstance(error, TypeError | ValueError | WouldBlock)
+
+
+class Host:
+    """Keeps `size` workers running on `machine`, from the first `resume` on."""
+
+    def __init__(
+        self, scheduler: Scheduler, machine: Machine, size: int, start: Callable[[], Running], observers: list[Task]
+    ) -> None:
+        self.machine = machine
+        self.name = machine.name
+        self.workers: list[Worker] = []
+        self._scheduler = scheduler
+        self._size = size
+        self._start = start
+        self._observers = observers
+        self._outages = 1  # the crashes and deploys that keep the service down
+
+    @property
+    def serving(self) -> list[Worker]:
+        """The workers that take requests."""
+        return [] if self._outages else [worker for worker in self.workers if worker.is_serving]
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether all workers take requests."""
+        return len(self.serving) == self._size
+
+    def await_ready(self) -> None:
+        """Wait for that, or until the service is down again."""
+        current().wait_for(lambda: self.is_ready or self._outages, READY_S, self._observers)
+
+    def crash(self) -> None:
+        """Kill all processes. The service is down until `resume`."""
+        self._outages += 1
+        self._kill_all()
+
+    def stop(self) -> None:
+        """Stop the workers gracefully, and then kill what is left, as the end of a container does."""
+        self._outages += 1
+        if self._outages == 1:
+            for worker in self.workers:
+                worker.stop()
+        current().wait_for(lambda: all(worker.process.is_dead for worker in self.workers), _GRACE_S, self._observers)
+        self._kill_all()
+
+    def _kill_all(self) -> None:
+        for process in list(self.machine.processes):
+            process.kill()
+
+    def resume(self) -> None:
+        """Undo one `crash` or `stop`. After the last one, new workers start."""
+        self._outages -= 1
+        if not self._outages:
+            supervisor = Process(self._scheduler, self.machine, "supervisor")
+            self.workers = [Worker(supervisor, self._start, self._observers) for _ in range(self._size)]
+
+    def replace(self, killed: Process) -> None:
+        """Start a worker in place of `killed`, if that was one."""
+        for index, worker in enumerate(self.workers):
+            if worker.process is killed and killed.parent is not None and not self._outages:
+                self.workers[index] = Worker(killed.parent, self._start, self._observers)

@@ -1,0 +1,134 @@
+"""Starts the service in one process, and passes it to the handlers of requests."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import inspect
+import re
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import cached_property
+from http.cookiejar import CookieJar
+from types import ModuleType
+from typing import Any, TypeAlias
+
+from crdtcache import Node
+from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.placement import ALL_HOSTS
+from crdtcache.testing.virtual.scheduler import current
+
+Service: TypeAlias = "Callable[[Node[Any, Any]], object] | ModuleType | str"
+Handler: TypeAlias = Callable[..., Any] | str
+
+READY_S = 120.0
+
+
+def checked(service: Service) -> Service:
+    """`service`, and a module by its name. Raises an error of the caller if it has none of the three forms."""
+    forms = 'a function or class that takes a node, a module such as "shop", or a web app such as "shop.main:app"'
+    if isinstance(service, ModuleType):
+        return service.__name__
+    if isinstance(service, str):
+        if not re.fullmatch(r"\w+(\.\w+)*(:\w+)?", service) or service.endswith(".py"):
+            raise ConfigError(f"service={service!r}: give {forms}")
+        return service
+    try:
+        inspect.signature(service).bind(None)
+    except (TypeError, ValueError):
+        raise ArgumentTypeError(f"service={service!r}: give {forms}") from None
+    return service
+
+
+def own_modules(service: Service, modules: Sequence[str] | None) -> Sequence[str]:
+    """The modules of which each process has its own copy."""
+    if not isinstance(service, str):
+        return modules or ()
+    module = service.partition(":")[0]
+    return [module.partition(".")[0]] if modules is None else [module, *modules]
+
+
+def separate_django(patches: Patches) -> None:
+    """Let each process resolve URLs by itself, so that it finds its own copies of the views."""
+    if "django" not in sys.modules and importlib.util.find_spec("django") is None:
+        return
+    from django.conf import settings
+    from django.urls import resolvers
+
+    def no_resolvers() -> dict[str, Any]:
+        return {}
+
+    def get_resolver(urlconf: str | None = None) -> Any:
+        name = urlconf or settings.ROOT_URLCONF
+        known = current().process.own(no_resolvers)
+        if name not in known:
+            known[name] = resolvers.URLResolver(resolvers.RegexPattern(r"^/"), name)
+        return known[name]
+
+    patches.function(resolvers.get_resolver, get_resolver)
+
+
+class Running:
+    """The service in the calling process. All clients of a web app keep their cookies in `cookies`."""
+
+    def __init__(self, service: Service, cookies: CookieJar) -> None:
+        self._cleanup = ExitStack()
+        self._web = None
+        if not isinstance(service, str):
+            assert callable(service)
+            node: Node[Any, Any] = Node(ALL_HOSTS).start()
+            node.wait_ready(READY_S)
+            self._object = self.result_of(service(node))
+            return
+        module, _, app = service.partition(":")
+        self._object = importlib.import_module(module)
+        if app:
+            from crdtcache.testing.simulation.web import WebApp
+
+            self._web = self._cleanup.enter_context(WebApp(getattr(self._object, app), cookies, self.result_of))
+
+    def handle(self, handler: Handler, args: tuple[Any, ...]) -> Any:
+        """Serve one request in the calling thread. The work of an `async def` runs in the process's event loop."""
+        if isinstance(handler, str):
+            return self.result_of(getattr(self._object, handler)(*args))
+        if self._web is None:
+            return self.result_of(handler(self._object, *args))
+        return self.result_of(handler(self._web.client(is_async=inspect.iscoroutinefunction(handler)), *args))
+
+    def stop(self) -> None:
+        """End the lifespan of a web app."""
+        self._cleanup.close()
+
+    def result_of(self, result: Any) -> Any:
+        """`result`, awaited if it is awaitable."""
+        if not inspect.isawaitable(result):
+            return result
+        return asyncio.run_coroutine_threadsafe(_awaited(result), self._loop).result()
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        loop = asyncio.SelectorEventLoop()
+        threading.Thread(target=_run_loop, args=(loop,), name="the event loop").start()
+        return loop
+
+
+async def _awaited(result: Awaitable[Any]) -> Any:
+    return await result
+
+
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    try:
+        loop.run_forever()
+    finally:  # the simulation has ended
+        loop.set_exception_handler(lambda *_: None)
+        for task in asyncio.all_tasks(loop):
+            task.cancel()
+        with suppress(BaseException):
+            loop.run_forever()  # until it would wait
+        for task in asyncio.all_tasks(loop):
+            with suppress(BaseException):
+                task.get_coro().close()  # type: ignore[union-attr]
+        loop.close()

@@ -1,0 +1,76 @@
+"""The records of a simulation. Times are true seconds since its start."""
+
+from __future__ import annotations
+
+import re
+import reprlib
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from crdtcache.process.log import harmless
+
+_SHORT: Final = reprlib.Repr()
+_SHORT.maxstring = _SHORT.maxother = 60
+_SHORT.maxlist = _SHORT.maxset = _SHORT.maxtuple = 10
+
+
+def brief(value: object) -> str:
+    """A short text for a value, which is the same in each run: sets are sorted, and addresses left out."""
+    return harmless(re.sub(r" at 0x[0-9a-f]+", "", _SHORT.repr(value)))
+
+
+@dataclass
+class Fault:
+    """A fault of one host. `ended` is None while it lasts. All hosts of one fault have the same `number`."""
+
+    number: int
+    host: str
+    kind: str
+    by: float
+    began: float
+    ended: float | None = None
+    #: The kind of process that a "kill" has struck: "worker" or "replica".
+    victim: str = ""
+
+    def __str__(self) -> str:
+        if self.victim:
+            return f"kill of a {self.victim}"
+        amount = f" by {self.by:+.2f} s" if self.by else ""
+        length = "" if self.ended is None else f" for {self.ended - self.began:.2f} s"
+        return f"{self.kind}{amount}{length}"
+
+
+@dataclass
+class Request:
+    """One call of the service. If it is not `answered`, it may or may not have had an effect.
+
+    `error` is an error of the cache that it has raised, such as `LockError`. Its `result` is None then.
+    """
+
+    number: int | None
+    host: str
+    name: str
+    args: tuple[Any, ...]
+    began: float
+    ended: float | None = None
+    answered: bool = False
+    result: Any = None
+    error: Exception | None = None
+
+    def __post_init__(self) -> None:
+        # Take the text now, because the call may change its arguments.
+        self._text = f"{self.name}({', '.join(map(brief, self.args))})"
+
+    def __str__(self) -> str:
+        if not self.answered:
+            return f"{self._text} -> no answer"
+        return f"{self._text} -> {brief(self.result) if self.error is None else type(self.error).__name__}"
+
+
+class Logged(NamedTuple):
+    """A warning or an error that crdtcache has logged. `level` is a number of `logging`."""
+
+    time: float
+    process: str
+    level: int
+    text: str
