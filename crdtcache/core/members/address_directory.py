@@ -157,7 +157,8 @@ class Directory:
         A link that ended soon after it came up counts as a failed dial. Otherwise a node would
         do little else than connect if its peers close each link because of a wrong clock.
         """
-        member.link, member.down_ns = None, now_ns
+        member.link = None
+        member.down_ns = member.lost_ns = now_ns
         lasted = now_ns - member.up_ns >= self._tuning.silent_ms * MS
         for entry in self.book.addresses.values():
             if entry.origin != member.row.origin:

@@ -107,7 +107,8 @@ class Member:
     number: int  # counts members in the order in which they were met
     link: int | None = None
     up_ns: int = 0  # when its link came up
-    down_ns: int = 0  # when its last link was lost
+    down_ns: int = 0  # when its last link was lost, here or at a peer
+    lost_ns: int = 0  # when its last link to this replica was lost
     clock_ms: int = 0  # its wall clock when last heard, with its own correction; 0: never
     heard_ns: int = 0
     offset: ClockOffset | None = None  # its clock compared with the own one
