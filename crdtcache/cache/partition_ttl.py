@@ -1,0 +1,126 @@
+"""The rule of `partition_ttl`, for cached functions, namespaces and adapters.
+
+While a member is unreachable, a value is served only while it is younger than that time, and a new one expires after
+it. Counters and pinned entries, such as locks, are exempt.
+
+A value that was made in a partition keeps that limit after the heal. It may have been computed from a stale entry in
+the seconds before the cut was noticed, and no invalidation would ever remove it.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any, Final, TypeVar
+
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import AS_OF, STAMP, is_pinned
+from crdtcache.core.members.partitions import Cuts
+from crdtcache.errors import ConfigError
+from crdtcache.process.conditions import Condition
+
+T = TypeVar("T", bound="Seconds | Default | None")
+
+_TRUSTED_MS: Final = 100  # lookups rely for this long on the finding that all members are reachable
+_MOST_NAMED: Final = 3
+
+
+def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
+    """The ms of the option `name`, or 0 if it is off. Raises `ConfigError`, the caller's fault."""
+    if given is None:
+        return 0
+    try:
+        limit_ms = milliseconds(given, name)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    if limit_ms <= 0:
+        raise ConfigError(f"{name}={given!r}: must be positive; None switches it off")
+    return limit_ms
+
+
+class PartitionTtl:
+    """Applies the rule on one node. Each method takes the caller's `limit_ms`, and does nothing if that is 0."""
+
+    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader) -> None:
+        #: Whether any caller has a limit. Only then does the node watch for partitions between lookups.
+        self.is_used = False
+        self._state = state
+        self._forms = forms
+        self._reader = reader
+        self._known = Cuts()
+        self._known_ms = 0
+
+    def checked(self, given: Seconds | None) -> int:
+        """`partition_ms`, for a function or namespace of this node."""
+        limit_ms = partition_ms(given)
+        self.is_used |= limit_ms > 0
+        return limit_ms
+
+    def _cuts(self) -> Cuts:
+        state = self._state
+        now_ms = state.wall_ms()
+        is_trusted = 0 <= now_ms - self._known_ms < _TRUSTED_MS and not self._known.unreachable
+        if not (is_trusted or state.interrupts()):
+            self.is_used = True
+            self._known = state.cluster.cuts()
+            self._known_ms = now_ms
+        return self._known
+
+    def applies(self, limit_ms: int) -> bool:
+        """Whether the caller has a limit, and a member is unreachable."""
+        return bool(limit_ms and self._cuts().unreachable)
+
+    def rejects(self, key: Any, limit_ms: int) -> bool:
+        """Whether the value of `key` is too old to be served."""
+        if not limit_ms:
+            return False
+        unreachable, periods = self._cuts()
+        if not (unreachable or periods):
+            return False
+        state = self._state
+        own = self._forms.as_key(key)
+        entry = state.table.entries.get(own) or state.shared(own, with_value=False) or self._reader.visible(key)
+        if entry is None or is_pinned(entry):
+            return False
+        written_ms = stamp_ms(entry[STAMP])
+        began_ms = stamp_ms(entry[AS_OF])
+        if state.wall_ms() - written_ms < limit_ms:
+            return False
+        is_doubted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
+        return bool(is_doubted) and not self._is_counter(own)
+
+    def _is_counter(self, key: Any) -> bool:
+        state = self._state
+        return state.decide(lambda _: state.remote.is_counter(key, state.table), (key,), patient=False)
+
+    def screened(self, key: Any, found: Any, limit_ms: int) -> Any:
+        """The value that a lookup of `key` has `found`, or MISSING if it is too old."""
+        if found is MISSING or not (limit_ms and any(self._cuts())):
+            return found
+        if self.rejects(key, limit_ms):
+            return MISSING
+        # Read it again, because the entry that has passed may have replaced the found one just now.
+        return self._reader.peek(key) if self.applies(limit_ms) else found
+
+    def until_ms(self, limit_ms: int) -> float:
+        """The latest expiry of a value that is stored now, in Unix ms; usually infinite."""
+        return self._state.wall_ms() + limit_ms if self.applies(limit_ms) else inf
+
+    def shortened(self, ttl: T, limit_ms: int) -> T | float:
+        """The time to live of a value that is stored now, and would usually get `ttl`."""
+        if not self.applies(limit_ms):
+            return ttl
+        usual_ms = self._forms.expiry(ttl, None, 0)
+        return ttl if 0 < usual_ms <= limit_ms else limit_ms / 1_000
+
+    def conditions(self) -> list[Condition]:
+        """The condition that shows while the rule applies."""
+        names = self._cuts().unreachable if self.is_used else ()
+        if not (names and self._state.cluster.readiness().is_authoritative):
+            return []
+        some = ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)
+        text = f"partition_ttl applies, because {some} cannot be reached: if one is gone, run `crdtcache forget NAME`"
+        return [Condition("partition-ttl", "", text)]
