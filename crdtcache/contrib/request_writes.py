@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Self
 
 from crdtcache import Node
+from crdtcache.cache.cluster_view import Reach
 from crdtcache.context_variables import assign
 from crdtcache.contrib.first_use import adapted_nodes
 from crdtcache.contrib.internals import Internals
@@ -27,6 +28,7 @@ class Writes:
         self._nodes = (lambda: [node]) if node is not None else lambda: [*adapted_nodes(), also]
         self._wait_s = wait_s
         self._seen: dict[Node[Any, Any], int] = {}
+        self._to: Reach = "region"
         self._writers()
         self.takes_waits = True
 
@@ -39,24 +41,26 @@ class Writes:
         self.takes_waits = False
         assign(_current, self._outer)
 
-    def take_over(self, node: Node[Any, Any], wait_s: float) -> bool:
-        """Whether the end of the request will wait for `node`. If so, its timeout is raised to at least `wait_s`."""
+    def take_over(self, node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
+        """Whether the end of the request will wait for `node`. If so, at least for `wait_s`, and for `to`."""
         if not (self.takes_waits and any(each is node for each in self._nodes())):
             return False
         self._wait_s = max(self._wait_s, wait_s)
+        if to == "all":
+            self._to = to
         return True
 
     def wait(self) -> None:
         """Wait for the region, if there are writes that were not waited for."""
         self.takes_waits = False
         for node in self._writers():
-            Internals(node).waiting.wait_region(self._wait_s)
+            Internals(node).waiting.wait_region(self._wait_s, self._to)
 
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
         self.takes_waits = False
         for node in self._writers():
-            await node.areplicated(to="region", timeout=self._wait_s, skip_stalled=True)
+            await node.areplicated(to=self._to, timeout=self._wait_s, skip_stalled=True)
 
     def _writers(self) -> list[Node[Any, Any]]:
         before, nodes = self._seen, [node for node in self._nodes() if node is not None]
@@ -64,9 +68,9 @@ class Writes:
         return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
 
 
-def leave_to_request(node: Node[Any, Any], wait_s: float) -> bool:
+def leave_to_request(node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
     """Leave a wait for the region to the end of the caller's request. False if the caller must wait by itself."""
-    return (writes := _current.get()) is not None and writes.take_over(node, wait_s)
+    return (writes := _current.get()) is not None and writes.take_over(node, wait_s, to)
 
 
 def wait_at_once() -> None:

@@ -1,0 +1,50 @@
+"""Reads the options of an adapter that are given as text, as in an ini file, the way that variables are read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from crdtcache.config.argument_checks import true_or_false, word
+from crdtcache.config.env_and_url import READABLE
+from crdtcache.errors import ConfigError
+
+__all__: list[str] = []
+
+
+def _time_or_switch(text: str) -> str | bool | None:
+    with suppress(ValueError):
+        return text if text == "1" else true_or_false(text)
+    return _time_or_none(text)
+
+
+def _time_or_none(text: str) -> str | None:
+    return None if text.lower() in ("none", "false", "no", "off") else text
+
+
+#: By the name in lower case, because Django and Flask write the adapters' own options in capitals.
+_READERS: Final[dict[str, Callable[[str], Any]]] = {
+    **{name: argument.from_text for name, argument in READABLE.items()},
+    **dict.fromkeys(("pickle", "sliding", "raise_on_outage", "distributed_lock"), true_or_false),
+    **dict.fromkeys(("partition_ttl", "lock_timeout"), _time_or_none),
+    "max_entries": READABLE["maxsize"].from_text,
+    "wait": _time_or_switch,
+    "wait_for": word,
+}
+
+
+def from_text(options: Mapping[str, Any]) -> dict[str, Any]:
+    """`options`, with each text replaced by the value that it means. Raises `ConfigError`.
+
+    >>> from_text({"distributed_lock": "no", "maxsize": "none", "ttl": "1h"})
+    {'distributed_lock': False, 'maxsize': None, 'ttl': '1h'}
+    """
+    found = dict(options)
+    for name, text in options.items():
+        if isinstance(text, str) and text and (read := _READERS.get(name.lower())):
+            try:
+                found[name] = read(text)
+            except ValueError as error:
+                raise ConfigError(f"{name}={text!r}: {error}") from None
+    return found
