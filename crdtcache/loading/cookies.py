@@ -1,0 +1,60 @@
+"""Recognizes a result that sets a cookie. It belongs to one visitor, so it is neither stored nor shared with others.
+
+The response that an HTTP client has received is no such result: its cookies are not passed on to a visitor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import Any, Final
+
+from crdtcache.values.libraries import name_of
+
+SETS_COOKIE: Final = "its response sets a cookie, which all callers would get; set the cookie outside of the function"
+
+
+def sets_cookie(result: object) -> bool:
+    """Whether `result` is a response of a web framework that sets a cookie."""
+    kind: type = type(result)
+    check = _check_for(kind)
+    return check is not None and check(result)
+
+
+def _in_headers(response: Any) -> bool:
+    return "Set-Cookie" in response.headers
+
+
+def _in_jar_or_headers(response: Any) -> bool:
+    return bool(response.cookies) or _in_headers(response)
+
+
+def _in_tuple(result: tuple[Any, ...]) -> bool:
+    """A view of Flask may return its response or body with a status, headers, or both."""
+    if len(result) not in (2, 3):
+        return False
+    body = result[0]
+    if not isinstance(body, tuple) and sets_cookie(body):
+        return True
+    return any(isinstance(name, str) and name.lower() == "set-cookie" for name in _header_names(result[-1]))
+
+
+def _header_names(headers: object) -> Iterable[object]:
+    if isinstance(headers, dict):
+        return headers
+    if isinstance(headers, list | tuple):
+        return (pair[0] for pair in headers if isinstance(pair, tuple) and pair)
+    return ()
+
+
+_CHECKS: Final[dict[str, Callable[[Any], bool]]] = {
+    "starlette.responses:Response": _in_headers,
+    "werkzeug.sansio.response:Response": _in_headers,
+    "django.http.response:HttpResponseBase": _in_jar_or_headers,
+    "builtins:tuple": _in_tuple,
+}
+
+
+@lru_cache(maxsize=256)
+def _check_for(kind: type) -> Callable[[Any], bool] | None:
+    return next((_CHECKS[name] for name in map(name_of, kind.__mro__) if name in _CHECKS), None)
