@@ -25,6 +25,7 @@ or encrypts wraps `MsgpackCodec`:
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, cast
@@ -39,6 +40,10 @@ Decoder: TypeAlias = Callable[[Packed], object]
 _SCALARS: Final = frozenset({type(None), bool, float})
 # A codec's `tag` is the first byte of the values that it writes. Lower ones are reserved for the built-in formats.
 _LOWEST: Final = 128
+_BYPASSED: Final = (
+    "text and bytes bypass the codec %s, and are stored as they are. If it encrypts, give it `all_values = True`; "
+    "`all_values = False` ends this warning (logged once)"
+)
 
 
 class Codec(Protocol):
@@ -97,9 +102,14 @@ def encoder(codec: Codec | None) -> Encoder:
         return encode
     head = bytes((_checked(codec),))
     as_they_are = _SCALARS if getattr(codec, "all_values", False) else _SCALARS | {str, bytes}
+    warns = not hasattr(codec, "all_values")
 
     def encode_by(value: object, limit: int | None = None) -> Value:
+        nonlocal warns
         kind = value.__class__
+        if warns and kind in (str, bytes):
+            warns = False
+            logging.getLogger("crdtcache").warning(_BYPASSED, type(codec).__name__)
         if kind in as_they_are or (kind is int and -(1 << 63) <= value < 1 << 64):  # type: ignore[operator]
             return encode(value, limit)
         try:

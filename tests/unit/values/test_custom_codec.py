@@ -108,3 +108,14 @@ def test_a_codec_for_all_values_gets_text_and_bytes(value):
     cache.update(secret=value, number=5)
     assert (cache["secret"], cache.incr("number")) == (value, 6)
     assert b"4321-nekot" in cache._assembly.forms.encoded(value)
+
+
+@pytest.mark.parametrize(("declared", "warnings"), [({}, 1), ({"all_values": False}, 0), ({"all_values": True}, 0)])
+def test_text_that_bypasses_a_codec_warns_unless_the_codec_has_chosen(declared, warnings, caplog):
+    node = Node(codec=type("Encrypting", (MsgpackCodec,), {"tag": 200, **declared})())
+    node.update(profile={"id": 1}, visits=7)
+    assert not caplog.text
+    node["token"] = "k3Vq8"
+    node["key"] = b"k3Vq8"
+    assert caplog.text.count("bypass the codec Encrypting") == warnings
+    assert "k3Vq8" not in caplog.text
