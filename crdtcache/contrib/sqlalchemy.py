@@ -26,7 +26,7 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
 from crdtcache.errors import ConfigError
-from crdtcache.loading.transactions import Transaction, finders
+from crdtcache.loading.transactions import Transaction, finders, warn_of_sessions
 from crdtcache.values.libraries import is_mapped
 
 __all__ = ["follow_sessions"]
@@ -59,7 +59,7 @@ def follow_sessions() -> None:
         raise ConfigError(f"follow_sessions() needs SQLAlchemy 1.4.36 or later, and this is {sqlalchemy.__version__}")
     if _in_arguments in finders:
         return
-    finders.append(_in_arguments)
+    finders[finders.index(warn_of_sessions)] = _in_arguments
     event.listen(Session, "after_transaction_create", _created)
     event.listen(Session, "after_begin", _connected)
     event.listen(Session, "after_attach", lambda session, _: _enter(session))

@@ -171,6 +171,27 @@ def current(arguments: Iterable[object] = ()) -> tuple[Transaction, ...]:
     return still_open() if entered.get() else ()
 
 
+def warn_of_sessions(arguments: Iterable[object]) -> None:
+    """The finder for SQLAlchemy until `follow_sessions` replaces it. It warns of a session outside of `deferred`."""
+    session = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
+    if not isinstance(session, type):
+        return
+    for kind in map(type, arguments):
+        if (issubclass(kind, session) or hasattr(kind, "sync_session_class")) and not still_open():
+            _warn_of_session()
+
+
+@functools.cache
+def _warn_of_session() -> None:
+    log.warning(
+        "a decorated function got a session of SQLAlchemy, but the cache does not follow its transactions, and may "
+        "keep uncommitted or outdated rows: call crdtcache.contrib.sqlalchemy.follow_sessions() (logged once)"
+    )
+
+
+finders.append(warn_of_sessions)
+
+
 def at_end(
     transactions: tuple[Transaction, ...], cache: object, key: Hashable, invalidate: Action, write: Action | None = None
 ) -> None:
