@@ -5,6 +5,7 @@ The response that an HTTP client has received is no such result: its cookies are
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final
@@ -31,10 +32,9 @@ def _in_jar_or_headers(response: Any) -> bool:
 
 def _in_tuple(result: tuple[Any, ...]) -> bool:
     """A view of Flask may return its response or body with a status, headers, or both."""
-    if len(result) not in (2, 3):
+    if "flask" not in sys.modules or len(result) not in (2, 3) or isinstance(result[0], int | tuple):
         return False
-    body = result[0]
-    if not isinstance(body, tuple) and sets_cookie(body):
+    if sets_cookie(result[0]):
         return True
     return any(isinstance(name, str) and name.lower() == "set-cookie" for name in _header_names(result[-1]))
 

@@ -41,6 +41,7 @@ RESPONSES = {
 
 @pytest.mark.parametrize("respond", RESPONSES.values(), ids=RESPONSES)
 def test_it_is_not_stored_and_warns_once(respond, caplog):
+    needed("flask")
     node = Node(pickle_key="only for this test")
     cookies = ["ada", "bob", "", "never asked"]
     page = node.cached(ttl=60, key="page")(lambda: respond(cookies.pop(0)))
