@@ -1,0 +1,44 @@
+"""What `with_status` of a cached function returns."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
+
+from crdtcache.cache.tags import VOID
+from crdtcache.core.clock import stamp_ms
+from crdtcache.loading.results import Load
+
+T = TypeVar("T")
+
+
+class CallResult(NamedTuple, Generic[T]):
+    """The result of a cached call, and where it came from.
+
+    `status` is "hit" for a fresh value from the cache, "stale" for one that was served after its TTL or its
+    invalidation, and "loaded" if the call has run the function or waited for another caller's run.
+
+    `age` is the seconds since any node stored the value, and 0 for a loaded one. It is None for a stale value that
+    `invalidate(keep_stale=True)` has kept, because that overwrites the time.
+
+    >>> square = cache.cached(key="square:{x}")(lambda x: x * x)
+    >>> square.with_status(3)
+    CallResult(value=9, status='loaded', age=0.0)
+    """
+
+    value: T
+    status: Literal["hit", "stale", "loaded"]
+    age: float | None
+
+
+def loaded(value: T) -> CallResult[T]:
+    """The result for a `value` that the function has just returned."""
+    return CallResult(value, "loaded", 0.0)
+
+
+def result_of(load: Load, now_ms: int) -> CallResult[Any]:
+    """The result of a `load` that has got its value."""
+    if not load.stamp:
+        return loaded(load.value)
+    # The writer's clock may be ahead of this one.
+    age = None if VOID in load.marks else max(0, now_ms - stamp_ms(load.stamp)) / 1_000
+    return CallResult(load.value, "stale" if load.is_overdue else "hit", age)
