@@ -69,7 +69,8 @@ def test_held_hits_count_for_costs_headers_and_several_limits(fake_clock, strate
         assert [call("get_window_stats", limit).remaining for limit in (minute, day)] == [97, 999]
         assert not node.namespace("limits")
         assert [call("test", minute, cost=cost) for cost in (97, 98)] == [True, False]
-        assert [call("hit", minute, cost=cost) for cost in (98, 97, 1)] == [False, True, False]
+        # As without slack, a fixed window counts the hit that crosses its limit.
+        assert [call("hit", minute, cost=cost) for cost in (98, 97, 1)] == [False, strategy != "fixed-window", False]
         fake_clock.tick(120)
         assert call("hit", minute, cost=2)
         assert call("get_window_stats", minute).remaining == 98

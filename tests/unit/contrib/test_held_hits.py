@@ -65,6 +65,7 @@ def test_nobody_is_refused_early_and_the_bound_holds(seed):
     admitted_before = census_before = slack_before = 0
     for window in 100, 101:
         admitted, took_part, written, sides = 0, set(), 0, [1, 0]
+        is_crossed = False
         calls = 2 * limit + 10
         cut_at = rng.randrange(limit) if is_cut and window == 101 else None
         stays = rng.choice([1, 1, max(1, int(slack * limit / (count + slack) / cost))])  # or it hides whole shares
@@ -87,13 +88,14 @@ def test_nobody_is_refused_early_and_the_bound_holds(seed):
             took_part.add(worker)
             weighed = math.floor(admitted_before * (60 * (window + 1) - world.now) / 60) if slides else 0
             if not worker.hit(Hit("ada", limit, 60, amount, slides)):
-                assert admitted + weighed + amount > limit, "refused early"
+                assert admitted + weighed + amount > limit or is_crossed, "refused early"
+                is_crossed = not slides  # as without slack, that hit uses up the rest of a fixed window
                 continue
             admitted += amount
             share = stated_slack(slack, len(took_part), census_before) + slides * slack_before
             most = limit * (1 + share * (limit > 20)) + 1e-9
             # Each side admits what it saw left. A follower without its replica may have seen nothing.
-            assert admitted + weighed <= written + sides[0] * (most - written) + sides[1] * most
+            assert admitted + weighed <= written + sides[0] * max(0, most - written) + sides[1] * most
         slack_before = stated_slack(slack, len(took_part), census_before)
         admitted_before, census_before = admitted, len(took_part)
 
@@ -143,3 +145,17 @@ def test_a_forked_child_leaves_the_held_hits_to_its_parent_and_counts_itself(mon
     assert worker.hit(Hit("ada", 100, 60, 1, False))
     assert worker.held.known(worker, window_key("ada", 100)) == 1
     assert world.sides[0]["limits-census:60/100"] == 2
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_a_quota_that_is_charged_after_the_work_ends(follows):
+    world = World()
+    workers = [Worker(world, 0.25, follows=follows) for _ in range(3)]
+    key = window_key("ada", 100)
+    served = 0
+    for worker in workers * 10:
+        worker.cached.add(key)
+        if worker.held.known(worker, key) < 1_000:
+            served += 1
+            worker.hit(Hit("ada", 1_000, 60, 300, False))
+    assert served == 4
