@@ -60,7 +60,9 @@ async def in_thread(call: Callable[[], T]) -> T:
 
 
 async def aside(work: Callable[[], object]) -> None:
-    """Run a short blocking call in a worker thread, to its end also if the caller is cancelled.
+    """Run a short blocking call in a thread of its own, to its end also if the caller is cancelled.
+
+    It does not use the loop's pool, whose threads may all be waiting for this very call, such as a lock's release.
 
     If the system refuses a new thread, `work` runs in the loop's own thread. If `work` starts a node, it does not block
     the loop then: it gets no thread either, returns at once, and is tried again later.
@@ -78,7 +80,7 @@ async def aside(work: Callable[[], object]) -> None:
 
         with trio.CancelScope(shield=True):  # shielded, since cleanup must also run after a cancellation
             try:
-                await trio.to_thread.run_sync(once)
+                await trio.to_thread.run_sync(once, limiter=trio.CapacityLimiter(1))
             except (RuntimeError, MemoryError):
                 if begun.locked():
                     raise
@@ -87,10 +89,14 @@ async def aside(work: Callable[[], object]) -> None:
     import asyncio
 
     try:
-        doing = asyncio.get_running_loop().run_in_executor(None, once)
+        from concurrent.futures import ThreadPoolExecutor  # at exit, even this import is refused
+
+        pool = ThreadPoolExecutor(1, "crdtcache aside")
+        doing = asyncio.get_running_loop().run_in_executor(pool, once)
     except (RuntimeError, MemoryError):
         once()
         return
+    pool.shutdown(wait=False)
     try:
         await asyncio.shield(doing)
     except asyncio.CancelledError:
