@@ -29,6 +29,9 @@ class Timeouts:
     tags_s: float = 10.0
     """How long a write with tags waits for a silent replica; the same as the default of `fetch`."""
 
+    first_election_s: float = 10.0
+    """How long a lock or a confirmed `add` that has started its node waits until that is ready, as an adapter does."""
+
     election_s: float = 2.0
     """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default.
 

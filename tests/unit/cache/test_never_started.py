@@ -3,28 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 
-from crdtcache import LockError, Node
+from crdtcache import Node
 from crdtcache.node import assembly_of
 from crdtcache.runtime import lifecycle
 from tests.waiting import aeventually
-
-
-def lock(node):
-    with suppress(LockError), node.lock("k", timeout=0):
-        pass
-
 
 WAITS = {
     "wait_ready": lambda node: node.wait_ready(0),
     "aready": lambda node: asyncio.run(node.aready(0)),
     "wait_replicated": lambda node: node.wait_replicated(timeout=0),
     "wait_seen": lambda node: node.wait_seen("0000000000000001-0000000000000001", 0),
-    "add": lambda node: node.add("k", 1, 60, confirm="region", timeout=0.01),
-    "lock": lock,
 }
 
 
