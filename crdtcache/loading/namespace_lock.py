@@ -7,17 +7,16 @@ Refused: a reserved prefix for locks. During a deploy, an old and a new process 
 
 from __future__ import annotations
 
-import re
-from typing import Any, Final
+from typing import Any
 
 from crdtcache.cache.held_lock import HeldLock
 from crdtcache.cache.lock import Lock
+from crdtcache.cache.lock_blocks import ends_block
+from crdtcache.cache.lock_entry import is_secret
 from crdtcache.core.entry import LIVE, STATE, VALUE, is_pinned
 from crdtcache.errors import LockError
 from crdtcache.loading.loader_api import Loads
 from crdtcache.process.event_loops import refuse_loop
-
-_TOKEN: Final = re.compile("[0-9a-f]{32}")
 
 
 def advice(namespace: str) -> str:
@@ -41,9 +40,7 @@ class NamespaceLock(Lock):
         if entry is None or is_pinned(entry) or self._key not in self._cache.mapping:
             return
         value = reader.open(entry[VALUE]) if entry[STATE] == LIVE else None
-        if isinstance(value, bytes):
-            value = value.decode("latin-1")
-        if not (isinstance(value, str) and _TOKEN.fullmatch(value)):
+        if not is_secret(value):
             raise LockError(f"{self._key!r} holds a value, so it cannot be a lock: {advice(self._namespace)}")
 
     def __enter__(self) -> HeldLock:
@@ -51,6 +48,7 @@ class NamespaceLock(Lock):
         self._refuse_value()
         return self._lock.__enter__()
 
+    @ends_block
     def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
         self._lock.__exit__(kind, *details)
 
@@ -58,5 +56,6 @@ class NamespaceLock(Lock):
         await self._cache.aread(self._key, self._refuse_value)
         return await self._lock.__aenter__()
 
+    @ends_block
     async def __aexit__(self, kind: type[BaseException] | None, *details: object) -> None:
         await self._lock.__aexit__(kind, *details)

@@ -7,6 +7,7 @@ import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 import pytest
 import trio
@@ -137,13 +138,40 @@ def test_a_closed_node_without_seeds_grants_locks_only_if_it_never_had_a_peer():
         pass
 
 
-def test_a_follower_that_was_never_started_decides_alone(nodes, caplog):
-    follower = Node([nodes[0].status()["address"]], follow=True)
-    assert [follower.add("own code", True, "1h", confirm="region") for _ in range(2)] == [True, False]
-    with follower.lock("own"), pytest.raises(LockError), follower.lock("own", timeout=0):
-        pass
-    assert "own" not in follower
-    assert "a bug" not in caplog.text
+def enters(node, name):
+    with suppress(LockError), node.lock(name, timeout=0):
+        return True
+    return False
+
+
+CLAIMS = {
+    "add": lambda node, name: node.add(name, True, "1h", confirm="region"),
+    "aadd": lambda node, name: asyncio.run(node.aadd(name, True, "1h", confirm="region")),
+    "lock": enters,
+}
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+@pytest.mark.parametrize("role", [{"follow": True}, {"listen": "127.0.0.1:0"}])
+def test_a_node_with_peers_starts_at_its_first_election(nodes, role, claim):
+    with closing(Node([nodes[0].status()["address"]], **role)) as late, nodes[0].lock("taken"):
+        with ThreadPoolExecutor(2) as pool:
+            granted = pool.map(CLAIMS[claim], [late, late], ["taken", f"free {role} {claim}"])
+        assert list(granted) == [False, True]
+        assert late.running
+
+
+def test_neither_a_node_without_peers_nor_an_unconfirmed_add_starts():
+    alone = Node()
+    with_peers = Node(["127.0.0.1:1"])
+    assert enters(alone, "a")
+    assert with_peers.add("a", 1)
+    assert (alone.running, with_peers.running) == (False, False)
+
+
+def test_a_node_that_cannot_start_grants_nothing():
+    with pytest.raises(ConfigError, match="thread=False"):
+        enters(Node(["127.0.0.1:1"], thread=False), "a")
 
 
 # ---- renewals and fencing tokens -------------------------------------------------------------------------------------
@@ -173,7 +201,7 @@ def test_a_renewed_lock_outlasts_its_ttl_many_times():
     with cache.lock("a", ttl=0.09, renew=True) as held:
         for _ in range(6):
             clock.tick(0.05)
-            eventually(lambda: cache.ttl("a") > 0.08 and held._holding._ends_ms > clock.reading().wall_ms + 80)
+            eventually(lambda: cache.ttl("a") > 0.08 and held._holding._ends_ms > clock.reading().mono_ns / 1e6 + 80)
         assert held.owned()
 
 

@@ -112,7 +112,8 @@ class Tombstones:
             queue.pop(key, None)
         if entry is not None and entry[STATE] == DEAD:
             expires, tuning = entry[EXPIRES], self._tuning
-            old = reading.wall_ms - (expires or stamp_ms(entry[STAMP])) > tuning.min_dead_age_ms + tuning.max_drift_ms
+            ended_ms = max(expires, stamp_ms(entry[STAMP]))  # a released lock has an expiry before its stamp
+            old = reading.wall_ms - ended_ms > tuning.min_dead_age_ms + tuning.max_drift_ms
             (self.aged if old else self.ttl_expired if expires else self.deleted)[key] = reading.mono_ns
 
     def ripe_ns(self, now_ns: int) -> int:

@@ -1,0 +1,31 @@
+"""Starts a thread from a call that a signal handler may interrupt."""
+
+from __future__ import annotations
+
+import _thread
+import threading
+from collections.abc import Callable
+
+
+def start_daemon(work: Callable[[], object], name: str) -> None:
+    """Run `work` in a new daemon thread. Raises RuntimeError or MemoryError if the system refuses one.
+
+    An exception in the middle of `Thread.start` can turn into a RuntimeError, or leave the new thread blocked for ever.
+    So a bare thread makes that call, because no signal handler runs there.
+    """
+    refusals: list[BaseException] = []
+    has_tried = threading.Lock()
+    has_tried.acquire()
+
+    def start() -> None:
+        try:
+            threading.Thread(target=work, name=name, daemon=True).start()
+        except (RuntimeError, MemoryError) as refusal:
+            refusals.append(refusal)
+        finally:
+            has_tried.release()
+
+    _thread.start_new_thread(start, ())
+    has_tried.acquire()
+    if refusals:
+        raise refusals[0]
