@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.events import Event
+from crdtcache.core.map.fencing import Fencing
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
@@ -28,6 +29,7 @@ class Backend(Protocol):
     table: Table
     tuning: Tuning
     correction: Correction
+    fencing: Fencing
     listening: bool
     emit: Callable[[list[Event]], None] | None
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache.core.clock import FINAL
+from crdtcache.core.entry import is_final
 from sim.engine.manual import FAST, World
 
 _MINUTE_MS = 60_000
@@ -129,3 +131,41 @@ def test_a_row_from_beyond_the_own_clock_is_made_up_for_by_the_next_comparison()
     world.run(behind_ms + 4 * FAST.compare_ms)
     assert world.get("b", "k") == 1
     assert world["b"].report.has_seen((stamp, origin))
+
+
+def test_a_deadline_stays_one_when_its_write_is_set_back_too() -> None:
+    world = World("abc", offsets={"a": _MINUTE_MS}, corrected=True)
+    for key, kind in ("deadline", FINAL), ("sliding", 0):
+        world.put("a", key, 1)
+        reading = world.reading("a")
+        world["a"].operations.touch(key, reading.wall_ms + 10 * _MINUTE_MS, reading, kind)
+    world.calm()
+    world.check()
+    for name in "abc":
+        assert [key for key, entry in world[name].table.entries.items() if is_final(entry)] == ["deadline"]
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_fencing_tokens_grow_on_all_nodes_after_the_clock_of_a_holder_is_set_back(is_forgotten) -> None:
+    world = World("abc", offsets={"a": 60 * _MINUTE_MS}, corrected=True)
+
+    def lock(name: str) -> int:
+        operations = world[name].operations
+        return operations.fencing.token(operations.put_pinned("lock", name, 0, world.reading(name)).stamp)
+
+    tokens = [lock("a")]
+    if is_forgotten:
+        world.delete("a", "lock")
+    for name in "bacb":
+        world.calm()
+        tokens.append(lock(name))
+    assert world["a"].report.stats()["begun_anew"] == 1
+    assert tokens == sorted(set(tokens))
+
+
+def test_a_fast_clock_that_has_seen_no_lock_moves_no_token() -> None:
+    world = World("abc", offsets={"a": 60 * _MINUTE_MS}, corrected=True)
+    world.put("a", "page", 1)
+    world.calm()
+    assert world["a"].report.stats()["begun_anew"] == 1
+    assert [world[name].operations.fencing.base for name in "abc"] == [0, 0, 0]

@@ -1,0 +1,59 @@
+"""T6: fencing tokens, which keep growing when the clock is set back.
+
+The token of a lock is the stamp of its entry. After a rewind (`clock_rewind`), stamps begin again at an earlier time.
+Tokens then go on above the old ones, at a 64th of the speed of stamps, until the stamps have caught up. One number, the
+base, describes that. Replicas pass the greatest base on, so all turn the same stamp into the same token.
+
+Refused: a floor for each node. Two nodes that take turns would count up from different floors.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import STEP
+from crdtcache.core.entry import STAMP, Entry, is_pinned
+
+_GREATEST_BASE: Final = 1 << 62  # so that a token fits a BIGINT
+
+
+class Fencing:
+    """Turns the stamps of locks into their tokens.
+
+    >>> fencing = Fencing()
+    >>> fencing.raise_base(1_000)
+    True
+    >>> fencing.token(64), fencing.token(128), fencing.token(6_400)
+    (1001, 1002, 6400)
+    """
+
+    __slots__ = ("_latest_pin", "base")
+
+    def __init__(self) -> None:
+        self.base = 0
+        self._latest_pin = 0
+
+    def token(self, stamp: int) -> int:
+        """The token of the lock with this stamp."""
+        return max(stamp, self.base + stamp // STEP)
+
+    def raise_base(self, base: int) -> bool:
+        """Adopt the base of another process if it is greater, and return whether it was."""
+        if not self.base < base <= _GREATEST_BASE:
+            return False
+        self.base = base
+        return True
+
+    def note(self, entry: Entry) -> None:
+        """Remember the stamp of `entry` if that may be a lock."""
+        if is_pinned(entry):
+            self._latest_pin = max(self._latest_pin, entry[STAMP])
+
+    def set_back(self, last: int, earliest: int) -> None:
+        """Stamps have reached `last`, and go on from `earliest`.
+
+        Without a lock in between, nothing changes. So a node that joins with a wrong clock moves nobody's tokens.
+        """
+        if self._latest_pin >= earliest:
+            self.raise_base(self.token(last) + 1 - earliest // STEP)
+            self._latest_pin = earliest
