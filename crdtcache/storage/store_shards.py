@@ -16,7 +16,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.connection import parse_url
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
-from redis.exceptions import AskError, MovedError
+from redis.exceptions import AskError, ClusterCrossSlotError, ClusterDownError, MovedError
 from redis.retry import Retry
 
 from crdtcache.errors import ConfigError
@@ -136,6 +136,8 @@ class Shards:
         if isinstance(ranges, redis.ResponseError) and self._owners is None:  # a single server, or a proxy
             if "unknown command" in str(ranges) and self._is_sentinel(address):
                 raise ConfigError("this is a Sentinel, which overflow= does not support: name the primary or a cluster")
+            if "support disabled" not in str(ranges) and self._is_cluster(address):
+                raise ConfigError("this user may not ask the Redis Cluster for its slots: allow it +cluster|slots")
             self._owners = []
             return
         if isinstance(ranges, Exception):
@@ -150,6 +152,13 @@ class Shards:
         for gone in self._clients.keys() - self._known:
             self._disconnect(gone)
             self._clients.pop(gone, None)
+
+    def _is_cluster(self, address: Address) -> bool:
+        """Whether the server refuses to read two slots at once. Any user of the store may try that."""
+        [reply] = self._send(address, [("MGET", b"crdtcache:a", b"crdtcache:b")])
+        if isinstance(reply, Exception) and not isinstance(reply, redis.ResponseError):
+            raise reply
+        return isinstance(reply, ClusterCrossSlotError | ClusterDownError | MovedError)
 
     def _is_sentinel(self, address: Address) -> bool:
         [role] = self._send(address, [("ROLE",)])

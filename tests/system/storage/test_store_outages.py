@@ -232,6 +232,24 @@ def test_records_are_found_and_removed_while_their_slot_moves(stack):
     eventually(lambda: not any(server.client.dbsize() for server in servers))
 
 
+@pytest.mark.slow
+def test_a_user_who_may_not_ask_a_cluster_for_its_slots_is_told_at_the_start(stack):
+    user = "--user", "shop", "on", ">sesame", "~crdtcache:*", "+@read", "+@write", "+@connection"
+    servers = stack.enter_context(redis_cluster(*user))
+    single = stack.enter_context(RedisServer(*user))
+    refused, content = (
+        stack.enter_context(lone(server, overflow=f"redis://shop:sesame@127.0.0.1:{server.port}"))
+        for server in (servers[0], single)
+    )
+    eventually(lambda: says(refused, "allow it +cluster|slots"))
+    for server in servers:
+        server.client.execute_command("ACL", "SETUSER", "shop", "+cluster|slots")
+    eventually(lambda: not says(refused, "fails"))
+    for node in refused, content:
+        fill(node, 100)
+        assert found(node, range(100)) == list(range(100))
+
+
 def test_sentinel_is_refused_with_its_name(stack, tmp_path):
     for scheme in ("sentinel", "redis+sentinel"):
         with pytest.raises(ConfigError, match="Sentinel"):
