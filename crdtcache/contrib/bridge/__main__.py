@@ -14,10 +14,11 @@ from math import ceil
 from typing import Final
 
 from crdtcache import ConfigError, CrdtCacheError
-from crdtcache.contrib.bridge import copying, verdict
+from crdtcache.contrib.bridge import copying, sample, verdict
 from crdtcache.contrib.bridge.both import Both
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
 from crdtcache.contrib.bridge.own_keys import OwnKeys
+from crdtcache.process.log import harmless
 
 # The width of the progress bar, in characters.
 _BAR: Final = 30
@@ -27,17 +28,17 @@ _HEADROOM: Final = 1.25
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit status."""
-    options = (parser := _parser()).parse_args(arguments)
-    if options.command == "copy" and options.evicted and not options.back:
-        parser.error("--evicted needs --back")
+    options = _parser().parse_args(arguments)
     try:
         with _bridges(options) as caches:
             if not caches:
                 raise ConfigError("no cache of this site is a bridge")  # noqa: TRY301
             if options.command == "report":
-                report(caches, reset=options.reset)
-                return 0
-            return copy(caches, back=options.back, skipped=options.skip, evicted=options.evicted)
+                may_switch = report(caches, reset=options.reset)
+                return 1 if options.check and not may_switch else 0
+            return copy(
+                caches, back=options.back, skipped=options.skip, evicted=options.evicted, in_part=options.partial
+            )
     except Exception as error:
         library = error.__class__.__module__.partition(".")[0]
         if not isinstance(error, CrdtCacheError | ImportError | OSError) and library not in (
@@ -58,9 +59,10 @@ def _parser() -> argparse.ArgumentParser:
     copies.add_argument(
         "--evicted",
         choices=("keep", "delete"),
-        help="with --back: what to do in Redis with keys whose values crdtcache has lost; keep them only if no process "
-        "has run without the bridge since the copy, and Redis has missed no write",
+        help="what to do with keys that the cache in use may have lost, and that the other one still has; keeping them "
+        "may undo log-outs, and deleting them may log users out",
     )
+    copies.add_argument("--partial", action="store_true", help="copy even if some nodes cannot be reached")
     copies.add_argument(
         "--skip",
         metavar="PATTERN",
@@ -70,6 +72,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     reports = commands.add_parser("report", help="show the comparisons since the last copy, and whether to switch")
     reports.add_argument("--reset", action="store_true", help="then begin the counts anew")
+    reports.add_argument("--check", action="store_true", help="exit with 1 unless the verdict is to switch")
     for command in (copies, reports):
         site = command.add_mutually_exclusive_group(required="DJANGO_SETTINGS_MODULE" not in os.environ)
         site.add_argument("--django", metavar="SETTINGS", help="the settings module; default: DJANGO_SETTINGS_MODULE")
@@ -88,12 +91,22 @@ def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, Bo
 
 
 def copy(
-    caches: Mapping[str, Both], *, back: bool = False, skipped: Sequence[str] = (), evicted: str | None = None
+    caches: Mapping[str, Both],
+    *,
+    back: bool = False,
+    skipped: Sequence[str] = (),
+    evicted: str | None = None,
+    in_part: bool = False,
 ) -> int:
     """Copy all `caches`. Returns 1 if the result is incomplete, else 0."""
     copying.check(list(caches.values()), back=back)
+    for title, both in caches.items():
+        reach = copying.reach(both)
+        if reach.problems and not in_part:
+            raise copying.CopyFailed(f"{title}: {'. '.join(reach.problems)}. Nothing was copied; --partial goes on")
+        sys.stdout.write(f"{title}: copying with {harmless(reach.summary)}\n")
     own = {title: OwnKeys(both.redis, both.ours, both.neighbours, skipped) for title, both in caches.items()}
-    failures = list(_to_redis(caches, own, evicted) if back else _from_redis(caches, own))
+    failures = list(_to_redis(caches, own, evicted) if back else _from_redis(caches, own, skipped, evicted))
     for failure in failures:
         sys.stderr.write(f"copy failed: {failure}\n")
     return int(bool(failures))
@@ -108,13 +121,28 @@ def _own(title: str, own: OwnKeys, names: Iterable[str]) -> list[str]:
     return kept
 
 
-def _from_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys]) -> Iterator[str]:
+def _from_redis(
+    caches: Mapping[str, Both], own: Mapping[str, OwnKeys], skipped: Sequence[str], evicted: str | None
+) -> Iterator[str]:
     """Copy from Redis, read the result back, and yield what has gone wrong."""
+    present = {title: [name for name in both.ours.names() if name in own[title]] for title, both in caches.items()}
+    for title, both in caches.items() if evicted != "delete" else ():
+        doubtful, why = copying.doubtful_keys(both, present[title])
+        if doubtful and not evicted:
+            yield (
+                f"{title}: nothing was copied, because crdtcache has {len(doubtful):,} keys that Redis lacks, "
+                f"and {why}. Add `--evicted delete` to delete them, or `--evicted keep`, which may undo log-outs."
+            )
+            return
+        if doubtful:
+            present[title] = sorted({*present[title]} - {*doubtful})
+            sys.stdout.write(f"{title}: {len(doubtful):,} keys that Redis lacks are kept\n")
     # First delete from crdtcache the keys that Redis no longer has. Do that for all caches before copying any: the
     # prefix of one cache may cover the keys of another, whose fresh copies would be deleted.
     for title, both in caches.items():
         both.evidence.reset(INCOMPLETE)
-        _run(f"{title}: already in crdtcache", copying.prune, both, [n for n in both.ours.names() if n in own[title]])
+        both.evidence.history.begin_copy()
+        _run(f"{title}: already in crdtcache", copying.prune, both, present[title])
     names, failed = {}, set()
     for title, both in caches.items():
         names[title] = _own(title, own[title], both.redis.names())
@@ -128,6 +156,8 @@ def _from_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys]) -> Itera
             yield f"{title}: crdtcache has not kept {lost:,} values. {_needed_room(both, caches, names)}"
     for both in caches.values():
         both.evidence.reset(INCOMPLETE if both.evidence.source in failed else COPIED)
+        if both.evidence.source not in failed:
+            both.evidence.history.end_copy(skipped)
 
 
 def _needed_room(small: Both, caches: Mapping[str, Both], names: Mapping[str, list[str]]) -> str:
@@ -164,15 +194,17 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
     for title in sorted(caches, key=lambda title: any(map(caches[title].ours.is_session, names[title][-1:]))):
         outcomes = _run(f"{title}: to Redis", partial(copying.copy_back, evicted=evicted), caches[title], names[title])
         if undecided := outcomes[copying.UNDECIDED]:
+            why = caches[title].evidence.history.doubt() or "it has evicted values, or cannot reach their nodes"
             yield (
-                f"{title}: crdtcache has lost the values of {undecided:,} keys that Redis still has. If no process has "
+                f"{title}: Redis still has {undecided:,} keys that crdtcache may have lost: {why}. If no process has "
                 "run without the bridge since the copy, and Redis has missed no write, they are current: add "
-                "`--evicted keep`. Otherwise they may be outdated: add `--evicted delete`."
+                "`--evicted keep`. Otherwise keeping them may undo log-outs: add `--evicted delete`."
             )
     for title, both in caches.items():
         both.evidence.note_copy_back(reads[title])
     for title, both in caches.items():
         missing = copying.evicted_again(both, names[title])
+        sys.stdout.write(f"{title}: read back: {len(names[title]):,} checked, {len(missing):,} missing in Redis\n")
         full = f"{title}: Redis is full, and has evicted {len(missing):,} keys again"
         if sessions := sum(map(both.ours.is_session, missing)):
             yield (
@@ -201,8 +233,8 @@ def _run(
     return outcomes
 
 
-def report(caches: Mapping[str, Both], *, reset: bool = False) -> None:
-    """Print the reads and writes of each cache, how often crdtcache agreed with Redis, and whether to switch."""
+def report(caches: Mapping[str, Both], *, reset: bool = False) -> bool:
+    """Print the reads and writes of each cache, and how far crdtcache agrees with Redis. Returns whether to switch."""
     sharing: defaultdict[object, list[str]] = defaultdict(list)
     for title, both in caches.items():
         sharing[both.evidence.source].append(title)
@@ -219,14 +251,32 @@ def report(caches: Mapping[str, Both], *, reset: bool = False) -> None:
         if reset:
             both.evidence.reset()
     for title, both in caches.items():
-        if both.reads_redis and (own := OwnKeys(both.redis, both.ours, both.neighbours)).clashes:
-            objections += [f"{title}: no rollback is possible, because copy {why}" for why in own.why_not_back()]
+        if both.reads_redis:
+            objections += [f"{title}: {objection}" for objection in _present_objections(title, both)]
     if not any(both.reads_redis for both in caches.values()):
         sys.stdout.write("verdict: these settings read crdtcache already, so nothing is compared\n")
-    elif objections:
-        sys.stdout.write(f"verdict: not yet. {'. '.join(objections)}.\n")
-    else:
-        sys.stdout.write("verdict: switch. The site can read crdtcache.\n")
+        return False
+    if objections:
+        sys.stdout.write(f"verdict: not yet. {harmless('. '.join(objections))}.\n")
+        return False
+    sys.stdout.write("verdict: switch. The site can read crdtcache.\n")
+    return True
+
+
+def _present_objections(title: str, both: Both) -> Iterator[str]:
+    """Look at both caches as they are now, print the result, and yield the reasons not to switch."""
+    own = OwnKeys(both.redis, both.ours, both.neighbours, both.evidence.history.skipped())
+    if own.clashes:
+        yield from (f"no rollback is possible, because copy {why}" for why in own.why_not_back())
+    reach = copying.reach(both)
+    yield from reach.problems
+    compared = sample.compared(both, (name for name in both.redis.names() if name in own))
+    for kind, counts in compared.items():
+        sys.stdout.write(
+            f"{title}: compared now on {harmless(reach.summary)}: {counts['sampled']:,} of {counts['all']:,} {kind}, "
+            f"{counts['missing']:,} missing, {counts['different']:,} different\n"
+        )
+    yield from verdict.objections_to_sample(compared)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.both import Both
 from crdtcache.contrib.bridge.own_keys import OwnKeys
 from crdtcache.contrib.bridge.sides import Record
+from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
 from crdtcache.process.timeouts import TIMEOUTS
 
 _BATCH: Final = 100
@@ -25,7 +26,7 @@ _WAIT_S: Final = 30.0
 _PROVEN: Final = 100
 
 LOST: Final = "lost"
-UNDECIDED: Final = "evicted from crdtcache"
+UNDECIDED: Final = "missing in crdtcache"
 
 
 class CopyFailed(CrdtCacheError):
@@ -51,6 +52,12 @@ def check(caches: Sequence[Both], *, back: bool) -> None:
         _confirm(both)
 
 
+def reach(both: Both) -> Confirmation:
+    """The nodes that this process reaches, once it has the entries of the cluster."""
+    both.ours.node.wait_ready(_WAIT_S)
+    return confirmation_of(both.ours.node.status())
+
+
 def _would_mix(one: Both, other: Both) -> bool:
     is_below = one.ours.is_in_cluster_of(other.ours) and one.ours.prefix.startswith(other.ours.prefix)
     return is_below and one.redis.database() != other.redis.database()
@@ -72,6 +79,26 @@ def _shares_replica_process(both: Both) -> bool:
     """
     has_process = both.ours.internals.settings.one_copy_per_host == "process"
     return has_process and sum(peer.connected for peer in both.ours.node.peers) > 1
+
+
+def doubtful_keys(both: Both, names: Sequence[str]) -> tuple[list[str], str]:
+    """Those of `names` that `prune` would delete without evidence, and why there is none."""
+    history = both.evidence.history
+    if history.has_redis_lost_keys():
+        why = "Redis has lost keys since the last copy"
+    elif not both.ours.prefix:
+        why = "they have no key prefix and no known writer, so they may belong to another program"
+        writers = history.writers()
+        names = [name for name in _lacking(both, names) if both.ours.writer(name) not in writers]
+    else:
+        return [], ""
+    names = _lacking(both, names)
+    time.sleep(TIMEOUTS.bridge_lag_s if names else 0)  # the site may be deleting these keys
+    return list(filter(both.ours.has, _lacking(both, names))), why
+
+
+def _lacking(both: Both, names: Sequence[str]) -> list[str]:
+    return [name for some in _batches(names, _BACK_BATCH) for name in both.redis.lacking(some)]
 
 
 def prune(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
@@ -132,24 +159,36 @@ def _sizes(both: Both, names: Sequence[str]) -> dict[str, int]:
 def copy_back(both: Both, names: Sequence[str], evicted: str | None = None) -> Iterator[Counter[str]]:
     """Give these keys of Redis the values that they have in crdtcache, or delete them.
 
-    If crdtcache has a key but has lost its value, nothing shows whether the value in Redis is current. `evicted` says
-    whether to "keep" or "delete" it. Without that, it stays and counts as `UNDECIDED`.
+    A key without a value is deleted if its entry shows that it has ended, or if crdtcache has lost nothing since the
+    copy. Otherwise nothing shows whether the value in Redis is current. `evicted` says whether to "keep" or "delete"
+    it. Without that, it stays and counts as `UNDECIDED`.
 
     A full Redis evicts earlier keys for later ones, and measures their age in seconds. So the last of `names` go in
     small batches of their own, and are written again if Redis has not kept them.
     """
+    unexplained: list[str] = []
     ends = [max(0, len(names) - size) for size in accumulate(_LAST_BATCHES, initial=0)][::-1]
     for some in [*_batches(names[: ends[0]], _BACK_BATCH), *(names[a:b] for a, b in pairwise(ends) if a < b)]:
-        yield _copy_back(both, some, evicted)
+        yield _copy_back(both, some, None if evicted == "delete" else unexplained)
+    if unexplained and _may_have_lost(both, unexplained):
+        yield Counter({"kept" if evicted else UNDECIDED: len(unexplained)})
+    else:
+        for some in _batches(unexplained, _BACK_BATCH):
+            yield _copy_back(both, some, None)
     for _ in range(_REPAIRS):
         if again := missing_in_redis(both, names[ends[-2] :]):
-            _copy_back(both, again, evicted)
+            _copy_back(both, again, [])
+
+
+def _may_have_lost(both: Both, unexplained: Sequence[str]) -> bool:
+    """Whether crdtcache may have lost keys. It has, if it still knows one of those for which it has no value."""
+    has_lost_values = any(both.ours.has(name) and both.ours.value(name) is MISSING for name in unexplained)
+    return has_lost_values or bool(both.evidence.history.doubt() or reach(both).problems)
 
 
 def missing_in_redis(both: Both, names: Sequence[str]) -> list[str]:
     """Those of `names` that have a value in crdtcache, but not in Redis."""
-    lacking = [name for some in _batches(names, _BACK_BATCH) for name in both.redis.lacking(some)]
-    return [name for name in lacking if both.ours.has(name) and both.ours.value(name) is not MISSING]
+    return [name for name in _lacking(both, names) if both.ours.has(name) and both.ours.value(name) is not MISSING]
 
 
 def evicted_again(both: Both, names: Sequence[str]) -> list[str]:
@@ -179,12 +218,14 @@ def doubtful_numbers(both: Both, names: Sequence[str]) -> list[str]:
     return differing(found)
 
 
-def _copy_back(both: Both, names: Sequence[str], evicted: str | None) -> Counter[str]:
+def _copy_back(both: Both, names: Sequence[str], unexplained: list[str] | None) -> Counter[str]:
     """Copy one batch. Changes that the site makes meanwhile must win.
 
     So the batch is read from Redis, and a pause lets the changes that Redis already has reach crdtcache too. Then each
     key is replaced only if Redis still has the bytes that were read, or has evicted them. That test misses a delete of
     a key that Redis lacks, so such keys are checked again after a second pause.
+
+    A key that crdtcache lacks for no known reason is added to `unexplained`, or deleted if that is None.
     """
     outcomes: Counter[str] = Counter()
     created: dict[str, Record] = {}
@@ -195,12 +236,12 @@ def _copy_back(both: Both, names: Sequence[str], evicted: str | None) -> Counter
         if old.data and both.redis.value(old) is MISSING:
             outcomes["unreadable"] += 1
             continue
-        existed, (value, ttl) = both.ours.has(name), both.ours.value_and_ttl(name)
+        value, ttl = both.ours.value_and_ttl(name)
         new = Record() if value is MISSING else Record(both.redis.encoded(value), ttl)
         if not (old.data or new.data):
             outcomes["in neither cache"] += 1
-        elif value is MISSING and evicted != "delete" and existed and both.ours.has(name):
-            outcomes["kept" if evicted else UNDECIDED] += 1
+        elif value is MISSING and unexplained is not None and not both.ours.has_ended(name):
+            unexplained.append(name)
         elif both.redis.replace(name, old, new):
             outcomes["copied" if new.data else "deleted"] += 1
             if not old.data:

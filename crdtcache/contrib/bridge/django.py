@@ -209,7 +209,7 @@ class Bridge(BaseCache):
 
     def clear(self) -> Any:
         """Empty both caches."""
-        return self._both.change(methodcaller("clear"), has_result=False)
+        return self._both.clear(has_result=False)
 
     def close(self, **options: Any) -> None:
         """Close the Redis backend, as Django asks after each request. The node keeps running."""

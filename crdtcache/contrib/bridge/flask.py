@@ -102,7 +102,7 @@ class Bridge(BaseCache):
 
     def clear(self) -> Any:
         """Empty both caches."""
-        return self._both.change(methodcaller("clear"))
+        return self._both.clear()
 
 
 def bridges_among(backends: Iterable[Any]) -> dict[str, Both]:

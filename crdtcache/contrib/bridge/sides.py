@@ -15,7 +15,7 @@ from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, time_to_live
 from crdtcache.contrib.internals import Internals
-from crdtcache.core.entry import Value
+from crdtcache.core.entry import EXPIRES, GHOST, LOADING, ORIGIN, STATE, Value, Version
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 
 # Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
@@ -137,6 +137,22 @@ class NodeSide:
     def has(self, name: str) -> bool:
         """Whether the entry exists. Its value may be evicted."""
         return self.node.version(self.prefix + name) is not None
+
+    def has_ended(self, name: str) -> bool:
+        """Whether the entry of a key without a value shows that it was deleted, has expired, or was invalidated."""
+        entry = self.internals.trace(self.prefix + name).entry
+        if entry is None:
+            return False
+        return entry[STATE] not in (GHOST, LOADING) or 0 < entry[EXPIRES] <= 1_000 * self.internals.now()
+
+    def writer(self, name: str) -> int | None:
+        """The origin of the process that has written the entry, if there is one."""
+        entry = self.internals.trace(self.prefix + name).entry
+        return None if entry is None else entry[ORIGIN]
+
+    def last_version(self) -> Version:
+        """The version of the last write of this process. This does not start the node."""
+        return self.adapter._first_use.internals.last_version()  # noqa: SLF001
 
     def request(self, names: Sequence[str]) -> None:
         """Ask for the entries and evicted values of `names`, so that the lookups of all share round trips."""

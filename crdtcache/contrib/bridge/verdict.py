@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
+from crdtcache.contrib.bridge.sample import SESSIONS
 
 _LEAST_COMPARED: Final = 100
 # The share of the compared values that may disagree, because their keys were being written.
 _TOLERATED: Final = 0.001
+
+
+def objections_to_sample(sample: Mapping[str, Counter[str]]) -> Iterator[str]:
+    """As `objections`, for the result of `sample.compared`. A single session is a reason."""
+    for kind, counts in sample.items():
+        if counts["missing"] + counts["different"] <= (0 if kind == SESSIONS else _TOLERATED * counts["sampled"]):
+            continue
+        among = f"of {counts['sampled']:,} sampled {kind} of Redis"
+        if counts["missing"]:
+            yield f"crdtcache lacks {counts['missing']:,} {among}: copy again, with more room if it is full"
+        if counts["different"]:
+            yield f"{counts['different']:,} {among} differ: look for a process without the bridge, and copy again"
 
 
 def objections(counts: Counter[str]) -> Iterator[str]:

@@ -66,6 +66,7 @@ def test_a_flag_that_is_stored_as_text_is_said_to_be_true(run):
             "stored the text 'false', which Python counts as true; for the value false, add --json-value"
         )
         assert run("set", "flag", "false", "--json-value")[2] == "confirmed by 1 of 1 nodes (side)"
+        assert run("set", "name", "Ada")[2] == "confirmed by 1 of 1 nodes (side)"
 
 
 def test_a_node_is_asked_by_command(run):

@@ -129,7 +129,7 @@ def test_a_copy_into_too_small_a_cache_fails_with_the_size_that_is_enough(bridge
         ):
             cache = bridge(node=command)
             cache.old.set_many({f"{SESSION}{number}": "x" * 10_000 for number in range(150)})
-            return copy({"default": cache._both}), len(site), cache._both
+            return copy({"default": cache._both}), len(list(site)), cache._both
 
     status, kept, both = copy_into(maxsize=20)
     assert (status, kept) == (1, 20)
@@ -204,6 +204,7 @@ def test_the_copy_back_of_flask_leaves_a_cache_with_a_longer_prefix_alone(server
     with cache._both.redis.client, other._write_client:
         other.set("ada", ["book"])
         cache._both.old.set("deleted", 1)
+        cache._both.new.delete("deleted")
         assert copy(flask.bridges_among([other, cache]), back=True) == 0
         assert (other.get("ada"), cache._both.old.get("deleted")) == (["book"], None)
 

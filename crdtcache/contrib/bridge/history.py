@@ -1,0 +1,85 @@
+"""Tells whether a cache has lost keys since the last copy. If it has not, a key that it lacks was deleted.
+
+Tombstones last only minutes, and a rollback may come weeks later. So there are two other witnesses:
+
+- The *canary* is an entry that a copy writes first, and that no lookup shows or uses. It is older and colder than all
+  copied keys. So a cluster that restarts empty, or forgets keys for lack of memory, loses it too.
+- A hash in Redis has the last write of each process with a bridge. A cluster that was restored from an earlier state
+  has the canary, but has not seen those writes. If the hash has lost its note of the copy, Redis has lost keys.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, Final
+
+from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
+from crdtcache.core.entry import GUARD, STAMP, Version
+from crdtcache.process.timeouts import TIMEOUTS
+
+_KEPT_S: Final = 400 * 86_400
+# The fields of the hash. Each other field is an origin, with the stamp of its last write.
+_BEGAN: Final = b"began"
+_COMPLETE: Final = b"complete"
+_SKIPPED: Final = b"skipped"
+
+
+class History:
+    """The witnesses of one cache."""
+
+    def __init__(self, redis: RedisSide, ours: NodeSide) -> None:
+        self._client = redis.client
+        self._ours = ours
+        self._hash = f"crdtcache-bridge-history:{redis.prefix}"
+        self._canary = (b"bridge", ours.prefix)
+
+    def begin_copy(self) -> None:
+        """Begin the history anew. Earlier losses do not matter once the caches are equal."""
+        internals = self._ours.internals
+        internals.end_load(self._canary, GUARD, None, internals.begin_load(self._canary))
+        canary = internals.trace(self._canary).entry
+        self._client.hset(self._hash, mapping={_BEGAN: canary[STAMP] if canary else 0, _COMPLETE: 0})
+        self.note_writes(self._client)
+
+    def end_copy(self, skipped: Sequence[str] = ()) -> None:
+        """Note that the caches are equal, except for the keys that match `skipped`."""
+        self._client.hset(self._hash, mapping={_COMPLETE: 1, _SKIPPED: json.dumps(list(skipped))})
+
+    def note_writes(self, client: Any) -> None:
+        """Record the last write of this process through `client`, which may be a pipeline."""
+        stamp, origin = self._ours.last_version()
+        client.hset(self._hash, str(origin), stamp)
+        client.expire(self._hash, _KEPT_S)
+
+    def skipped(self) -> list[str]:
+        """The patterns that the last copy has left out."""
+        return list(json.loads(self._client.hget(self._hash, _SKIPPED) or "[]"))
+
+    def writers(self) -> dict[int, int]:
+        """The origin of each process that has had this bridge, with the stamp of its last write."""
+        return {int(field): int(stamp) for field, stamp in self._client.hscan_iter(self._hash) if field.isdigit()}
+
+    def has_redis_lost_keys(self) -> bool:
+        """Whether crdtcache knows of a copy, and Redis no longer does."""
+        has_canary = self._ours.internals.trace(self._canary).entry is not None
+        return has_canary and not self._client.hexists(self._hash, _BEGAN)
+
+    def doubt(self) -> str:
+        """Why crdtcache may have lost keys since the last copy; "" if it has not."""
+        began, complete = self._client.hmget(self._hash, _BEGAN, _COMPLETE)
+        if complete == b"0":
+            return "the last copy was not complete"
+        trace = self._ours.internals.trace(self._canary)
+        if trace.entry is not None:
+            since = trace.entry[STAMP]
+        elif began is None:
+            return "no copy is on record"
+        elif trace.mark.stamp > int(began):  # a clear has removed the canary, and all other keys on purpose
+            since = trace.mark.stamp
+        else:
+            return "it has restarted empty since the copy, or has forgotten keys for lack of memory"
+        later = [Version(stamp, origin) for origin, stamp in self.writers().items() if stamp > since]
+        if not all(self._ours.node.wait_seen(version, 2 * TIMEOUTS.bridge_lag_s) for version in later):
+            return "it lacks writes that the site has made, as after a crash or a restore"
+        return ""
