@@ -24,12 +24,14 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeAlias, overload
 
 import trio
 
 from crdtcache import Node, Tuning
+from crdtcache.config import argument_checks
 from crdtcache.config.times_and_sizes import Seconds, seconds, span_ms
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
 from crdtcache.node import assembly_of
@@ -79,7 +81,11 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
     It is the sequence of its nodes, called "eu-1", "us-1", "eu-2" and so on. `clock`: theirs, which runs, and which a
     test can `tick`. `settings`: further arguments of each `Node`, such as `ttl` and `loader`. A node that was closed
-    can be started again. All may be used inside an event loop, but `converged`, whose twin is `aconverged`.
+    can be started again. All may be used inside an event loop, but `converged`, which has `aconverged`.
+
+    Each node is a host. With `one_copy_per_host=True`, each region is one, and its nodes share a replica. With `path=`,
+    the first host uses that directory, and the others get subdirectories. A setting that cannot work here, and a fault
+    that cannot be made, raise `ConfigError`.
     """
 
     def __init__(self, n: int = 3, *, regions: Sequence[str] = ("node",), **settings: Any) -> None:
@@ -91,6 +97,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         self._settings = {"cluster": f"test-{secrets.token_hex(4)}", "tuning": tuning, **settings}
         dealt = [regions[i % len(regions)] for i in range(n)]
         self._regions = {f"{region}-{dealt[: i + 1].count(region)}": region for i, region in enumerate(dealt)}
+        shares = argument_checks.sharing(settings.get("one_copy_per_host", False), "one_copy_per_host")
+        self._hosts = {name: region if shares else name for name, region in self._regions.items()}
         self._nodes: list[Node[Any, Any]] = []
         self.clock: FakeClock = _ClusterClock(self._nodes)
         self._cuts: set[frozenset[str]] = set()
@@ -108,10 +116,11 @@ class LocalCluster(Sequence[Node[Any, Any]]):
     # ---- life -----------------------------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
+        _check_settings(self._settings)
         self._thread.start()
         if not self._opened.wait(_MEET_S):
             raise TimeoutError("the relay did not open its ports")
-        addresses = {name: f"127.0.0.1:{port}" for name, port in self._ports.items()}
+        addresses = {self._hosts[name]: f"127.0.0.1:{port}" for name, port in self._ports.items()}
         try:
             for name, region in self._regions.items():
                 node: Node[Any, Any] = Node(
@@ -119,9 +128,9 @@ class LocalCluster(Sequence[Node[Any, Any]]):
                     name=name,
                     region=region,
                     listen="127.0.0.1:0",
-                    advertise=addresses[name],
+                    advertise=addresses[self._hosts[name]],
                     clock=self.clock,
-                    **self._settings,
+                    **self._settings_of(name),
                 )
                 self._nodes.append(node.start())
             self._meet()
@@ -130,12 +139,27 @@ class LocalCluster(Sequence[Node[Any, Any]]):
             raise
         return self
 
+    def _settings_of(self, name: str) -> dict[str, Any]:
+        host = self._hosts[name]
+        path = self._settings.get("path")
+        if path is None or host == next(iter(self._hosts.values())):
+            return self._settings
+        return {**self._settings, "path": Path(path, host)}
+
     def _check_began(self) -> None:
         if not self._nodes:
             raise StateError("a LocalCluster has its nodes from its `with` on: with LocalCluster(2) as cluster: ...")
 
     def _have_met(self) -> bool:
-        return all(len(node.peers) >= len(self) - 1 and node.status()["ready"] is True for node in self)
+        return all(len(node.peers) >= self._peers_of(node.name) and node.status()["ready"] is True for node in self)
+
+    def _peers_of(self, name: str) -> int:
+        """How many peers a node sees: the other nodes of its host, and the replica of each other host."""
+        return len(self._beside(name)) - 1 + len(set(self._hosts.values())) - 1
+
+    def _beside(self, name: str) -> list[str]:
+        """All nodes on the host of this one."""
+        return [other for other, host in self._hosts.items() if host == self._hosts[name]]
 
     def _meet(self) -> None:
         if not wait_until(self._have_met, _MEET_S):
@@ -171,8 +195,10 @@ class LocalCluster(Sequence[Node[Any, Any]]):
             nursery.cancel_scope.cancel()
 
     def _address(self, name: str) -> tuple[str, int] | None:
-        """Where a node listens just now; another port after each start."""
-        [address] = [node.status()["address"] for node in self._nodes if node.name == name] or [""]
+        """Where the replica of this node's host listens just now; another port after each start."""
+        beside = self._beside(name)
+        drivers = [assembly_of(node).lifecycle.driver for node in self._nodes if node.name in beside]
+        address = next((driver.address for driver in drivers if driver is not None and driver.address), "")
         host, _, port = address.rpartition(":")
         return (host, int(port)) if port else None
 
@@ -181,7 +207,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
     def cut(self, a: Place, b: Place | None = None) -> None:
         """Cut every link between `a` and `b`, or between `a` and all others. Bytes on their way are lost."""
         self._check_began()
-        self._cuts |= self._pairs(a, b)
+        self._cuts |= self._links("cut", a, b)
         cut = threading.Event()
         self._token.run_sync_soon(self._reset_cut_links)
         self._token.run_sync_soon(cut.set)
@@ -197,7 +223,17 @@ class LocalCluster(Sequence[Node[Any, Any]]):
     def latency(self, seconds: Seconds, a: Place | None = None, b: Place | None = None) -> None:
         """Delay the bytes between `a` and `b` by `seconds` each way; between all nodes if both are left out."""
         delay = span_ms(seconds, "latency") / 1_000
-        self._latency |= dict.fromkeys(self._pairs(a, b), delay)
+        self._latency |= dict.fromkeys(self._links("latency", a, b), delay)
+
+    def _links(self, fault: str, a: Place | None, b: Place | None) -> set[frozenset[str]]:
+        """The pairs of nodes for a `fault`. Raises `ConfigError` unless all of them talk over the network."""
+        pairs = self._pairs(a, b)
+        if not pairs and (a is not None or b is not None):
+            raise ConfigError(f"this {fault}() names no link between two nodes: {', '.join(self._regions)}")
+        for one, other in sorted(map(sorted, pairs)):
+            if self._hosts[one] == self._hosts[other]:
+                raise _share_a_replica([one, other])
+        return pairs
 
     def _pairs(self, a: Place | None, b: Place | None) -> set[frozenset[str]]:
         here = self._named(a)
@@ -214,6 +250,8 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         found = [name for number, (name, region) in places if place in (number, number - len(self), name, region)]
         if not found:
             raise ConfigError(f"{place!r} is no node and no region of this cluster: {', '.join(self._regions)}")
+        if len(beside := self._beside(found[0])) > len(found):
+            raise _share_a_replica(beside)
         return found
 
     # ---- results --------------------------------------------------------------------------------------------------
@@ -259,3 +297,25 @@ class LocalCluster(Sequence[Node[Any, Any]]):
     def __repr__(self) -> str:
         cuts = sorted("|".join(sorted(pair)) for pair in self._cuts)
         return f"<LocalCluster {self._nodes}{' cut: ' + ' '.join(cuts) if cuts else ''}>"
+
+
+def _check_settings(settings: dict[str, Any]) -> None:
+    """Raises `ConfigError` for arguments with which the nodes would not start, or not meet."""
+    unreadable = "it tells links apart by their handshakes, which would be encrypted"
+    own_clock = "a replica in another process cannot follow its clock; one_copy_per_host=True works"
+    for is_given, setting, cause in (
+        (settings.get("secret"), "secret=", unreadable),
+        (settings.get("tls"), "tls=", unreadable),
+        (settings.get("follow"), "follow=True", "all nodes would be followers, with no replica to follow"),
+        (settings.get("thread") is False, "thread=False", "it runs each node in a thread"),
+        (settings.get("one_copy_per_host") == "process", 'one_copy_per_host="process"', own_clock),
+    ):
+        if is_given:
+            raise ConfigError(f"LocalCluster does not work with {setting}, because {cause}")
+
+
+def _share_a_replica(names: list[str]) -> ConfigError:
+    return ConfigError(
+        f"{' and '.join(names)} share a replica by one_copy_per_host=True, so no link lies between them, and none has "
+        "links of its own: name whole regions"
+    )
