@@ -26,7 +26,7 @@ def install(patches: Patches, seed: int) -> None:
     patches.function(time.perf_counter_ns, _monotonic_ns)
     patches.function(time.perf_counter, _monotonic_s)
     patches.function(time.clock_gettime_ns, _clock_ns)
-    patches.function(time.clock_gettime, lambda which: _clock_ns(which) / 1e9)
+    patches.function(time.clock_gettime, _clock_s)
     patches.function(time.gmtime, _now_by_default(time.gmtime))
     patches.function(time.localtime, _now_by_default(time.localtime))
     patches.function(time.sleep, _sleep)
@@ -59,6 +59,10 @@ def _monotonic_s() -> float:
 
 def _clock_ns(which: int) -> int:
     return _wall_ns() if which == time.CLOCK_REALTIME else _monotonic_ns()
+
+
+def _clock_s(which: int) -> float:
+    return (_wall_ns() if which == time.CLOCK_REALTIME else _monotonic_ns()) / 1e9
 
 
 def _now_by_default(convert: Callable[[float], object]) -> Callable[..., object]:

@@ -103,7 +103,7 @@ class Placement:
         real(clock)
         self._owners[clock] = current().process
 
-    def _read_own_clock(self, real: Callable[[SystemClock], object], clock: SystemClock) -> object:
+    def _read_own_clock(self, _real: object, clock: SystemClock) -> object:
         process = current().process
         owner = self._owners.get(clock)
         if owner is not process and not process.scheduler.is_ending:
@@ -113,7 +113,7 @@ class Placement:
                 'that keep a node or a cached function: name the service as "package.module", list further ones as '
                 "modules=[...], and reach them through the first argument of a request"
             )
-        return real(clock)
+        return process.machine.clock.reading(process.scheduler.engine.now)
 
 
 def _note_node(real: Callable[..., None], assembly: Assembly, *args: Any, **kwargs: Any) -> None:

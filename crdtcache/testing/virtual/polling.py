@@ -16,6 +16,7 @@ from typing import Any, Final, Self, TypeVar
 import trio
 
 from crdtcache.network.poller import takes_mail
+from crdtcache.process import wait
 from crdtcache.testing.engine.timeline import SECOND
 from crdtcache.testing.virtual.clock import generator_for
 from crdtcache.testing.virtual.patches import Patches
@@ -23,6 +24,7 @@ from crdtcache.testing.virtual.scheduler import Ended, current, here, outside
 
 T = TypeVar("T")
 
+_POLL_S: Final = 0.1
 _FREE_POLLS: Final = 100  # a loop that is never idle lets a millisecond pass after this many turns
 _LAST_TURNS: Final = 100  # how often a cancelled loop may still wait at the end
 
@@ -36,6 +38,7 @@ def install(patches: Patches) -> None:
     patches.method(selectors.PollSelector, "select", _select_by_map)
     patches.method(selectors.SelectSelector, "select", _select_by_map)
     patches.function(takes_mail, lambda _: False)  # the extension would wait in C
+    patches.function(vars(wait)["_pauses"], partial(_rarer_polls, vars(wait)["_pauses"]))
 
     patches.function(trio.run, partial(_run_trio, trio.run))
     # These two are trio's own hooks for Hypothesis.
@@ -43,6 +46,11 @@ def install(patches: Patches) -> None:
     patches.attribute(loop, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
     patches.per_process(vars(loop)["_r"], partial(generator_for, "trio"))
     patches.function(trio.lowlevel.start_thread_soon, _start_thread_soon)
+
+
+def _rarer_polls(real: Callable[..., T], done: object, timeout: float, longest_s: float, *args: Any) -> T:
+    """Let the package's long waits poll less often, which halves the steps of a run. Events still wake them at once."""
+    return real(done, timeout, max(longest_s, _POLL_S), *args)
 
 
 def _await_ready(poll: Callable[[], T], watched: Iterable[tuple[int, int]], seconds: float | None) -> T:
@@ -55,14 +63,20 @@ def _await_ready(poll: Callable[[], T], watched: Iterable[tuple[int, int]], seco
         return poll()
     watch = task.scheduler.descriptors.watch
     watched = list(watched)
+    is_watching = False
 
     def wake() -> None:
-        for number, _ in watched:
-            watch(number, 0, wake)
-        task.wake()
+        nonlocal is_watching
+        if is_watching:
+            is_watching = False
+            for number, _ in watched:
+                watch(number, 0, wake)
+            task.wake()
 
     def check() -> T:
-        if not (ready := poll()):
+        nonlocal is_watching
+        if not (ready := poll()) and not is_watching:
+            is_watching = True
             for number, events in watched:
                 watch(number, events, wake)
         return ready

@@ -12,6 +12,7 @@ import contextvars
 import gc
 import itertools
 import math
+import os
 import select
 import threading
 import time
@@ -185,6 +186,8 @@ class Descriptors:
     def watch(self, number: int, events: int, call: Callable[[], object]) -> None:
         """Set the `select.POLL*` events that `call` waits for; 0 ends the watch."""
         watchers = self._watchers.setdefault(number, {})
+        if watchers.get(call, 0) == events:
+            return
         watchers[call] = events
         if not events:
             del watchers[call]
@@ -194,8 +197,7 @@ class Descriptors:
         if wanted:
             self._poll.register(number, wanted)
         else:
-            with suppress(KeyError):
-                self._poll.unregister(number)
+            self._poll.unregister(number)
 
     def notify(self) -> None:
         """Call the watchers of all ready descriptors."""
@@ -258,6 +260,9 @@ class Scheduler:
         self.runnable.append(task)
 
     def _main(self, task: Task, work: Callable[[], object]) -> None:
+        # Otherwise a thread that gets the baton would displace the giver, only to wait for the GIL.
+        with suppress(OSError):
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
         task.baton.acquire()
         try:
             self._resume(task)
