@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import select
 import sys
 import tempfile
@@ -72,6 +73,7 @@ class System:
         """End all processes. What they leave half done is no fault of the service, so it is not reported."""
         with Patches() as quiet, warnings.catch_warnings(action="ignore"):
             quiet.attribute(sys, "unraisablehook", lambda _: None)
+            quiet.method(logging.Logger, "handle", lambda *_: None)
             self.scheduler.end()
             for process in self.scheduler.processes:
                 process.free()
