@@ -1,4 +1,4 @@
-"""`crdtcache set`, `del` and `clear`. Each succeeds only when all nodes have confirmed its change."""
+"""`crdtcache set`, `del`, `clear` and `forget`. Each succeeds only when all nodes have confirmed its change."""
 
 from __future__ import annotations
 
@@ -103,6 +103,13 @@ def run_clear(options: argparse.Namespace, ask: Ask) -> int:
     write_lines(sys.stderr, [f"cluster {each!r} has such keys: add --cluster {shlex.quote(each)}" for each in others])
     has_missed = meant or beginnings or (options.group and (groups or others))
     return 1 if confirmation.problems or has_missed else 0
+
+
+def run_forget(options: argparse.Namespace, ask: Ask) -> int:
+    """Declare a member gone, so that `partition_ttl` and the collection of tombstones no longer wait for it."""
+    answer = ask(do="forget", name=options.member)
+    print_answer(options, answer, f"declared gone: {', '.join(answer['forgotten'])}")
+    return 1 if confirm(ask).problems else 0
 
 
 def _where(confirmation: Confirmation) -> str:

@@ -65,11 +65,11 @@ class Partitions:
         """Declare that the members with this name or address have ended, and return their names.
 
         All members learn of it. The address of a seed that has never answered is ignored only by this replica.
-        Raises ValueError for a member that is connected.
+        Nothing happens if such a member is connected.
         """
         named = [each for each in self._members.known.values() if name in (each.row.name, each.row.advertise)]
         if any(member.link is not None for member in named):
-            raise ValueError(f"{name!r} is connected, so it is not gone")
+            return []
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
         if not named and name in self._book.seeds():

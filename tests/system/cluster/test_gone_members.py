@@ -1,0 +1,51 @@
+"""When `partition_ttl` begins and ends for real processes: a start from the disk, a kill, a successor, `forget`."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.cli.commands import main
+from tests.ports import free_port
+from tests.unit.cache.test_partition_ttl import applies
+from tests.waiting import LIMIT_S, eventually
+
+
+def test_a_node_that_starts_alone_serves_no_old_value_from_its_disk(tmp_path):
+    with Node(listen="127.0.0.1:0", path=tmp_path) as node:
+        node["role:ada"] = "admin"
+    seed = f"127.0.0.1:{free_port()}"
+    with Node(seed, listen="127.0.0.1:0", path=tmp_path) as node:
+        roles = node.namespace("role", partition_ttl="1ms")
+        assert (node.fetch("role:ada"), roles.fetch("ada")) == ("admin", None)
+        with Node(listen=seed):
+            eventually(lambda: roles.get("ada") == "admin")
+
+
+@pytest.mark.parametrize("remedy", ["same port", "same host", "forget", "forget at a follower"])
+def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, capsys):
+    seed, address = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    with ExitStack() as stack:
+        nodes = [Node(listen=seed), Node(seed, listen="127.0.0.1:0"), Node(seed, follow=True)]
+        for node in nodes:
+            assert stack.enter_context(node).wait_ready(LIMIT_S)
+            node.namespace("role", partition_ttl=1)
+        code = f"from crdtcache import Node; n = Node({seed!r}, listen={address!r}, name='victim').start(); input()"
+        victim = stack.enter_context(subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE))
+        stack.callback(victim.kill)
+        eventually(lambda: all(any(p.name == "victim" and p.connected for p in node.peers) for node in nodes))
+        forget = ["forget", "victim", "--node", nodes[2 if "follower" in remedy else 0].name]
+        assert main(forget) != 0
+        assert "not the name or address of an unreachable member" in capsys.readouterr().err
+        victim.kill()
+        victim.wait()
+        eventually(lambda: all(map(applies, nodes)))
+        if remedy.startswith("forget"):
+            assert main(forget) == 0
+        else:
+            stack.enter_context(Node(seed, listen=address if remedy == "same port" else "127.0.0.1:0"))
+        eventually(lambda: not any(map(applies, nodes)))

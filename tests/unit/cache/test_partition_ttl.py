@@ -1,0 +1,121 @@
+"""`partition_ttl`: which values it limits, and for how long."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from crdtcache import MISSING, ConfigError, Node
+from tests.memory import MemoryCluster
+
+
+@pytest.fixture
+def cluster():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        yield cluster
+
+
+def roles_of(node):
+    return node.namespace("role", ttl="1d", partition_ttl=2)
+
+
+def applies(node):
+    return any(each["kind"] == "partition-ttl" for each in node.status()["condition_records"])
+
+
+def test_old_values_are_hidden_from_every_read_until_the_heal(cluster):
+    eu, us = map(roles_of, cluster)
+    eu.set_many(dict.fromkeys(["ada", "bob", "eve", "joe"], "admin"))
+    cluster.advance(6)
+    assert (us["ada"], applies(cluster[1])) == ("admin", False)
+    cluster.cut("eu")
+    eu.delete("bob")
+    cluster.advance(0.2)
+    assert applies(cluster[1])
+    assert [us.get("ada"), us.peek("ada"), us.fetch("ada"), asyncio.run(us.afetch("ada"))] == [None] * 4
+    assert ("ada" in us, list(us), us.get_many(["ada"])) == (False, [], {})
+    assert (us.pop("eve", None), us.setdefault("joe", "guest")) == (None, "guest")
+    cluster.latency(0.1)
+    cluster.heal()
+    for _ in range(80):
+        assert us.get("bob") is None  # not even between the new link and the arrival of the delete
+        cluster.advance(0.05)
+    assert (us["ada"], applies(cluster[1])) == ("admin", False)
+
+
+def test_new_values_expire_soon_but_locks_counters_and_pins_do_not(cluster):
+    roles = roles_of(cluster[0])
+    cluster.cut("eu")
+    cluster.advance(0.2)
+    roles["set"] = roles.get_or_set("loaded", "admin")
+    roles.set("brief", 1, ttl=1)
+    roles.set("pinned", 1, pin=True)
+    roles.incr("count", 7)
+    assert roles.add("lock", "held", confirm="region")
+    assert max(roles.ttl("set"), roles.ttl("loaded"), 2 * roles.ttl("brief")) <= 2
+    cluster.advance(3)
+    assert dict(roles) == {"pinned": 1, "count": 7, "lock": "held"}
+
+
+def test_a_value_from_before_the_cut_was_noticed_does_not_outlive_the_heal(cluster):
+    eu, us = map(roles_of, cluster)
+    cluster.latency(5)  # the links fall silent, without a reset
+    us["verdict"] = "computed from a stale row"
+    assert us.ttl("verdict") > 2
+    cluster.advance(3.5)
+    assert all(map(applies, cluster))
+    cluster.cut("eu")
+    cluster.latency(0)
+    cluster.heal()
+    cluster.advance(5)
+    assert not any(map(applies, cluster))
+    assert "role:verdict" in cluster[0]
+    assert (eu.get("verdict"), us.get("verdict")) == (None, None)
+
+
+def test_functions_serve_no_old_result_not_even_as_a_stale_one(cluster):
+    node = cluster[0]
+    database = {1: "admin"}
+    one = node.cached(key="one:{user}", ttl="1h", stale_ttl="1h", partition_ttl=2)(lambda user: database[user])
+    many = node.cached_many(key="many:{}", partition_ttl=2)(lambda users: dict.fromkeys(users, database[1]))
+
+    @node.cached(partition_ttl=2)
+    async def awaited():
+        return database[1]
+
+    assert (one(1), many([1]), asyncio.run(awaited())) == ("admin", {1: "admin"}, "admin")
+    cluster.cut("eu")
+    cluster.advance(3)
+    database.clear()
+    assert one.peek(1) is MISSING
+    with pytest.raises(KeyError):
+        one(1)
+    for database[1] in ("guest", "a young result is a hit"):
+        assert (one(1), many([1]), asyncio.run(awaited())) == ("guest", {1: "guest"}, "guest")
+    one.put("guest", 2)
+    node.writes("one:{user}")(lambda user: f"guest {user}")(3)
+    assert max(node.ttl(f"one:{user}") for user in (1, 2, 3)) <= 2
+
+
+def test_a_member_that_has_left_does_not_count(cluster):
+    roles_of(cluster[0])
+    cluster[1].close()
+    cluster.advance(4)
+    assert not applies(cluster[0])
+
+
+def test_a_member_that_is_heard_through_another_does_not_count():
+    with MemoryCluster(3) as cluster:
+        roles_of(cluster[0])
+        cluster.cut(0, 1)
+        cluster.advance(8)
+        assert not applies(cluster[0])
+
+
+@pytest.mark.parametrize(
+    "options", [{"partition_ttl": 0}, {"partition_ttl": "soon"}, {"partition_ttl": 1, "sliding": True}]
+)
+def test_a_wrong_option_is_refused(options):
+    with pytest.raises(ConfigError, match="partition_ttl"):
+        Node(listen=None).namespace("role", ttl=60, **options)
