@@ -152,10 +152,15 @@ class Bridge(BaseCache):
         return self._both.add(self._name(key, version), value, (key, value, timeout, version))
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        """The value. If there is none, store `default` or its result."""
+        """The value. If there is none, store `default` or its result, unless the key changes while that runs."""
         if (found := self.get(key, MISSING, version)) is not MISSING:
             return found
+        internals = self._first_use.started()
+        own = self._both.new.make_key(key, version)
+        began = internals.begin_load(own)
         value = default() if callable(default) else default
+        if internals.has_changed(own, began):
+            return self.get(key, value, version)
         if not self._both.add(self._name(key, version), value, (key, value, timeout, version), guards=False):
             if (found := self.get(key, MISSING, version)) is not MISSING:
                 return found

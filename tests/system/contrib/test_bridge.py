@@ -101,6 +101,18 @@ def after(monkeypatch):
 
 
 @both_steps
+def test_a_delete_beats_a_running_get_or_set(bridge, cluster, read):
+    cache = bridge(read)
+
+    def load():
+        bridge(read, cluster[1]).delete("role")
+        return "admin"
+
+    assert cache.get_or_set("role", load) == "admin"
+    assert (cache.old.get("role"), cache.new.get("role")) == (None, None)
+
+
+@both_steps
 @pytest.mark.parametrize("backend", [DJANGOS, DJANGO_REDIS])
 def test_each_change_reaches_both_caches(bridge, read, backend):
     cache = bridge(read, backend=backend, KEY_PREFIX="shop")
