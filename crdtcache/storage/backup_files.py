@@ -49,7 +49,7 @@ def copy_entries(source: Path, target: Path, read: Callable[[bytes], bool], prog
         if _generation(source) == before:
             return _verify(source, target, read, progress)
         time.sleep(_PAUSE_S)
-    raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of its volume instead")
+    raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of it with --partial")
 
 
 def _generation(folder: Path) -> object:

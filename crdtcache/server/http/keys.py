@@ -1,8 +1,10 @@
 """The keys as web resources. Values are the same bytes as for Redis clients (`server.redis.keyspace`).
 
     GET     keys/user:42    the value; `ETag` is its version, and `max-age` the seconds until it expires
-    PUT     keys/user:42    stores the body on every node; `Cache-Control: max-age=60` is its time to live
-    DELETE  keys/user:42    deletes it on every node
+    PUT     keys/user:42    stores the body; `Cache-Control: max-age=60` is its time to live
+    DELETE  keys/user:42    deletes it
+
+As with `Node.set`, success says that this node has the change. The others get it without a wait.
 
 `If-Match: VERSION` writes only over this version, and `If-None-Match: *` only if there is no value. Both hold for the
 clients and threads of one node: another node may write at the same time, and the later write wins.
