@@ -5,15 +5,18 @@ change may stop between two of its steps. The next operation then begins here. I
 expiry times, tombstone queues, digest, and the end of the own log.
 
 Decision: repair afterwards, so that `LWWMap` and `Table` need not keep their state consistent after every single step,
-which would slow each write. A repair loses only the order of use. Refused: to hold signals back. Only the main thread
+which would slow each write. A repair keeps the order of use, too. Refused: to hold signals back. Only the main thread
 can do that, and not for the handlers of other libraries.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
+
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import AS_OF, ORIGIN, STAMP, TOUCH, TOUCHER, Key, Order, cleared, order_of
+from crdtcache.core.entry import AS_OF, LIVE, ORIGIN, STAMP, STATE, TOUCH, TOUCHER, Entry, Key, Order, cleared, order_of
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.table.table import Table
 
 
 def recover(lwwmap: LWWMap, mono_ns: int) -> None:
@@ -30,7 +33,7 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     )
     sums = dict(table.sums)
     lwwmap.clears.rebuild()
-    table.rebuild(lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
+    _rebuild_in_order(table, lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
     table.budget.reserve(lwwmap.horizon.bytes)
     # Sum the counters as of the latest stamp, so that parts which had expired by then are left out.
     lwwmap.counters.rebuild(sums, Reading(stamp_ms(lwwmap.clock.last), mono_ns))
@@ -39,6 +42,30 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     if journal.unsaved is not None:
         journal.unsaved = {key: table.entries.get(key) for key in journal.unsaved}
     lwwmap.clock.last = max(lwwmap.clock.last, lwwmap.context.frontier[lwwmap.origin])
+
+
+def _rebuild_in_order(table: Table, shows: Callable[[Key, Entry], bool]) -> None:
+    """Rebuild `table`, and put each value back in its place. Otherwise a full cache would evict those in use."""
+    by_use = table.keys()
+    unused = {key: None for key in by_use if not table.is_used(key)}
+    old = {key: None for key in by_use if key in table.old and key not in unused}
+    # This includes the value that the interrupted change had stored, but not shown.
+    young = {key: None for key in (*by_use, *table.entries) if key not in old and key not in unused}
+
+    def visible(keys: Iterable[Key]) -> Iterator[tuple[Key, Entry]]:
+        for key in keys:
+            entry = table.entries.get(key)
+            if entry is not None and entry[STATE] == LIVE and shows(key, entry):
+                yield key, entry
+
+    table.rebuild(lambda _key, _entry: False)
+    for key, entry in visible(unused):
+        table.replace(key, entry, entry, False)
+    for key, entry in visible(old):
+        table.show(key, entry)
+    table.rest()
+    for key, entry in visible(young):
+        table.show(key, entry)
 
 
 def _log(lwwmap: LWWMap) -> None:
