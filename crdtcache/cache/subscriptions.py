@@ -357,7 +357,7 @@ class Subscriptions:
                     subscription.receive(event)
 
     def notify_gap(self) -> None:
-        """A follower has missed the events during a change of upstream. Notify the subscribers of "lost"."""
+        """Events may be missing, after a change of upstream or an interrupted write. Emit "lost"."""
         with self._lock:
             for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():
                 subscription.receive(Event("lost"))
