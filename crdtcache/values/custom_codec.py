@@ -33,6 +33,7 @@ from typing import Final, Protocol, TypeAlias, cast
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.values.format import decode, encode
+from crdtcache.values.second_attempt import fails_again
 
 Encoder: TypeAlias = Callable[[object, int | None], Value]
 Decoder: TypeAlias = Callable[[Packed], object]
@@ -115,6 +116,8 @@ def encoder(codec: Codec | None) -> Encoder:
         try:
             written = codec.encode(value)
         except Exception as error:
+            if not fails_again(error, codec.encode, value):
+                raise
             raise EncodeError(f"a {kind.__name__} cannot be encoded by {codec!r}: {error!r}") from error
         if not isinstance(written, bytes):
             raise EncodeError(f"{codec!r} encoded a {kind.__name__} as {written.__class__.__name__}, not as bytes")
@@ -137,6 +140,8 @@ def decoder(codec: Codec | None) -> Decoder:
         try:
             return codec.decode(bytes(packed[1:]))
         except Exception as error:
+            if not fails_again(error, codec.decode, bytes(packed[1:])):
+                raise
             raise EncodeError(f"a value of {len(packed)} bytes cannot be decoded by {codec!r}: {error!r}") from error
 
     return decode_by

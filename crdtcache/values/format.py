@@ -40,6 +40,7 @@ from crdtcache.values.native_format import new_format
 from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
 from crdtcache.values.pydantic_models import TOO_OLD, is_old_model
 from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, read_like, read_named, register, writer_of
+from crdtcache.values.second_attempt import fails_again
 from crdtcache.values.size_precheck import CONTAINERS, least_size, room_after
 from crdtcache.values.subclasses import plain_writer
 from crdtcache.values.value_types import ATOM_READERS, has_foreign_zone
@@ -111,6 +112,8 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
         except NoEncoding:
             raise
         except Exception as error:
+            if not fails_again(error, _plain, value):
+                raise
             raise explained(value, error) from error
         return pack(plain, limit)[0], False
     if limit is not None and length > limit:
@@ -248,11 +251,15 @@ def _pack_container(value: object, limit: int | None) -> tuple[Packed, bool]:
     return _within((limit, {}), _pack_or_retry, value, limit)
 
 
+def _pack_quickly(value: object, limit: int | None) -> tuple[Packed, bool]:
+    packed = native.encode(value, limit) if native is not None else NotImplemented
+    return _pack_in_python(value, limit) if packed is NotImplemented else packed
+
+
 def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
     """Pack `value` on the fast path. If that fails, try `_packed_with_care`, which also explains the error."""
     try:
-        packed = native.encode(value, limit) if native is not None else NotImplemented
-        return _pack_in_python(value, limit) if packed is NotImplemented else packed
+        return _pack_quickly(value, limit)
     except (NoEncoding, ValueTooLarge, NeedsGraph):
         raise
     except Exception as error:  # noqa: BLE001 - the next attempt raises it again
@@ -261,7 +268,12 @@ def _pack_or_retry(value: object, limit: int | None) -> tuple[Packed, bool]:
     if is_expected:
         # Drop the traceback before the second attempt, because it keeps the first packer's buffer in memory.
         failure.__traceback__ = None
-    careful = _packed_with_care(value, limit)
+    try:
+        careful = _packed_with_care(value, limit)
+    except (EncodeError, NeedsGraph, ValueTooLarge):
+        if is_expected or fails_again(failure, _pack_quickly, value, limit):
+            raise
+        raise failure from None  # it came from a signal handler, and a pickle must not hide it
     if not is_expected:
         raise failure  # the value packs after all, so the first error came from a signal handler
     return careful

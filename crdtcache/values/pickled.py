@@ -26,6 +26,7 @@ from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.values.class_names import home
 from crdtcache.values.format import HALVES, NoEncoding, explained, pack
+from crdtcache.values.second_attempt import fails_again
 
 PICKLED: Final = 4
 
@@ -105,6 +106,8 @@ class Pickles:
         except MemoryError:
             raise
         except Exception as error:
+            if not fails_again(error, pickle.loads, memoryview(packed)[_BODY:]):
+                raise
             # Unpickling can raise anything, as when the value's class was renamed. `EncodeError` makes the lookup a
             # miss.
             raise EncodeError(f"the pickle of {key!r:.100} cannot be loaded: {error!r}") from error
@@ -142,6 +145,8 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Pa
     except MemoryError:
         raise
     except Exception as error:
+        if not fails_again(error, pickle.dumps, value, _PROTOCOL):
+            raise
         raise NotPicklable(f"a {home(type(value))} has no encoding and cannot be pickled: {error!r}") from error
     if limit is not None and _BODY + len(body) > limit:
         raise ValueTooLarge.of_value(_BODY + len(body), limit)

@@ -1,0 +1,39 @@
+"""Tells the failure of a call from the exception of a signal handler that has struck it, such as a job's time limit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+def fails_again(error: Exception, call: Callable[..., object], *arguments: object) -> bool:
+    """Whether a call that has raised `error` fails alike when it is repeated. If not, the caller passes `error` on."""
+    try:
+        call(*arguments)
+    except Exception as second:
+        if type(second) is type(error):
+            return True
+        # One of the two came from a signal handler, and a third attempt tells which.
+        if _failure(call, *arguments) is type(error):
+            raise
+    return False
+
+
+def _failure(call: Callable[..., object], *arguments: object) -> type[Exception] | None:
+    try:
+        call(*arguments)
+    except Exception as error:  # noqa: BLE001 - only its class matters
+        return type(error)
+    return None
+
+
+def unless_failing(call: Callable[..., T], *arguments: object) -> T | None:
+    """The result of a call that may be repeated, or None if it fails. A signal handler's exception is passed on."""
+    try:
+        return call(*arguments)
+    except Exception as error:
+        if not fails_again(error, call, *arguments):
+            raise
+        return None
