@@ -7,12 +7,13 @@ import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 import trio
 
 from crdtcache import ConfigError, LockError, LockNotOwnedError, Node, WouldBlock
+from crdtcache.process.clocks import SystemClock
 from crdtcache.testing import FakeClock
 from tests.waiting import LIMIT_S, eventually
 
@@ -284,3 +285,102 @@ def test_a_disabled_cache_grants_a_renewed_lock():
 def test_a_renewal_that_makes_no_sense_is_refused(arguments):
     with pytest.raises(ConfigError, match="renew="):
         Node(listen=None).lock("a", **arguments)
+
+
+# ---- a lock ends with its block or its holder ------------------------------------------------------------------------
+
+
+def test_a_release_needs_no_thread_of_the_loops_pool():
+    cache = Node(listen=None)
+
+    def handler():
+        with cache.lock("a", timeout=LIMIT_S):
+            return "served"
+
+    async def in_asyncio():
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        async with cache.lock("a", ttl="1h"):
+            waiting = loop.run_in_executor(None, handler)
+        return await waiting
+
+    async def in_trio():
+        limiter = trio.to_thread.current_default_thread_limiter()
+        limiter.total_tokens = 1
+        async with limiter, cache.lock("a", ttl="1h"):
+            pass
+
+    assert asyncio.run(in_asyncio()) == "served"
+    trio.run(in_trio)
+    assert "a" not in cache
+
+
+def in_a_thread(call, *arguments):
+    thread = threading.Thread(target=call, args=arguments)
+    thread.start()
+    thread.join()
+
+
+def test_only_the_lock_whose_holder_has_gone_is_no_longer_renewed(caplog):
+    clock = FakeClock()
+    cache = Node(listen=None, clock=clock)
+    crashed = cache.lock("crashed", ttl=0.09, renew=True)
+    cache.lock("leader", ttl=0.09, renew=True).__enter__()
+    with ExitStack() as stack:
+        in_a_thread(stack.enter_context, cache.lock("handed over", ttl=0.09, renew=True))
+        in_a_thread(crashed.__enter__)
+        eventually(lambda: "'crashed' is no longer renewed" in caplog.text)
+        clock.tick(0.05)
+        eventually(lambda: min(cache.ttl("leader"), cache.ttl("handed over")) > 0.08)
+        assert cache.ttl("crashed") < 0.05
+    del cache["leader"]
+
+
+# ---- a clock that is set back ----------------------------------------------------------------------------------------
+
+
+class SteppedClock(SystemClock):
+    back_ms = 0
+
+    def reading(self):
+        reading = super().reading()
+        return reading._replace(wall_ms=reading.wall_ms - self.back_ms)
+
+
+def test_a_released_lock_stays_free_when_the_clock_of_a_lone_node_is_set_back():
+    clock = SteppedClock()
+    cache = Node(listen=None, clock=clock)
+    with cache.lock("a") as earlier:
+        pass
+    clock.back_ms = 3_600_000
+    with cache.lock("a", timeout=0) as later:
+        assert later.token > earlier.token
+
+
+@pytest.mark.slow
+def test_holders_keep_their_locks_and_tokens_grow_when_all_clocks_are_set_back():
+    clock = SteppedClock()
+    with ExitStack() as stack:
+        first = stack.enter_context(Node(listen="127.0.0.1:0", clock=clock))
+
+        def join(**role):
+            node = stack.enter_context(Node([first.status()["address"]], clock=clock, **role))
+            assert node.wait_ready(LIMIT_S)
+            return node
+
+        def token_of(node):
+            with node.lock("fenced", timeout=LIMIT_S) as held:
+                return held.token
+
+        second = join(listen="127.0.0.1:0")
+        follower = join(follow=True)
+        tokens = [token_of(follower)]
+        with first.lock("a", ttl=12, renew=True) as one, follower.lock("b", ttl=12, renew=True) as other:
+            clock.back_ms = 3_600_000
+            eventually(lambda: first.stats()["begun_anew"] and second.stats()["begun_anew"])
+            for name in "ab":
+                with pytest.raises(LockError), second.lock(name, timeout=6.5):
+                    pytest.fail("a second holder")
+            assert (one.owned(), other.owned()) == (True, True)
+        tokens += map(token_of, [second, join(follow=True), join(listen=None), follower, first, second])
+        assert tokens == sorted(set(tokens))

@@ -95,3 +95,13 @@ def test_it_is_back_when_nodes_close_in_the_middle_of_their_writes(usual):
         for number in range(50):
             nodes[number % 5][number] = number
     eventually(lambda: sys.getswitchinterval() == usual)
+
+
+def test_closing_keeps_an_interval_that_the_application_has_set_meanwhile():
+    before = sys.getswitchinterval()
+    try:
+        with Node(listen=None, control=False, switch_interval="1ms"):
+            sys.setswitchinterval(0.02)
+        assert sys.getswitchinterval() == pytest.approx(0.02, abs=1e-5)
+    finally:
+        sys.setswitchinterval(before)

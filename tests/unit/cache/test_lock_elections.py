@@ -65,3 +65,30 @@ def test_an_election_does_not_wait_for_a_member_that_nobody_has_heard_for_longer
         began = cluster.clock.current_time()
         with cluster[0].lock("a"):
             assert cluster.clock.current_time() - began < TIMEOUTS.election_s / 2
+
+
+def test_a_release_that_arrives_late_leaves_the_lock_of_another_region_alone():
+    with MemoryCluster(3, regions=["us", "eu", "eu"]) as cluster:
+        us, eu, neighbour = cluster
+        cluster.cut(us)
+        with us.lock("a"):
+            cluster.advance("10ms")
+        with eu.lock("a", ttl="1h") as held:
+            cluster.heal()
+            assert cluster.converged()
+            assert held.owned()
+            with pytest.raises(LockError), neighbour.lock("a", timeout=0):
+                pytest.fail("two holders in one region")
+
+
+@pytest.mark.parametrize(("value", "pin"), [({"name": "Ada"}, False), ("0f" * 16, False), ("text", True)])
+def test_a_lock_that_waits_for_an_ordinary_value_says_so_once(caplog, value, pin):
+    cache = Node(listen=None)
+    with cache.lock("a"), pytest.raises(LockError), cache.lock("a", timeout=0):
+        pass
+    assert "ordinary value" not in caplog.text
+    cache.set("a", value, ttl=60, pin=pin)
+    for _ in range(2):
+        with pytest.raises(LockError), cache.lock("a", timeout=0):
+            pass
+    assert caplog.text.count("ordinary value") == 1
