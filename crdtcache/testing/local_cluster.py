@@ -46,6 +46,7 @@ Place: TypeAlias = "Node[Any, Any] | int | str"
 """Selects nodes of a `LocalCluster`: a node, its index, its name, or a region for all nodes in it."""
 
 _MEET_S = 10.0
+_CUT_CLOSE_S = 2.0  # a closing node waits for a cut to heal, which it never does at the end of a test
 _OWN = {"peers", "name", "region", "listen", "advertise", "clock"}  # arguments that the cluster sets itself
 # Short intervals, so that tests do not wait.
 _QUICK = Tuning(context_ms=100, redial_ms=100, redial_slow_ms=100, compare_ms=1_000, compare_remote_ms=1_000)
@@ -179,11 +180,17 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         logging.getLogger("crdtcache").addFilter(is_news)
         try:
             with ThreadPoolExecutor(len(self._regions)) as aside:  # in parallel, as each waits for its handover
-                list(aside.map(lambda node: node.close(), self._nodes))
+                list(aside.map(self._close_node, self._nodes))
         finally:
             logging.getLogger("crdtcache").removeFilter(is_news)
         self._token.run_sync_soon(self._over.set)
         self._thread.join()
+
+    def _close_node(self, node: Node[Any, Any]) -> None:
+        if self._cuts and "close_timeout" not in self._settings:
+            node.close(_CUT_CLOSE_S)
+        else:
+            node.close()
 
     async def _carry(self) -> None:
         self._over = trio.Event()
