@@ -53,6 +53,7 @@ class MemoryLimits:
 
     def met(self, member: Member, reading: Reading) -> None:
         """F8: start no key GC rounds if the new `member` has much more memory, since it would lose keys too."""
+        self._rounds.early_rounds.met()
         if is_larger(member, self._map.table):
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 

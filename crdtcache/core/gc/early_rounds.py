@@ -1,0 +1,55 @@
+"""F11: when to start a key GC round although the ghosts have not filled their room.
+
+Without a disk or a store, most ghosts of a full cache stand for values that no member has. They only displace values.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import MS, NEVER
+from crdtcache.core.entry import GHOST
+from crdtcache.core.map.forgetting import room_of
+from crdtcache.core.replica_state import ReplicaState
+
+_SLACK: Final = 16  # a round is due when new ghosts take 1/_SLACK of `max_bytes`
+# A round takes a few microseconds for each key, and a write of each member. These pauses keep early rounds at about 1 %
+# of a core. A flood outruns them, and gets the fewer and larger rounds of F1.
+_PAUSE_NS_PER_KEY: Final = 200_000
+_PAUSE_NS_PER_LINK: Final = 250 * MS
+
+
+class EarlyRounds:
+    """Tells when an early round is worth its cost."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state = state
+        self._has_met_disk = False
+        self._kept = 0  # the bytes of the ghosts that the last round had to keep
+        self._rested_ns = 0
+
+    def met(self) -> None:
+        """A member has connected. If it has a disk, it may also leave and come back with the values of ghosts."""
+        self._has_met_disk = self._has_met_disk or self._state.spills()
+
+    def due_ns(self) -> int:
+        """When to start an early round; `NEVER` if it would free too little, or might lose values."""
+        budget = self._state.map.table.budget
+        most = budget.max_bytes
+        if self._has_met_disk or self._state.has_overflow or not self._state.links or most is None:
+            return NEVER
+        ghosts = budget.sizes[GHOST]
+        if 8 * budget.bytes < 7 * most or _SLACK * (ghosts - self._kept) <= most:
+            return NEVER
+        # From half of the room on, members up to 0.6.0 would give up values that they have in memory (F2).
+        return self._rested_ns if 2 * (self._kept + most // _SLACK) < room_of(budget) else NEVER
+
+    def rest(self, now_ns: int) -> None:
+        """Pause after a round, or after an attempt to start one."""
+        keys = len(self._state.map.table.entries)
+        self._rested_ns = now_ns + keys * _PAUSE_NS_PER_KEY + len(self._state.links) * _PAUSE_NS_PER_LINK
+
+    def ended(self, kept: int, now_ns: int) -> None:
+        """A round of any kind has ended. `kept`: the bytes of the ghosts in its span that members still need."""
+        self._kept = kept
+        self.rest(now_ns)
