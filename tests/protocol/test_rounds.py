@@ -399,3 +399,47 @@ def test_a_slow_load_is_stored_unless_a_round_has_forgotten_a_change_of_its_own_
     }
     assert stored["calm"] is not None
     assert stored["changed"] is None
+
+
+def fill_with_rows(world, count):
+    for _ in range(count // 4):
+        world.pages += 4
+        world.write("a", [f"row:{world.pages + number}" for number in range(4)], value="x" * 900)
+
+
+def test_the_keys_of_lost_values_leave_the_memory_to_values():
+    world = Cluster("ab", maxsize=None)
+    world.write("a", FLAGS, "b")
+    fill_with_rows(world, 320)
+    world.run(600, 20)
+    assert world["a"].table.budget.sizes[GHOST] < LIMIT // 12
+    assert world.values("b", FLAGS) == world.known("a", FLAGS) == 10
+
+
+@pytest.mark.parametrize("case", ["is absent", "has a disk", "has left with its disk"])
+def test_no_round_is_early_beside_a_member_that(case):
+    world = Cluster("ab", maxsize=None)
+    world.add("c", max_bytes=LIMIT)._state.has_overflow = "disk" in case
+    world.link_all()
+    world.run(100)
+    if case == "is absent":
+        world.cut_off("c")
+    elif case == "has left with its disk":
+        world.end("c")
+    fill_with_rows(world, 240)
+    world.run(600, 20)
+    assert world["a"].table.budget.sizes[GHOST] > LIMIT // 12
+    assert world["a"].report.stats()["forgotten"] == 0
+
+
+def test_a_key_that_was_read_from_the_disk_outlasts_unread_ones():
+    world = Cluster("ab")
+    world.write("a", FLAGS + OTHERS)
+    disk = {key: world["b"].table.entries[key] for key in FLAGS}
+    world.stream("ab", 120)
+    for key, saved in disk.items():
+        assert world["b"].persistence.take_back(key, saved, world.reading("b"))
+        world["b"].operations.evict(key, world.reading("b"))
+    world.stream("ab", 500)
+    assert [world.known(name, FLAGS) for name in "ab"] == [10, 10]
+    assert world.known("a", OTHERS) == 0
