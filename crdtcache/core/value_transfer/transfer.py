@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from io import BytesIO
 
+from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Value
 from crdtcache.core.link_state import Link
 from crdtcache.core.wire.messages import Fetch
@@ -53,6 +54,11 @@ class Transfer:
         # Peers' requests, with their links, for chunks that we still await.
         self.waiters: deque[tuple[int, Fetch]] = deque()
         self.deferred: dict[int, None] = {}  # the links whose peers ask again when the first chunk is here
+
+    @property
+    def can_be_loaded(self) -> bool:
+        """Whether only callers that have another source wait for this value."""
+        return self.within_ms is not None and self.within_ms < NEVER and not self.announcer
 
     def left(self, links: Collection[Link]) -> list[Link]:
         """The links that are still worth asking. When none is left, those that timed out get one more chance."""
