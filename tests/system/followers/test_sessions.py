@@ -49,7 +49,7 @@ def test_each_call_raises_in_an_outage_and_a_log_out_stays_queued(host, call, fi
         assert replica(f"[cache.get('session:' + token) for token in {tokens}]") == [{"user": 0}, None, None]
 
 
-@pytest.mark.parametrize("call", [awaited])
+@pytest.mark.parametrize("call", [blocking, awaited])
 def test_followers_share_sessions_that_exceed_their_own_memory(host, call):
     with (
         Worker(host, one_copy_per_host=False) as replica,
