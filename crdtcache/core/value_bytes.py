@@ -23,6 +23,7 @@ _PACKED, _BYTES, _TEXT, _OTHER = range(4)
 ANNOUNCED: Final = frozenset((Packed, bytes, str))
 """The types of values that can be large."""
 _OTHERS: Final = frozenset((str, int, float, bool, type(None)))
+_HASHED_BYTES = 32_768
 
 
 def _content(value: Value) -> tuple[int, str | bytes]:
@@ -44,7 +45,7 @@ def announced(value: Value) -> tuple[int, int]:
     """(size in bytes, hash) of `value`. The hash is never 0."""
     kind, content = _content(value)
     data = content.encode() if isinstance(content, str) else content
-    return len(data), xxhash.xxh3_64_intdigest(data, kind) or 1
+    return len(data), _hash(data, kind)
 
 
 def part_of(value: Value, offset: int, length: int) -> tuple[int, int, bytes]:
@@ -59,7 +60,7 @@ def value_of(kind: int, content: bytes, proof: int) -> Value:
 
     Raises ValueError if the hash differs, or if the bytes are no value.
     """
-    if proof and (xxhash.xxh3_64_intdigest(content, kind) or 1) != proof:
+    if proof and _hash(content, kind) != proof:
         raise ValueError(f"{len(content)} bytes that do not have the announced hash")
     if kind == _PACKED:
         return Packed(content)
@@ -90,3 +91,12 @@ def wire_size(value: Value | Key) -> int:
     if kind is tuple:
         return 4 + sum(2 + wire_size(part) for part in value)  # type: ignore[union-attr,misc]
     return 9
+
+
+def _hash(data: bytes, kind: int) -> int:
+    """The hash of a value, never 0. It is made in pieces, because xxhash gives up the GIL for a large input."""
+    state = xxhash.xxh3_64(seed=kind)
+    view = memoryview(data)
+    for start in range(0, len(data), _HASHED_BYTES):
+        state.update(view[start : start + _HASHED_BYTES])
+    return state.intdigest() or 1

@@ -45,6 +45,9 @@ class Timeouts:
     woken_poll_s: float = 0.002
     """The shortest poll interval of a wait that events also wake, which needs fewer polls."""
 
+    shared_frame_s: float = 0.008
+    """The interval at which a steady stream of writes is sent, so that they share frames."""
+
     upstream_ns: int = 1_000_000_000
     """How long a thread of a follower waits for its upstream, which then counts as stalled."""
 

@@ -585,3 +585,37 @@ def test_a_value_that_nobody_has_gives_its_room_to_one_that_waits_on_another_lin
     world["a"].operations.evict("page", world.reading("a"))
     world.run(QUIET.busy_ms // 2, 1)
     assert shown(world, "c", "other") == OTHER
+
+
+PAGE = LARGE[:3_000]  # three chunks
+
+
+def test_a_page_needs_no_request() -> None:
+    world = linked()
+    for number in range(5):
+        world.put("a", f"page{number}", PAGE)
+        world.carry(("a", "b"))
+        assert shown(world, "b", f"page{number}") == PAGE
+        world.carry()
+
+
+def test_only_few_pages_are_sent_before_the_peer_confirms_one() -> None:
+    world = linked()
+    for key in "wxyz":
+        world.put("a", key, PAGE)
+        world.carry(("a", "b"))
+    assert [shown(world, "b", key) for key in "wxyz"] == [PAGE, PAGE, None, None]
+    world.run(100)
+    assert [shown(world, "b", key) for key in "wxyz"] == [PAGE] * 4
+
+
+def test_pages_that_are_deleted_on_their_way_do_not_hold_up_later_ones() -> None:
+    world = linked()
+    for key in "xy":
+        world.put("a", key, PAGE)
+        world.pump("a", "b")
+        world.delete("a", key)
+    world.run(200)
+    world.put("a", "page", PAGE)
+    world.carry(("a", "b"))
+    assert shown(world, "b") == PAGE

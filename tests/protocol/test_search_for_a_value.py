@@ -11,6 +11,7 @@ from crdtcache.core.entry import Key
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import regional_key
+from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, World
 
 NEAR, FAR, WRITER = "bcdefgh", "xy", "h"
@@ -80,3 +81,45 @@ def test_members_that_answer_late_are_not_asked_twice() -> None:
         world.step(10)
     assert search(world, 0) == ["bch"]
     assert world.get("a", "k") == "value"
+
+
+def wait_ms(world: World, key: str, within_ms: int) -> int:
+    """How long a search of `a` takes while no frame is carried."""
+    began_ms = world.now_ms
+    world["a"].operations.fetch_value(key, world.reading("a"), within_ms)
+    while world["a"].operations.asks(key, world.reading("a")):
+        world.step(10)
+    return world.now_ms - began_ms
+
+
+def beside_a_neighbour(keys: str) -> World:
+    """`a` has evicted these keys, and `b` has their values."""
+    world = World("ab", tuning=Tuning())
+    world.link_all()
+    world.run(100)
+    for key in keys:
+        world.put("b", key, "value")
+        world.carry()
+        world["a"].operations.evict(key, world.reading("a"))
+    return world
+
+
+@pytest.mark.parametrize(("within_ms", "first_ms"), [(0, 200), (500, 500)])
+def test_a_frozen_neighbour_delays_only_one_caller_that_can_load(within_ms: int, first_ms: int) -> None:
+    world = beside_a_neighbour("012345")
+    assert [wait_ms(world, key, within_ms) for key in "0123"] == [first_ms, 0, 0, 0]
+    assert wait_ms(world, "4", NEVER) >= 1_000
+    world.carry()
+    assert world["a"].operations.fetch_value("5", world.reading("a"), within_ms)
+    world.carry()
+    assert world.get("a", "5") == "value"
+
+
+def test_the_answers_to_a_batch_share_a_frame() -> None:
+    world = beside_a_neighbour("012345")
+    for key in "012345":
+        world["a"].operations.fetch_value(key, world.reading("a"), 0)
+    world.carry(("a", "b"))
+    world.pump("b", "a")
+    world.deliver("b", "a")
+    assert [world.get("a", key) for key in "012345"] == ["value"] * 6

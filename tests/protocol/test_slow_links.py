@@ -544,3 +544,12 @@ def test_values_arrive_although_their_region_has_restarted_from_its_disks():
     assert ocean[1].table.budget.live < 300
     ocean.until(ocean.has(600, 1, 3))
     assert ocean.crossed() < 2 * 600 * 4_000
+
+
+def test_a_new_region_gets_far_more_than_a_megabyte_in_a_round_trip(monkeypatch):
+    monkeypatch.setattr(network, "BUFFER_BYTES", 16_000_000)
+    ocean = Ocean(2, mbit=1_000, starts={1: 3_500}, log_records=16)
+    ocean.burst(0, 800, 30_000)
+    ocean.run(600)
+    ocean.until(lambda: ocean[1].table.budget.live > 0)
+    assert ocean.until(ocean.has(800, 1)) < 10 * 160

@@ -1,4 +1,4 @@
-"""X5: sends large values to another region behind their announcements, without waiting for a request.
+"""Sends large values behind their announcements, without a request: to another region (X5), and pages to all (L8).
 
     sender -> receiver   PUSH(no data), SLICE    the promise, and the announcement. The receiver requests nothing.
     sender -> receiver   PUSH PUSH PUSH          when no slice is to be sent
@@ -26,6 +26,7 @@ from crdtcache.core.wire.messages import Fetch, Part, Push
 from crdtcache.core.wire.regional import ABSENT, is_foreign
 
 _DECLINED = 1  # a FETCH with length 0 and this offset tells the sender to stop its push
+_PAGE_CHUNKS = 8  # a value of up to so many chunks is a page, and so many may be on their way to a member of the region
 _MOST_PROMISED = 512  # the most values that are promised on one link; the peer must request any others
 
 
@@ -34,25 +35,50 @@ class Pushes:
 
     def __init__(self, state: ReplicaState) -> None:
         self._state, self._map, self._fetches = state, state.map, state.fetches
+        self._page_bytes = _PAGE_CHUNKS * state.tuning.inline_bytes
 
     # ---- the sender -----------------------------------------------------------------------------------------------
 
-    def promise(self, link: Link, announced: Iterable[tuple[Key, tuple[int, int]]]) -> list[bytes]:
+    def promise(
+        self, link: Link, announced: Iterable[tuple[Key, tuple[int, int], int]], *, is_gateway: bool
+    ) -> list[bytes]:
         """Queue for sending the large values of which a slice carries only the size and hash.
 
         Returns messages that promise these values. They must go before the slice, so that the peer does not request the
         values when it sees their entries.
         """
         values, promises = link.values, []
-        for key, version in announced:
+        for key, version, size in announced:
             entry = self._map.table.entries[key]
             is_new = key not in values.takes or values.takes[key][0] != version
             is_here = entry[STATE] == LIVE and not is_foreign(key, link.hello.home)
-            if is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED):
+            if not (is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED)):
+                continue
+            # In another region, only the gateway gets values pushed. The others find them nearby.
+            if is_gateway if link.is_paced else self._admit_page(link, version, size):
                 values.pushes[key] = version
                 values.note_request(Fetch(key, *version, 0, 1))
                 promises.append(encode(Push(key, *version, 0, 0, PROMISED, b"")))
         return promises
+
+    def _admit_page(self, link: Link, version: tuple[int, int], size: int) -> bool:
+        """L8: count a value as on its way to a member of this region, if that delays later writes only a little."""
+        if not link.accepts_push or link.hello.partial or link.hello.region != self._state.region:
+            return False
+        pages = link.values.pages
+        # The peer confirms no page that was overwritten on its way, but its rows show that it has got further.
+        for stamp, origin in [*pages]:
+            if stamp < link.rows.get(origin, 0):
+                del pages[stamp, origin]
+        if sum(pages.values()) + size > self._page_bytes:
+            return False
+        pages[version] = size
+        return True
+
+    def is_page_next(self, link: Link) -> bool:
+        """Whether the value that is being pushed on `link` is a page."""
+        values = link.values
+        return bool(values.pushes) if values.outgoing is None else len(values.outgoing.content) <= self._page_bytes
 
     def next_chunk(self, link: Link, length: int) -> Push:
         """The next message of a link that has something to push, with at most `length` bytes of a value."""
@@ -83,6 +109,7 @@ class Pushes:
         """
         values, key, version = link.values, fetch.key, fetch[1:3]
         if not fetch.length:
+            values.pages.pop(version, None)
             if values.pushes.get(key) == version:
                 del values.pushes[key]
             if values.outgoing is not None and (values.outgoing.key, values.outgoing.version) == (key, version):
