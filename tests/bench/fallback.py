@@ -8,21 +8,15 @@ from __future__ import annotations
 
 import gc
 import json
-import os
-import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from statistics import median
-from typing import Any
 
 from tests.bench import bootstrap, calls, replication
 from tests.bench.measure import OURS, Figure, Results, started, take_turns
+from tests.bench.versions import version
 
-TOP = Path(__file__).parents[2]
 RELEASE = "0.2.0"
 
 
@@ -46,43 +40,12 @@ def serve(count: int) -> None:
             print(json.dumps(rows[line.strip()]()), flush=True)
 
 
-class Version:
-    """The process of one version."""
-
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self._process = process
-
-    def answer(self) -> Any:
-        assert self._process.stdout is not None
-        return json.loads(self._process.stdout.readline())
-
-    def run(self, row: str) -> Results:
-        print(row, file=self._process.stdin, flush=True)
-        return self.answer()
-
-
-@contextmanager
-def version(name: str, count: int) -> Iterator[Version]:
-    from sim.engine.releases import archive
-
-    with tempfile.TemporaryDirectory() as folder:  # it is first on the path, and empty for this checkout
-        if name == RELEASE:
-            archive(RELEASE).extractall(folder)
-        environment = {**os.environ, "PYTHONSAFEPATH": "1", "PYTHONPATH": os.pathsep.join([folder, str(TOP)])}
-        if name == OURS:
-            environment["CRDTCACHE_PURE_PYTHON"] = "1"
-        command = [sys.executable, "-m", "tests.bench.fallback", str(count)]
-        with subprocess.Popen(
-            command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as run:
-            yield Version(run)
-
-
 def measure(quick: bool) -> Iterator[Figure]:
     """All rows, and once more the one with the highest ratio."""
     rounds, count = (2, 5_000) if quick else (7, 20_000)
     found: list[Figure] = []
-    with started({name: partial(version, name, count) for name in (OURS, RELEASE)}) as (versions, errors):
+    starts = {name: partial(version, name, __name__, str(count), native=False) for name in (OURS, RELEASE)}
+    with started(starts) as (versions, errors):
         rows, *_ = [each.answer() for each in versions.values()]
         for row in rows:
             turns = {name: partial(each.run, row) for name, each in versions.items()}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tests.bench import write_rate
 from tests.bench.measure import Figure
 from tests.bench.regions import names
 from tests.bench.write_delay import CASES, SETUPS
@@ -82,6 +83,9 @@ GOALS = {
 }
 
 GOALS |= {
+    (names.PAGE, names.REPLICAS): Goal(0.75, 0.55),
+    (names.CPU, names.REPLICAS): Goal(1.9, 1.0),
+    **{(f"{write_rate.CPU}; {setup}", write_rate.RELEASE): Goal(0.5, 0.33) for setup in SETUPS},
     (names.MEAN, names.REPLICAS): Goal(1.0, 0.95),
     (names.RECIPE_MEAN, names.REPLICAS): Goal(0.88, 0.8),
     (names.P99, names.REPLICAS): Goal(1.05, 1.0),

@@ -36,7 +36,7 @@ CASES = {  # the busy threads of the reader, those of the writer, and how long t
 }
 TEXT = "x" * 992
 
-_cache: Any = None  # of this host: a node, or a client of Redis
+cache: Any = None  # of this host: a node, or a client of Redis
 
 
 def _compute(seconds: float) -> None:
@@ -46,18 +46,18 @@ def _compute(seconds: float) -> None:
 
 
 def _start(folder: str, options: dict[str, Any] | int) -> None:
-    global _cache  # noqa: PLW0603
+    global cache  # noqa: PLW0603
     os.environ["TMPDIR"] = os.environ["XDG_RUNTIME_DIR"] = tempfile.tempdir = folder  # this makes a host
     os.setsid()  # as a replica process does; the scheduler then treats all alike
     logging.disable(logging.WARNING)
-    _cache = client(options) if isinstance(options, int) else Node(**options).start(PATIENCE_S)
+    cache = client(options) if isinstance(options, int) else Node(**options).start(PATIENCE_S)
 
 
-def _meet() -> list[int]:
+def meet() -> list[int]:
     """Wait for the other hosts. Returns the pids of this worker and of its replica."""
-    eventually(lambda: sum(peer.connected and bool(peer.address) for peer in _cache.peers) >= 2, PATIENCE_S)
-    assert _cache.wait_ready(PATIENCE_S)
-    name = (_cache.status().get("host") or {}).get("full_node") or _cache.name
+    eventually(lambda: sum(peer.connected and bool(peer.address) for peer in cache.peers) >= 2, PATIENCE_S)
+    assert cache.wait_ready(PATIENCE_S)
+    name = (cache.status().get("host") or {}).get("full_node") or cache.name
     return [os.getpid(), int(name.rpartition("-")[2])]
 
 
@@ -75,7 +75,7 @@ def _write(numbers: range, busy: int, after_s: float) -> list[float]:
         time.sleep(random.uniform(0.015, 0.025) - after_s)
         value = f"{number:08}{TEXT}"
         times.append(time.perf_counter())
-        _cache.set("key", value)
+        cache.set("key", value)
         _compute(after_s)
     done.set()
     return times
@@ -89,7 +89,7 @@ def _read(numbers: range, busy: int) -> list[float]:
         latest = numbers[0] - 1
         while latest < numbers[-1] and time.monotonic() < end:
             _compute(0.0002) if busy else time.sleep(0.00005)
-            if (number := int((_cache.get("key") or "0")[:8])) > latest:
+            if (number := int((cache.get("key") or "0")[:8])) > latest:
                 seen.append((time.perf_counter(), latest := number))
 
     threads = [threading.Thread(target=look) for _ in range(busy or 1)]
@@ -122,12 +122,12 @@ def _on_redis(stack: ExitStack) -> list[ProcessPoolExecutor]:
     return _hosts(stack, ports)
 
 
-def _on_crdtcache(stack: ExitStack, options: dict[str, Any]) -> list[ProcessPoolExecutor]:
+def on_crdtcache(stack: ExitStack, options: dict[str, Any]) -> list[ProcessPoolExecutor]:
     settings = new_cluster(**options)
     addresses = [*settings["peers"], *(f"127.0.0.1:{free_port()}" for _ in range(2))]
     hosts = _hosts(stack, [{**settings, "listen": address} for address in addresses])
     for host in hosts:
-        for pid in host.submit(_meet).result(PATIENCE_S):
+        for pid in host.submit(meet).result(PATIENCE_S):
             stack.callback(_kill, pid)
     return hosts
 
@@ -135,7 +135,7 @@ def _on_crdtcache(stack: ExitStack, options: dict[str, Any]) -> list[ProcessPool
 def measure(quick: bool) -> Iterator[Figure]:
     first, count = 1, 10 if quick else 50
     with ExitStack() as stack:
-        setups = {"redis": _on_redis(stack), **{name: _on_crdtcache(stack, each) for name, each in SETUPS.items()}}
+        setups = {"redis": _on_redis(stack), **{name: on_crdtcache(stack, each) for name, each in SETUPS.items()}}
         time.sleep(4)  # new members call each other back
         for case, (readers, writers, after_s) in CASES.items():
             delays: dict[str, list[float]] = {name: [] for name in setups}

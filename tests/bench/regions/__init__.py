@@ -1,15 +1,17 @@
 """A shop in three regions with one database: crdtcache beside the ways in which it would be built on Redis.
 
     python -m tests.bench regions [--trace FILE] --json run.json
-    python -m tests.bench.regions.report run.json [more runs] --chart regions.svg
+    python -m tests.bench.regions.report run.json [more runs]
 
 Each region is one host with two workers. Each request reads a session and a row of 1 kB; 3 % change the row, and
-1 % are log-ins. The set-ups of a case run together and get the same requests. It needs Linux and `redis-server`.
+1 % are log-ins. The set-ups run together and get the same requests. It needs Linux and `redis-server`.
 
     traffic    which worker reads and changes which row, and when
     world      the database, and the relay that delays and counts what crosses between regions
     sites      the application in one worker, in each set-up
-    phases     the processes of one set-up, and what is measured in each phase
+    page_sites the same for the section `pages`
+    hosts      the processes of one set-up
+    phases     what is measured in each phase
     report     the table and the chart
 """
 
@@ -18,23 +20,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tests.bench.measure import OURS, Figure
-from tests.bench.regions.names import FULL, FULL_REPLICAS, MEAN, PLANTED, RECIPE, RECIPE_MEAN, REPLICAS, STALE_HOT
+from tests.bench.regions.names import MEAN, PLANTED, RECIPE, RECIPE_MEAN, REPLICAS, STALE_HOT
 from tests.bench.regions.traffic import HOT, plan_of, zipf_trace
 
 
 def measure(quick: bool, trace: list[int] | None = None) -> Iterator[Figure]:
-    """Run the case with room, and then that of a full cache. Raises if the planted fault goes unnoticed."""
+    """Run all set-ups together. Raises if the planted fault goes unnoticed."""
     from tests.bench.regions.phases import run_together
     from tests.bench.regions.sites import SITES
 
     plan = plan_of(trace or zipf_trace(), seconds=10 if quick else 40)
-    found = run_together([name for name in SITES if name not in (FULL, FULL_REPLICAS)], plan)
+    found = run_together(list(SITES), plan)
     if found[PLANTED][STALE_HOT][0] != HOT:
         raise AssertionError(f"without invalidations, only {found[PLANTED][STALE_HOT][0]} of {HOT} rows were stale")
     yield from compare(found, OURS)
     (recipe, unit), (replicas, _) = found[RECIPE][MEAN], found[REPLICAS][MEAN]
     yield Figure(RECIPE_MEAN, unit, REPLICAS, recipe, replicas, recipe / replicas)
-    yield from compare(run_together([FULL, FULL_REPLICAS], plan), FULL)
 
 
 def compare(found: dict[str, dict[str, tuple[float, str]]], ours: str) -> Iterator[Figure]:

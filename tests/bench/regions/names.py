@@ -2,8 +2,17 @@
 
 REGIONS = ("eu", "us", "ap")
 
-RECIPE, PLANTED, FULL = "with `writes`", "planted", "crdtcache, full"
-REPLICAS, WRITE_THROUGH, CENTRAL, FULL_REPLICAS = "replicas", "write-through", "central", "replicas, full"
+RECIPE, PLANTED = "with `writes`", "planted"
+REPLICAS, WRITE_THROUGH, CENTRAL = "replicas", "write-through", "central"
+NO_DISK = "without a disk"
+TUNED = "tuned replicas"
+STOCK = "`RedisCache`"
+
+PAGE = "a page, mean"
+PAGE_P99 = "a page, p99"
+CHANGE = "a change, mean"
+LOADS = "queries for 100 rows"
+CPU = "CPU of a page, in all processes"
 
 MEAN, P99, FIRST_P99 = "read, mean", "read, p99", "first reads of a new region, p99"
 RECIPE_MEAN = "read, mean, with `writes`"

@@ -1,24 +1,20 @@
-"""The processes of one set-up, and what is measured in each phase."""
+"""What is measured in each phase of the shop."""
 
 from __future__ import annotations
 
-import os
-import signal
-import socket
-import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from math import inf
 from statistics import mean
 
 from tests.bench.regions import names
-from tests.bench.regions.sites import PATIENCE_S, SITES, Done
+from tests.bench.regions.hosts import Hosts, end_at_sigterm
+from tests.bench.regions.sites import SITES, Done
 from tests.bench.regions.traffic import HOT, USERS, Plan, Request
-from tests.bench.regions.world import AP, EU, HERE, US, World, spawner
+from tests.bench.regions.world import AP, EU, US, spawner
 
 _one_at_a_time = threading.Lock()  # for starts, which would starve each other of CPU
 
@@ -27,8 +23,7 @@ def run_together(setups: list[str], plan: Plan) -> dict[str, dict[str, tuple[flo
     """Take these set-ups through all phases in step. Returns the figures of each, with their units."""
     spawner.set_forkserver_preload(["tests.bench.regions.sites"])
     with ThreadPoolExecutor(len(setups)) as pool, ExitStack() as stack:
-        # The processes have sessions of their own, so only this block ends them.
-        stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
+        end_at_sigterm(stack)
         running = {name: Setup(name, stack, 0.007 * number) for number, name in enumerate(setups)}
         phases = [setup.phases(plan) for setup in running.values()]
         while all(list(pool.map(lambda each: next(each, False), phases))):
@@ -49,28 +44,17 @@ def stale_reads(done: list[Done], changed: dict[tuple[int, int], float]) -> list
     return [(row, age) for row, age in ages if age > 0]
 
 
-def _await_port(port: int) -> None:
-    for _ in range(20 * PATIENCE_S):
-        with socket.socket() as probe:
-            if not probe.connect_ex((HERE, port)):
-                return
-        time.sleep(0.05)
-    raise TimeoutError(f"nothing listens at port {port}")
-
-
-class Setup:
+class Setup(Hosts):
     """One set-up, as the parent sees it. Its requests begin `offset_s` late, so as not to meet those of others."""
 
     def __init__(self, name: str, stack: ExitStack, offset_s: float) -> None:
+        super().__init__(SITES[name], stack)
         self.found: dict[str, tuple[float, str]] = {}
-        self._site, self._stack, self._offset_s, self._world = SITES[name], stack, offset_s, World()
-        self._pipes, self._hosts = {}, {}
+        self._offset_s = offset_s
         self._changed: dict[tuple[int, int], float] = {}  # when each version of a row was confirmed
-        self._spawn(stack, self._world.relay)
-        _await_port(self._world.relays[AP][AP])
 
     def phases(self, plan: Plan) -> Iterator[bool]:
-        """Fill `found`. Yields after each phase. A full cache has only the steady one."""
+        """Fill `found`. Yields after each phase."""
         # Redis is filled without delays, to save time. A replica of crdtcache would remember the wrong distances.
         self._world.is_instant.value = bool(self._site.servers)
         with _one_at_a_time:
@@ -81,8 +65,6 @@ class Setup:
         self._play(plan.warm)
         yield True
         self._steady(plan.steady)
-        if self._site.room:
-            return
         yield True
         done, _ = self._play(plan.hot)
         left = self._left_stale(done)
@@ -125,21 +107,11 @@ class Setup:
     # ---- requests -------------------------------------------------------------------------------------------------
 
     def _fill(self, past: list[Request]) -> None:
-        """Store the rows of past requests, the most recent ones last, and log all users in.
-
-        A full Redis gets only those that fit. Its clock of use is too coarse to tell the order of a quick filling.
-        """
+        """Store the rows of past requests, and log all users in."""
         loaded_by = {each.row: each.worker for each in reversed(past)}
-        rows, fit = list(loaded_by), (self._site.room or inf) - USERS
-        is_limited = self._site.room and self._site.servers
-        stages = [rows] if fit == inf else [rows[:fit]] if is_limited else [rows[fit:], rows[:fit]]
-        for stage in stages:
-            self._ask({w: ("fill", [row for row in stage[::-1] if loaded_by[row] == w], []) for w in range(6)})
-        recent = set(stages[-1])
-        self._ask({w: ("use", {each.row for each in past if each.worker == w} & recent) for w in range(6)})
+        self._ask({w: ("fill", [row for row in loaded_by if loaded_by[row] == w], []) for w in range(6)})
+        self._ask({w: ("use", {each.row for each in past if each.worker == w}) for w in range(6)})
         self._ask({w: ("fill", [] if w else range(1, HOT + 1), range(w // 2 + w % 2 * 3, USERS, 6)) for w in range(6)})
-        if is_limited:
-            self._ask({0: ("limit",)})
 
     def _play(self, requests: list[Request]) -> tuple[list[Done], int]:
         """Serve the requests. Returns them, and how often the database was read."""
@@ -154,46 +126,3 @@ class Setup:
         rows = enumerate({each.request.row for each in done if each.changed})
         probes = [Request(2 + n / 40, worker, "read", row, worker // 2) for n, row in rows for worker in range(6)]
         return {row for row, _ in stale_reads(self._play(probes)[0], self._changed)}
-
-    def _ask(self, orders: dict[int, tuple[object, ...]]) -> list:
-        for worker, order in orders.items():
-            self._pipes[worker].send(order)
-        return [self._pipes[worker].recv() for worker in orders]
-
-    # ---- processes ------------------------------------------------------------------------------------------------
-
-    def _start(self, *regions: int) -> None:
-        """Start the hosts of these regions, and wait until their workers are ready."""
-        for region in regions:
-            host = self._hosts[region] = self._stack.enter_context(ExitStack())
-            folder = host.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-            host.callback(self._kill_replica, region)
-            if region in self._site.servers:
-                self._start_redis(host, region, folder)
-            for worker in 2 * region, 2 * region + 1:
-                self._pipes[worker], theirs = spawner.Pipe()
-                self._spawn(host, self._site(self._world, region).work, theirs, folder)
-                theirs.close()
-        for worker in range(6):
-            if worker // 2 in regions:
-                self._pipes[worker].recv()
-
-    def _start_redis(self, host: ExitStack, region: int, folder: str) -> None:
-        port = self._world.ports[region]
-        command = ["redis-server", "--bind", HERE, "--port", port, "--save", "", "--repl-diskless-sync-delay", 0]
-        command += ["--replicaof", HERE, self._world.relays[region][EU]] if region != EU else []
-        server = subprocess.Popen([*map(str, command)], cwd=folder, stdout=subprocess.DEVNULL, start_new_session=True)
-        host.enter_context(server)
-        host.callback(server.kill)
-        _await_port(port)
-
-    def _spawn(self, stack: ExitStack, target: object, *arguments: object) -> None:
-        process = spawner.Process(target=target, args=arguments)
-        process.start()
-        stack.callback(process.kill)
-
-    def _kill_replica(self, region: int) -> None:
-        pid, self._world.replica_pids[region] = self._world.replica_pids[region], 0
-        if pid:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)

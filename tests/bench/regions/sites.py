@@ -41,7 +41,7 @@ class Done(NamedTuple):
 class Site:
     """A worker. A subclass has `open`, `close`, `fill`, `use`, `log_in`, `read` and `change`."""
 
-    room: int | None = None  # the entries of a full cache
+    workers = 2  # on each host
     servers: tuple[int, ...] = ()  # the regions that have a Redis
 
     def __init__(self, world: World, region: int) -> None:
@@ -93,15 +93,28 @@ class Invalidating(Site):
     """`cached`, `invalidate` and the manual's sessions, with one replica process for each host."""
 
     def open(self) -> None:
-        world, region = self.world, self.region
-        seeds = [f"{HERE}:{port}" for port in world.relays[ANY]]
-        own = {"region": names.REGIONS[region], "listen": f"{HERE}:{world.ports[region]}", "advertise": seeds[region]}
-        own |= {"maxsize": self.room} if self.room else {}
-        self.node = node = Node(seeds, secret=world.secret, one_copy_per_host="process", **own).start(PATIENCE_S)
-        world.replica_pids[region] = int(node.status()["host"]["full_node"].rpartition("-")[2])
+        self.node = node = self.start(Node(**self.settings()))
         self.sessions = node.namespace("session", ttl="30m", sliding=True)
         self.row = node.cached(ttl="1h", key="row:{row}")(self.load)
+
+    def settings(self) -> dict[str, object]:
+        """The arguments of this worker's node."""
+        seeds = [f"{HERE}:{port}" for port in self.world.relays[ANY]]
+        return {
+            "peers": seeds,
+            "secret": self.world.secret,
+            "one_copy_per_host": "process",
+            "region": names.REGIONS[self.region],
+            "listen": f"{HERE}:{self.world.ports[self.region]}",
+            "advertise": seeds[self.region],
+        }
+
+    def start(self, node: Node) -> Node:
+        """Start `node`, show its replica to the relay, and wait until it is ready."""
+        node.start(PATIENCE_S)
+        self.world.replica_pids[self.region] = int(node.status()["host"]["full_node"].rpartition("-")[2])
         assert node.wait_ready(PATIENCE_S)
+        return node
 
     def close(self) -> None:
         self.node.close()
@@ -193,12 +206,6 @@ class Replicas(Site):
     def use(self, rows: set[int]) -> None:
         self.reads.mget([f"row:{row}" for row in rows])
 
-    def limit(self) -> None:
-        """Let the primary evict from now on, so that it keeps about as many entries as it has."""
-        memory = self.writes.info("memory")
-        self.writes.config_set("maxmemory-policy", "allkeys-lru")
-        self.writes.config_set("maxmemory", memory["used_memory"] - memory["mem_not_counted_for_evict"])
-
     def log_in(self, user: object) -> bool:
         return self.writes.set(f"session:{user}", pickle.dumps(_SESSION), ex=1_800)
 
@@ -236,16 +243,6 @@ class Central(Replicas):
     servers = (EU,)
 
 
-class Full(Invalidating):
-    """The tags of the sessions count as entries, so it has room for fewer rows than its rival."""
-
-    room = 2_000
-
-
-class FullReplicas(Replicas):
-    room = Full.room
-
-
 SITES = {
     OURS: Invalidating,
     names.RECIPE: Renewing,
@@ -253,6 +250,4 @@ SITES = {
     names.WRITE_THROUGH: WriteThrough,
     names.CENTRAL: Central,
     names.PLANTED: Planted,
-    names.FULL: Full,
-    names.FULL_REPLICAS: FullReplicas,
 }

@@ -15,7 +15,7 @@ from tests.bench.regions.traffic import ROWS, Request, plan_of, read_trace
 
 
 def test_a_trace_is_the_same_as_numbers_and_as_lines(tmp_path):
-    keys = [4_000_000_000 - number % 900 for number in range(24_000)]
+    keys = [4_000_000_000 - number % 900 for number in range(27_000)]
     (tmp_path / "shop.bin.gz").write_bytes(gzip.compress(struct.pack(f">{len(keys)}I", *keys)))
     (tmp_path / "shop.txt").write_text("".join(f"/products/{key} \r\n\n" for key in keys))
     trace = read_trace(tmp_path / "shop.txt")
@@ -61,8 +61,7 @@ def test_the_table_has_the_median_of_the_runs():
 
 
 def test_the_bars_of_the_chart_have_one_scale():
-    row = {OURS: 10, names.RECIPE: 20, names.REPLICAS: 50, names.CENTRAL: 215}
-    kinds = names.MEAN, names.WRITE, names.LOG_IN
-    picture = ET.fromstring(chart({names.in_region(kind, region): row for kind in kinds for region in names.REGIONS}))
+    row = {OURS: 10, names.NO_DISK: 20, names.TUNED: 30, names.REPLICAS: 50, names.STOCK: 160}
+    picture = ET.fromstring(chart({names.in_region(names.PAGE, region): row for region in names.REGIONS}))
     widths = [int(each.get("width")) for each in picture if each.get("class")]
-    assert widths[4:] == [10, 20, 50, 215] * 9
+    assert widths == [10, 20, 30, 50, 160] * 3

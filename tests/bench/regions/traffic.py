@@ -6,14 +6,15 @@ import gzip
 import random
 import struct
 from collections.abc import Iterator
-from itertools import accumulate, product
+from itertools import accumulate, islice, product
 from pathlib import Path
 from typing import NamedTuple
 
 RATE = 60  # requests a second
 USERS, HOT, RACES = 300, 18, 90
 _PAST = 20_000  # the requests before the measurement, whose rows are in the cache
-_LENGTH = _PAST + 60 * RATE
+KEY_RATE = 150  # the rows a second that pages read or change
+_LENGTH = 180 * KEY_RATE
 # Rows are numbered from 1: the hot ones, those of the two kinds of races, and those of the trace.
 _FIRST_RACE, _FIRST_OF_TRACE = 1 + HOT, 1 + HOT + 2 * RACES
 ROWS = _FIRST_OF_TRACE + _LENGTH
@@ -25,7 +26,7 @@ class Request(NamedTuple):
     at: float
     worker: int
     kind: str
-    row: int
+    row: int | tuple[int, ...]  # a page reads several
     user: int
 
 
@@ -72,11 +73,32 @@ def plan_of(trace: list[int], seconds: float) -> Plan:
     return Plan(past, warm, steady, [each for each in new if each.worker >= 4], [*_hot(rng)], [*loads], [*changes])
 
 
+def pages_of(keys: Iterator[int], rng: random.Random, seconds: int) -> Iterator[Request]:
+    """Pages of 10 to 50 rows, for the first worker of each region. 3 % of the keys are changes instead."""
+    reads: list[list[tuple[float, int]]] = [[], [], []]
+    for number, key in enumerate(islice(keys, KEY_RATE * seconds)):
+        row = _FIRST_OF_TRACE + key
+        region = _region_of(row, rng)
+        if rng.random() < 0.03:
+            yield Request(number / KEY_RATE, 2 * region, "write", row, 0)
+        else:
+            reads[region].append((number / KEY_RATE, row))
+    for region, rest in enumerate(map(iter, reads)):
+        while page := list(islice(rest, rng.randint(10, 50))):
+            times, rows = zip(*page, strict=True)
+            yield Request(times[-1], 2 * region, "read", tuple(dict.fromkeys(rows)), 0)
+
+
+def _region_of(row: int, rng: random.Random) -> int:
+    """A row has a home region, which sends 73 % of its requests."""
+    return row % 3 if rng.random() < 0.6 else rng.randrange(3)
+
+
 def _traffic(keys: Iterator[int], rng: random.Random, seconds: float) -> Iterator[Request]:
-    """A row has a home region, which sends 73 % of its requests. A user stays in one region."""
+    """A user stays in one region."""
     for at in sorted(rng.uniform(0, seconds) for _ in range(round(RATE * seconds))):
         row, kind = _FIRST_OF_TRACE + next(keys), rng.choices(("read", "write", "log-in"), (96, 3, 1))[0]
-        region = row % 3 if rng.random() < 0.6 else rng.randrange(3)
+        region = _region_of(row, rng)
         yield Request(at, 2 * region + rng.randrange(2), kind, row, 3 * rng.randrange(USERS // 3) + region)
 
 
