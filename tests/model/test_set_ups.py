@@ -28,9 +28,7 @@ def assert_no_difference(run: subprocess.CompletedProcess) -> None:
     assert ": 0 differences" in run.stdout
 
 
-@pytest.mark.parametrize(
-    "set_up", [pytest.param(name, marks=pytest.mark.quick) if name == "process" else name for name in SET_UPS]
-)
+@pytest.mark.parametrize("set_up", SET_UPS)
 def test_each_set_up_behaves_as_the_model(set_up):
     assert_no_difference(compared(set_up, 200, native.TABLE))
 

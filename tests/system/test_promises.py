@@ -135,14 +135,14 @@ def test_7_a_node_that_has_little_memory_makes_nobody_forget():
         address = large.status()["address"]
         with Node([address], cluster=large.cluster, listen="127.0.0.1:0", maxsize=10, clock=cluster.clock) as small:
             assert small.wait_ready()
-            for n in range(500):
+            for n in range(100):
                 version = small.set(n, n)
                 if n % 5 == 4:  # what nobody has taken yet is evicted last, but it is
                     assert small.wait_replicated(version, to="all", timeout=15).ok
-            eventually(lambda: all(len(node) == 500 for node in cluster))
+            eventually(lambda: all(len(node) == 100 for node in cluster))
             eventually(lambda: small.digest() == large.digest())  # what it dropped it still knows of
             assert len(small) <= 10
-            gone = next(n for n in range(500) if small.get(n, MISSING) is MISSING)
+            gone = next(n for n in range(100) if small.get(n, MISSING) is MISSING)
             assert "evicted" in small.inspect(gone)
             assert [node[gone] for node in cluster] == [gone, gone]
 

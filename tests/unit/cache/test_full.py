@@ -76,6 +76,7 @@ def lines_run(call):
     return count
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("call", ["clear", "__len__", "popitem", "cache_info", "cache_clear"])
 @pytest.mark.replica_only("a follower has no index of names; it looks at the keys that it holds")
 def test_a_call_about_a_few_keys_does_not_look_at_the_others(call):

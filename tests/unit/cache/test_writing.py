@@ -104,6 +104,7 @@ def test_len_is_one_instant_and_within_maxsize() -> None:
 
 
 # The exception may come in the middle of somebody's collector callback (hypothesis has one), which swallows it.
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="needs interval timers")
 @pytest.mark.replica_only("it changes or reads the map of a replica")
@@ -177,6 +178,7 @@ def test_a_clock_set_back_shows_the_same_to_every_lookup() -> None:
     assert node.check_expiry() == ["k"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("act", [lambda node: node.delete("b3"), Node.clear], ids=["delete", "clear"])
 @pytest.mark.replica_only("it changes or reads the map of a replica")
 def test_a_stack_that_is_full_leaves_the_accounts_exact(act: Callable[[Node], object]) -> None:

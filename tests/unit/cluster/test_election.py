@@ -37,6 +37,7 @@ def test_one_of_simultaneous_adds_wins_and_all_nodes_show_its_value():
             assert [node[key] for node in cluster] == [cluster[won.index(True)].name] * 4
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("first", "regions"), [(0, ["eu"]), (1, ["eu"]), (1, ["eu", "eu", "eu", "us"])])
 def test_one_of_simultaneous_counters_wins_and_the_losers_leave_no_trace(first, regions):
     with MemoryCluster(4, regions=regions) as cluster:

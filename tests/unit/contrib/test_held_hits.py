@@ -55,6 +55,7 @@ def stated_slack(slack, processes, before):
     return slack * (1 + math.log(max(1, processes / max(4, before))))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_nobody_is_refused_early_and_the_bound_holds(seed):
     rng, world = random.Random(seed), World()

@@ -52,6 +52,7 @@ def test_measure_counts_imports_definitions_and_decisions():
     assert result["worst"][0] == ["Shape.area", 4]
 
 
+@pytest.mark.thorough
 def test_the_modules_of_this_interpreter_are_found_and_can_be_analysed():
     modules = standard_modules()
     assert len(modules) > 100

@@ -224,6 +224,7 @@ READERS = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("reader", [*READERS, "async", "batch"])
 @pytest.mark.parametrize("saver", ["writes", "with tags"])
 @pytest.mark.parametrize("calls_before", [0, 3])

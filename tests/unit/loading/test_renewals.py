@@ -229,6 +229,7 @@ def test_a_renewal_without_a_result_is_not_repeated_by_each_hit(fault):
     assert len(source.threads) == 2
 
 
+@pytest.mark.thorough
 def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
     with MemoryCluster(3) as cluster:
         cluster.latency("1ms")

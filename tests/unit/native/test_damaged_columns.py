@@ -60,6 +60,7 @@ def apply(held, message):
     return answer, list(table.entries.items()), table.recent(), table.digest.root(), table.budget.bytes
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(int(os.environ.get("FUZZ_SEEDS", "20"))))
 def test_both_tables_take_the_same(seed):
     rng, applied = random.Random(seed), 0

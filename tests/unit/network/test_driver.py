@@ -580,6 +580,7 @@ def test_waking_a_driver_that_does_not_run_does_nothing():
     party.set("x", 1)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("cached_s", [18, 29, 30])
 async def test_a_node_founds_no_cluster_on_a_cached_answer_of_the_name_server(in_memory, monkeypatch, cached_s):
     async def at_once(work, _limiter):

@@ -41,6 +41,7 @@ async def test_idle_peers_share_their_wake_ups(autojump_clock):
             assert await timer_runs(first, 20) <= 20 * 4
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("peers", [0, 1])
 @pytest.mark.parametrize("burst", [0, 5, 40])
 async def test_expiry_is_on_time_wherever_in_a_doze_the_write_falls(autojump_clock, peers, burst):

@@ -141,6 +141,7 @@ def test_a_second_process_saves_nothing_until_the_first_ends(tmp_path):
         assert third.values() == {"x": 1, "y": 2}
 
 
+@pytest.mark.thorough
 def test_a_damaged_file_never_stops_a_start_and_its_context_is_used_only_if_it_is_whole(tmp_path):
     folder, rng = tmp_path / "cache", random.Random(7)
     expected = {f"key{i}": f"value{i}" * 20 for i in range(2_000)}

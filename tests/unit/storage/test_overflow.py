@@ -171,6 +171,7 @@ def test_a_key_is_not_forgotten_with_a_value_that_it_had_before(tmp_path):
         assert dropped == [[], ["other"], ["key"], None]
 
 
+@pytest.mark.thorough
 def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path):
     with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         node.update(dict.fromkeys(range(20_000), "x" * 200))

@@ -67,6 +67,7 @@ def test_the_timeout_of_a_call_is_measured_on_the_clock_of_the_cluster():
         assert cluster.clock.reading().wall_ms - before.wall_ms >= 100
 
 
+@pytest.mark.thorough
 def test_a_cut_loses_what_is_in_flight_and_repair_brings_it():
     with MemoryCluster(3, regions=["eu", "us"], secret="a made-up secret of this test") as cluster:
         eu, us, eu2 = cluster

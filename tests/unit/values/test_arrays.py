@@ -18,6 +18,7 @@ def again(value):
     return decode(encode(value))
 
 
+@pytest.mark.thorough
 @given(strategies.arrays(strategies.nested_dtypes(max_leaves=3), strategies.array_shapes(min_dims=0, min_side=0)))
 def test_an_array_keeps_dtype_shape_and_items(array):
     for each in (array, array.T, array[::2] if array.ndim else array):

@@ -115,6 +115,7 @@ class TestRoundTrip:
     def test_equal_and_of_the_same_types(self, value):
         assert shape(come_back(value)) == shape(value)
 
+    @pytest.mark.thorough
     @given(VALUES)
     def test_encoding_what_was_decoded_gives_the_same_bytes(self, value):
         stored = encode(value, None)
@@ -376,6 +377,7 @@ class TestRefused:
         with pytest.raises(EncodeError, match=r"value\[<Colour.*is a .*Colour"):
             encode({Colour.RED: 1}, None)
 
+    @pytest.mark.thorough
     @pytest.mark.parametrize("wrap", [lambda v: [v], lambda v: (v,), lambda v: {"k": v}, lambda v: {0: [v]}])
     def test_the_deepest_value_that_can_be_stored_can_be_read(self, wrap):
         value, stored = 0, 0

@@ -77,6 +77,7 @@ def behaviour(item, plan: Module):
     return type(item), type(item.kind), repr((item, attributes, serialized))
 
 
+@pytest.mark.thorough
 def test_classes_of_one_name_in_two_modules_come_back_as_they_were(load, family, seed):
     rng, cache = random.Random(seed), Node(listen=None)
     plans = {name: Module.random(rng, family) for name in ("shop", "blog")}
@@ -102,6 +103,7 @@ def test_classes_of_one_name_in_two_modules_come_back_as_they_were(load, family,
                 assert (type(hit), hit.model_dump_json()) == (type(page), page.model_dump_json())
 
 
+@pytest.mark.thorough
 def test_a_new_field_has_its_default_or_makes_a_miss(load, family, seed):
     rng = random.Random(seed)
     plan = Module.random(rng, family)
@@ -117,6 +119,7 @@ def test_a_new_field_has_its_default_or_makes_a_miss(load, family, seed):
             assert hit is None
 
 
+@pytest.mark.thorough
 def test_a_removed_field_does_not_show_and_is_kept_for_the_earlier_release(load, family, seed):
     rng = random.Random(seed)
     earlier = Module.random(rng, family)

@@ -70,6 +70,7 @@ LARGE = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", LARGE)
 def test_a_value_far_above_the_limit_is_refused_before_it_is_packed(each_encoder, name):
     value = LARGE[name]()

@@ -430,6 +430,7 @@ def test_a_full_log_makes_room_in_one_step_for_each_origin(monkeypatch: pytest.M
     assert sorted(dropped) == [32, 33]
 
 
+@pytest.mark.thorough
 def test_of_processes_that_are_gone_nothing_more_is_said() -> None:
     """Fifty restarts leave fifty rows on each side: told once on each link, not twice a second for ever."""
     world = World("ab")

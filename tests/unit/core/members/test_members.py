@@ -6,6 +6,8 @@ import random
 from dataclasses import replace
 from itertools import pairwise
 
+import pytest
+
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, Standing
@@ -274,6 +276,7 @@ def test_a_frame_that_is_too_old_is_discarded_and_its_link_opened_anew() -> None
     assert world.get("b", "k") == 1
 
 
+@pytest.mark.thorough
 def test_monotonic_clocks_may_differ_by_a_thousandth_for_as_long_as_they_like() -> None:
     world = World("ab")
     world.link_all()
@@ -468,6 +471,7 @@ def test_a_killed_member_is_missing_for_an_hour_at_most_and_no_longer_than_until
     assert standings(HOUR_MS) == [("b", True), ("c", False), ("c", True)]
 
 
+@pytest.mark.thorough
 def test_of_a_thousand_that_somebody_else_knows_only_those_worth_a_link_are_called_and_then_a_few_others() -> None:
     world = World("a", tuning=QUICK)
     rng = random.Random(3)

@@ -415,6 +415,7 @@ def test_a_comparison_follows_soon_after_a_link_and_then_one_in_each_period() ->
     assert max(gaps) <= 1_500
 
 
+@pytest.mark.thorough
 def test_remote_members_are_compared_with_less_often() -> None:
     world = World("ab", tuning=replace(FAST, compare_ms=500, compare_remote_ms=3_000))
     world.add("c", region="far")

@@ -34,6 +34,7 @@ def replica(origin: int) -> Replica:
     )
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("one_way_ms", [1, 20, 100])
 def test_what_a_joiner_lacks_is_sent_once_however_long_the_way(one_way_ms):
     keys = 20_000

@@ -38,6 +38,7 @@ def copies(world: World) -> int:
     return sum(replica.report.stats()["items_sent"] for replica in world.nodes.values())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("sizes", [(3,), (3, 3), (3, 2, 1), (9,), (9, 4, 1)])
 def test_a_write_is_sent_once_to_everybody_and_crosses_once_to_each_region(sizes: tuple[int, ...]) -> None:
     world = regions(*sizes)
