@@ -5,13 +5,18 @@
 >>> without_tokens("user:42:cart"), without_tokens(["reset", "550e8400-e29b-41d4-a716-446655440000", 7])
 ('user:42:cart', ['reset', '550e840…', 7])
 
-Decision: words and short numbers stay, and all else is shortened. Refused: a list of names such as "session", or of
-token formats. Either misses the secret that nobody has thought of, whereas a shortened hash costs the reader little.
+Decision: words and short numbers stay, and all else is shortened. A list of names or of token formats alone would miss
+the secret that nobody has thought of, whereas a shortened hash costs the reader little. But a random token looks like
+a word now and then, so whatever follows the prefix of a session is shortened in any case:
+
+>>> without_tokens("session:marmalade")
+'session:m…'
 """
 
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Any, Final
 
 CUT: Final = "…"
@@ -33,14 +38,55 @@ _UNPRONOUNCEABLE: Final = re.compile(r"[b-df-hj-np-tv-xz]{5}|(?i:(?:[jqxz].*){2}
 # The `repr` of bytes that are no text, perhaps inside JSON. Such a token may contain any punctuation.
 _BINARY: Final = re.compile(r"""\bb(['"])(?=(?:(?!\1)[^\\]|\\.){0,64}?\\x)(?:(?!\1)[^\\]|\\.)*+\1?""")
 
+# A key within a text. The `repr` of a tuple whose first item is text counts as one key.
+_KEY: Final = re.compile(r"""(?:(?<=[(\[]['"])[^\s'"]+['"], b?['"]?)?[^\s'"]+""")
+# What comes before the token in a session's key, as patterns. Adapters add the prefixes that a site has configured.
+_USUAL_SESSIONS: Final = (r"django\.contrib\.sessions\.(?=cache|$)", r"""(?i:sessions?)(?::|['"], b?['"]?)""")
+
+# These belong to the process and not to a node, because its log does.
+_session_prefixes: dict[str, None] = {}
+
+
+def note_session_prefix(prefix: str) -> None:
+    """From now on, shorten whatever follows `prefix` in a key."""
+    _session_prefixes[prefix] = None
+
+
+def session_prefixes() -> list[str]:
+    """The prefixes that were noted. A node tells them to the process that shows its keys."""
+    return list(_session_prefixes)
+
 
 def without_tokens(key: Any) -> Any:
     """A text, or a key as JSON types, with each token cut to its beginning. A number that is cut becomes text."""
     if isinstance(key, list | tuple):
+        if key and isinstance(key[0], str) and token_start(f"{key[0]}:") == len(key[0]) + 1:
+            return [without_tokens(key[0]), *(_cut(str(part)) for part in key[1:])]
         return [without_tokens(part) for part in key]
     if isinstance(key, str):
-        return _PART.sub(_shortened, _BINARY.sub(f"b'{CUT}'", key))
+        return _KEY.sub(_shortened_key, _BINARY.sub(f"b'{CUT}'", key))
     return without_tokens(str(key)) if isinstance(key, int) and len(str(abs(key))) >= _LONG else key
+
+
+def token_start(key: str) -> int | None:
+    """Where the token begins in the key of a session: after the last of its prefixes. None for another key."""
+    return max((found.end() for found in _session_pattern(*_session_prefixes).finditer(key)), default=None)
+
+
+@lru_cache(maxsize=1)
+def _session_pattern(*prefixes: str) -> re.Pattern[str]:
+    return re.compile("|".join([*_USUAL_SESSIONS, *(rf"(?<![^:]){re.escape(prefix)}" for prefix in prefixes)]))
+
+
+def _shortened_key(key: re.Match[str]) -> str:
+    start = token_start(key[0]) or len(key[0])
+    return _PART.sub(_shortened, key[0][:start]) + _cut(key[0][start:])
+
+
+def _cut(token: str) -> str:
+    if not token or (token.endswith(CUT) and len(token) <= _MOST_KEPT + 1):
+        return token
+    return token[: min(len(token) // 5, _MOST_KEPT)] + CUT
 
 
 def _shortened(part: re.Match[str]) -> str:
@@ -50,7 +96,7 @@ def _shortened(part: re.Match[str]) -> str:
     if sum(len(piece[0]) + 1 for piece in odd) <= _SHORTEST:
         return text
     start, end = odd[0].start(), odd[-1].end()
-    return text[: start + min((end - start) // 5, _MOST_KEPT)] + CUT + text[end:]
+    return text[:start] + _cut(text[start:end]) + text[end:]
 
 
 def _is_plain(piece: str) -> bool:

@@ -10,7 +10,14 @@ from collections.abc import Mapping, Sequence
 from heapq import nlargest
 from typing import Any
 
-from crdtcache.process.tokens import without_tokens
+from crdtcache.process.tokens import note_session_prefix, without_tokens
+
+
+def learn_session_prefixes(answers: Sequence[Mapping[str, Any]]) -> None:
+    """Call it before showing `answers`. Only the workers know their framework's settings, and not their replica."""
+    for answer in answers:
+        for prefix in answer.get("session_prefixes", ()):
+            note_session_prefix(prefix)
 
 
 def hot_keys_of(answers: Sequence[Mapping[str, Any]], limit: int = 10) -> list[tuple[Any, float]]:
@@ -28,7 +35,7 @@ def hot_keys_of(answers: Sequence[Mapping[str, Any]], limit: int = 10) -> list[t
 def overview_of(answer: Mapping[str, Any]) -> dict[str, Any]:
     """One node's answer to "top", with the same fields and without tokens."""
     shown = dict(answer)
-    shown["hot_keys"] = without_tokens(answer["hot_keys"])
+    shown["hot_keys"] = [[without_tokens(key), share] for key, share in answer["hot_keys"]]
     shown["conflicts"] = [{**each, "key": without_tokens(each["key"])} for each in answer["conflicts"]]
     if "usage" in answer:  # the answers of nodes up to release 0.4 have none
         shown["usage"] = [{name: _cell(name, value) for name, value in row.items()} for row in answer["usage"]]

@@ -23,7 +23,7 @@ from starlette.responses import HTMLResponse, JSONResponse, Response
 from crdtcache.network.control_client import Workers, ask_workers
 from crdtcache.process.tokens import without_tokens
 from crdtcache.usage.host_table import host_table
-from crdtcache.usage.overview import hot_keys_of, overview_of
+from crdtcache.usage.overview import hot_keys_of, learn_session_prefixes, overview_of
 
 _EVERY_S: Final = 1.0  # the least time between two requests of one tab
 _APART_S: Final = 0.4  # the least time between two requests of any tabs
@@ -83,6 +83,7 @@ class Dashboard:
             self._round += 1
             self._ask_workers_s = now + min((time.monotonic() - now) / _SHARE, _STALE_S)
         all_here = [own, *self._workers.answers.values()]
+        learn_session_prefixes(all_here)
         conflicts = [each for node in all_here for each in overview_of(node)["conflicts"]]
         others = [f"{name}: {text}" for name, node in self._workers.answers.items() for text in node["conditions"]]
         fullest = max(all_here, key=lambda node: (not node["partial"], node["bytes"]))

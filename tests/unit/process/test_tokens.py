@@ -11,8 +11,11 @@ import uuid
 import pytest
 
 from crdtcache import Node
+from crdtcache.process import tokens
 from crdtcache.process.tokens import without_tokens
 from crdtcache.usage.key_groups import group_of
+from crdtcache.usage.overview import learn_session_prefixes
+from crdtcache.usage.span_names import span_name
 
 TOKEN = "k3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7"
 KINDS = {
@@ -41,6 +44,22 @@ def test_no_token_is_shown(kind, form):
 def test_a_code_in_groups_is_cut(code):
     assert without_tokens(f"reset:{code}:7") == f"reset:{code[: len(code) // 5]}…:7"
     assert code not in group_of(f"{code}:7").name
+
+
+@pytest.mark.parametrize("token", ["marmalade", "quiet-river_otter", "4711", "Tulip:Garden", "abcdefg1"])
+@pytest.mark.parametrize(
+    "prefix",
+    ["session:", "shop:session:", "__tag__:session:", "b2b:1:django.contrib.sessions.cache", "sid_", "shop:1:sid_"],
+)
+def test_the_token_of_a_session_is_cut_whatever_it_looks_like(monkeypatch, prefix, token):
+    monkeypatch.setattr(tokens, "_session_prefixes", {})
+    learn_session_prefixes([{"session_prefixes": ["sid_"]}])
+    key = prefix + token
+    views = [key, repr(KeyError(key)), ["session", token], repr(("session", token))]
+    shown = [*map(without_tokens, views), group_of(f"{key}:cart:7").name, span_name(f"namespace {key}")]
+    assert token[:4] not in str(shown)
+    assert token[-4:] not in str(shown)
+    assert without_tokens(shown[0]) == shown[0]
 
 
 def test_tokens_in_tuples_numbers_and_bytes_are_cut():
