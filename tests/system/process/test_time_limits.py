@@ -11,7 +11,7 @@ import itertools
 import os
 import sys
 import traceback
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -191,3 +191,19 @@ def test_a_subscriber_hears_of_an_interrupted_write_or_of_a_gap():
             eventually(lambda: events and events[-1].key == "end")
             assert node.get("a") != at or len(events) > 1
             events.clear()
+
+
+def test_an_interrupted_start_at_the_first_use_is_made_by_the_next_call():
+    with closing(Node(listen=None, control=False)) as node:
+        attempts = itertools.count()
+
+        def begin():
+            if next(attempts) == 0:
+                raise Limit
+            node.start()
+
+        node._lifecycle.start_later(begin)
+        with pytest.raises(Limit):
+            node.get("a")
+        node.get("a")
+        assert node.running
