@@ -10,13 +10,22 @@ one process. The first task waits until the node has the entries of the others, 
 
 from __future__ import annotations
 
+import signal
 import threading
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 try:
     from celery.concurrency.prefork import TaskPool as Prefork
-    from celery.signals import task_prerun, worker_process_init, worker_process_shutdown, worker_ready, worker_shutdown
+    from celery.exceptions import SoftTimeLimitExceeded
+    from celery.signals import (
+        task_postrun,
+        task_prerun,
+        worker_process_init,
+        worker_process_shutdown,
+        worker_ready,
+        worker_shutdown,
+    )
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.celery needs Celery ({error}): pip install celery") from error
 
@@ -29,6 +38,7 @@ __all__ = ["use"]
 N = TypeVar("N", bound=Node[Any, Any])
 
 _READY_S: Final = 10.0
+_REPEAT_S: Final = 0.05  # time enough for a task to begin
 
 
 def use(node: N) -> N:
@@ -36,11 +46,21 @@ def use(node: N) -> N:
     first_use = FirstUse(node, _READY_S)
     # Set in worker processes. A web process may run a task eagerly, which must not start the node.
     works = threading.Event()
+    repeats: list[threading.Timer] = []
 
     def wait(**_: object) -> None:
-        if works.is_set():
-            forget_reads()
-            first_use.node()
+        try:
+            if works.is_set():
+                forget_reads()
+                first_use.node()
+        except SoftTimeLimitExceeded:
+            # Celery would only log it here, and run the task without a limit. So send its signal again, into the task.
+            repeats.append(threading.Timer(_REPEAT_S, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1)))
+            repeats[-1].start()
+
+    def cancel_repeats(**_: object) -> None:
+        while repeats:
+            repeats.pop().cancel()
 
     def begin() -> None:
         # Ignore a failed start in this background thread. Each task tries the start again, and logs the error.
@@ -69,6 +89,7 @@ def use(node: N) -> N:
         node.close()
 
     task_prerun.connect(wait, weak=False)
+    task_postrun.connect(cancel_repeats, weak=False)
     worker_process_init.connect(start, weak=False)
     worker_process_shutdown.connect(close, weak=False)
     worker_ready.connect(start_beside, weak=False)
