@@ -39,6 +39,13 @@ static void make_young(Table *table, Record *record)
         move_to_group(table, record, YOUNG, false);
 }
 
+/* Make a record young because it was read or written. */
+static void note_use(Table *table, Record *record)
+{
+    table->promotions += record->group != YOUNG && !table->is_sieve;
+    make_young(table, record);
+}
+
 /* Make the earliest young values old. There are at least `count`. */
 void order_make_old(Table *table, int64_t count)
 {
@@ -75,7 +82,7 @@ void order_promote(Table *table, Record *record)
 {
     if (record->group == PINS)
         return;
-    make_young(table, record);
+    note_use(table, record);
     if (++table->new_values % AGING == 0 && budget_is_filled(table, 7))
         age(table);
 }
@@ -137,7 +144,7 @@ void order_enter(Table *table, Record *record, bool used)
         join_queue(table, record, table->ahead);
         move_to_group(table, record, used ? YOUNG : OLD, false);
     } else if (used) {
-        make_young(table, record);
+        note_use(table, record);
     } else if (record->group == HIDDEN || record->group == UNUSED) {
         move_to_group(table, record, UNUSED, false);
     }

@@ -84,6 +84,7 @@ typedef struct {
     bool is_sieve, is_exact;
     List groups[GROUPS];
     int64_t group_size[GROUPS], unused_bytes, pin_bytes, new_values;
+    long long promotions; /* see `Table.promotions` */
     List queues[2];
     int64_t queue_size[2], noted;
     uint8_t ahead; /* the queue that is ahead of the hand */

@@ -3,6 +3,8 @@
 The receiver notes when its own values were used, answers the batches of all senders, and then sorts its values by their
 last use, here or there. Each step handles one batch. `drain_sender` shows the conversation.
 
+In a large table it answers before it has noted all times, as long as the earliest own values make enough room.
+
 Decision: the table evicts as always, and the receiver only predicts which values that will hit. Taken values count as
 just used until the sort, so the own ones go first. If that becomes wrong, because another sender has newer values than
 those that were taken, the receiver sorts before it goes on.
@@ -25,6 +27,7 @@ from crdtcache.core.table.budget import weight, weights
 from crdtcache.core.wire.messages import Drain, DrainReply
 
 _POLL_NS: Final = 5 * MS
+_FIRST_STEPS: Final = 32  # after so many steps of used values, the receiver begins to answer
 _MARKS: Final = 512  # so many of the sorted values keep their time
 
 
@@ -35,8 +38,8 @@ class _Room:
     free: int  # the part of the limit that no value takes
     share: int  # what the used values lack to three quarters of the limit, up to which unused values make room
 
-    def fits(self, amount: int) -> bool:
-        return amount <= self.free or amount <= self.share
+    def fits(self, amount: int, *, knows_share: bool) -> bool:
+        return amount <= self.free or (knows_share and amount <= self.share)
 
     def grow(self, amount: int) -> None:
         self.free += amount
@@ -46,25 +49,41 @@ class _Room:
 class Selection:
     """Decides which of the named values are worth their room.
 
-    `own` has the times of the values that are used here, the earliest first, and `own_bytes` their memory.
+    `own` has the times of the values that are used here, the earliest first. `learn` fills it.
     """
 
-    def __init__(self, lwwmap: LWWMap, own: dict[Key, int], own_bytes: int) -> None:
-        self._map, self.own = lwwmap, own
+    def __init__(self, lwwmap: LWWMap) -> None:
+        self._map = lwwmap
+        self.own: dict[Key, int] = {}
+        self.is_complete = False  # `own` has all used values
+        self.is_stuck = False  # nothing more can be decided before that
         self.taken: dict[Key, int] = {}  # the values that a sender has used later than this replica, with its times
         self.is_stale = False  # a taken value should give way next, so the table must be sorted first
         self._oldest_taken = NEVER
-        self._victims, self._displaced = list(own), 0  # the own values before this position have made room
+        self._victims: list[Key] = []
+        self._displaced = 0  # the own values before this position have made room
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
-        self._count = _Room(max(0, maxsize - budget.live), 3 * (maxsize - budget.pins) // 4 - len(own))
+        self._count = _Room(max(0, maxsize - budget.live), 3 * (maxsize - budget.pins) // 4)
         for_values = max(max_bytes - budget.bytes + budget.value_bytes - budget.pin_bytes, max_bytes // 4)
-        self._bytes = _Room(max(0, max_bytes - budget.bytes), 3 * for_values // 4 - own_bytes)
+        self._bytes = _Room(max(0, max_bytes - budget.bytes), 3 * for_values // 4)
+
+    def learn(self, run: Run) -> None:
+        """Note the next of the values that are used here."""
+        table = self._map.table
+        self.own.update(zip(*run, strict=True))
+        self._victims += run.keys
+        values = [entry[VALUE] for entry in map(table.entries.__getitem__, run.keys)]
+        self._count.share -= len(values)
+        self._bytes.share -= table.budget.index_bytes * len(values) + weights(run.keys) + weights(values)
 
     def choose(self, message: Drain, reading: Reading) -> DrainReply:
         """Decide on the keys of a batch in their order, until one is not worth its room."""
         reply = self._choose(message, reading)
+        if not self.is_complete:
+            self.is_stuck = reply.decided < len(message.keys)
+            return reply._replace(full=False)
         # Taken values have moved past the own ones. Those that are earlier than the next victim must go before it.
         victim_ms = NEVER if (victim := self._next_victim()) is None else self.own[victim]
         for key in message.keys[: reply.decided]:
@@ -99,7 +118,7 @@ class Selection:
             elif not table.is_used(key):
                 self._count.share -= 1
                 self._bytes.share -= table.budget.size_of(key, entry)
-            elif time <= self.own.get(key, NEVER):
+            elif time <= self.own.get(key, NEVER if self.is_complete else -1):
                 continue
             elif key in self._given_up and not self._make_room(size, time):
                 return DrainReply(wanted, position, full=not self.is_stale)
@@ -110,11 +129,13 @@ class Selection:
     def _make_room(self, size: int, time: int) -> bool:
         """Reserve the room for a value that was used at `time`. False if it would displace a later one."""
         table = self._map.table
-        while not (self._count.fits(1) and self._bytes.fits(size)):
+        knows = self.is_complete
+        while not (self._count.fits(1, knows_share=knows) and self._bytes.fits(size, knows_share=knows)):
             victim = self._next_victim()
             victim_ms = self.own[victim] if victim is not None else NEVER
-            self.is_stale = self._oldest_taken < victim_ms and self._oldest_taken < time
-            if victim is None or self.is_stale or victim_ms >= time:
+            is_stale = self._oldest_taken < victim_ms and self._oldest_taken < time
+            self.is_stale = is_stale and self.is_complete
+            if victim is None or is_stale or victim_ms >= time:
                 return False
             self._displaced += 1
             self._given_up.add(victim)
@@ -175,16 +196,18 @@ class DrainReceiver:
 
     def _receive(self) -> Iterator[int]:
         """Serve the senders until all have ended. It yields the time to wait before the next step, in ns."""
-        table = self._map.table
         while self._batches:
+            self._uses.catch_up(self._now)
             self._uses.pause()
-            own, own_bytes = dict[Key, int](), 0
-            for keys, times in self._uses.walk():
-                own.update(zip(keys, times, strict=True))
-                values = [entry[VALUE] for entry in map(table.entries.__getitem__, keys)]
-                own_bytes += table.budget.index_bytes * len(keys) + weights(keys) + weights(values)
+            selection = Selection(self._map)
+            for run in self._uses.walk():
+                selection.learn(run)
+                if len(selection.own) > _FIRST_STEPS * self._uses.step:
+                    if self._batches and not selection.is_stuck:
+                        self._choose(selection)
+                    self._follow_senders()
                 yield 0
-            selection = Selection(self._map, own, own_bytes)
+            selection.is_complete = True
             while (may_choose := self._batches and not selection.is_stale) or self._fetching or self._sending:
                 if may_choose:
                     self._choose(selection)
@@ -232,6 +255,8 @@ class DrainReceiver:
                     time = selection.own.get(key, -1)
                     # A value that is new, or no longer in its place, was used during the drain.
                     time, since = (time, time) if time >= since else (self._now.wall_ms, since)
+                else:
+                    time = max(time, selection.own.get(key, 0))
                 times.append(time)
             runs.append(Run(keys, times).sorted(latest_first=False))
             yield from self._note_uses(fresh)

@@ -10,6 +10,9 @@ In a full cache, a value soon lives only where it was used (V1). Without a drain
 The keys are divided by their hash, so that senders that leave together name a key to the same receiver. What a full
 receiver refuses is divided among the others. So is the whole share of one that leaves, fails or does not answer.
 
+Decision: the values are ranked window by window, while the earlier windows are being sent. A sort of a million values
+would take seconds of a close that may be cut short.
+
 Decision: a few receivers, the youngest members first. Each has to sort all its values, so a drain to all members of a
 large region would cost each of them that time at every close. And a rolling deploy ends the youngest ones last.
 """
@@ -18,7 +21,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Generator, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
@@ -36,6 +39,7 @@ from crdtcache.core.wire.messages import Drain, DrainReply, Hello
 
 _MOST_RECEIVERS: Final = 4
 _FRAMES_PER_BATCH: Final = 4  # a batch ends when its values fill so many frames
+_WINDOW: Final = 32  # the values of so many steps are sorted together
 _POLL_NS: Final = 20 * MS
 
 
@@ -48,6 +52,8 @@ class _Share:
     decided: int = 0  # the receiver has taken, or has no need of, the keys before this position
     named: dict[Key, int] = field(default_factory=dict)  # the keys of the unanswered DRAIN, with their positions
     asked_ns: int = 0
+    is_growing: bool = True  # further keys may be added to `run`
+    is_asked: bool = False  # a DRAIN is unanswered
     is_full: bool = False
     is_confirmed: bool = False
 
@@ -91,6 +97,8 @@ class DrainSender:
     def advance(self, reading: Reading) -> None:
         """Do the next step."""
         self._now_ns = reading.mono_ns
+        if not self._shares:
+            self._uses.catch_up(reading)
         wait_ns = next(self._steps, None) if self._steps is not None else None
         self.due_ns = reading.mono_ns + wait_ns if wait_ns is not None else NEVER
         if wait_ns is None:
@@ -118,25 +126,42 @@ class DrainSender:
 
     def _drain(self) -> Iterator[int]:
         """The whole drain. It yields the time to wait before the next step, in ns."""
-        entries, runs = self._map.table.entries, []
-        for keys, times in self._uses.walk():
+        windows: Iterable[list[Run] | None] = self._rank_values()
+        latest_ms = 0
+        while shares := list(map(_Share, self._receivers())):
+            self._shares = {share.link.number: share for share in shares}
+            for runs in windows:
+                if runs is not None:
+                    yield from self._divide(runs, shares)
+                yield 0
+            shares = [share for share in shares if share.run.keys]
+            if not shares:
+                return
+            for share in shares:
+                latest_ms = max(latest_ms, share.run.times[0])
+                share.is_growing = False
+                self._resume(share)
+            while any(map(self._is_pending, shares)):
+                yield _POLL_NS
+            windows = [[self._left_over(share, latest_ms) for share in shares]]
+
+    def _rank_values(self) -> Iterator[list[Run] | None]:
+        """Yield the sorted runs of each window, the most recently used first, and None after the steps in between."""
+        entries = self._map.table.entries
+        runs: list[Run] = []
+        for keys, times in self._uses.walk_back():
             # A write or touch is a use, too, even if it has not moved the value.
             written = [entry[TOUCH] >> COUNTER_BITS for entry in map(entries.__getitem__, keys)]
             runs.append(Run(keys, list(map(max, times, written))).sorted(latest_first=True))
-            yield 0
-        runs.reverse()
-        latest_ms = max((run.times[0] for run in runs if run.keys), default=0)
-        while shares := (yield from self._divide(runs)):
-            self._shares = {share.link.number: share for share in shares}
-            for share in shares:
-                self._name_next(share)
-            while any(map(self._is_pending, shares)):
-                yield _POLL_NS
-            self._shares, runs = {}, [self._left_over(share, latest_ms) for share in shares]
+            yield None
+            if len(runs) == _WINDOW:
+                yield runs
+                runs = []
+        yield runs
 
-    def _divide(self, runs: list[Run]) -> Generator[int, None, list[_Share]]:
+    def _divide(self, runs: list[Run], shares: list[_Share]) -> Iterator[int]:
         """Move each key of `runs` to one of the receivers that may still want it."""
-        shares, keyhash64 = list(map(_Share, self._receivers())), self._map.table.digest.keyhash64
+        keyhash64 = self._map.table.digest.keyhash64
         wanting = sorted(shares, key=lambda share: self._floors.get(share.link.number, -1))
         floors = [self._floors.get(share.link.number, -1) for share in wanting]
         worthy = takewhile(lambda pair: bisect_left(floors, pair[1]), merged(runs, latest_first=True))
@@ -145,9 +170,14 @@ class DrainSender:
                 keys, times = wanting[keyhash64(key) % bisect_left(floors, time)].run
                 keys.append(key)
                 times.append(time)
+            for share in shares:
+                self._resume(share)
             yield 0
         runs.clear()  # or the collector would visit each key twice
-        return [share for share in shares if share.run.keys]
+
+    def _resume(self, share: _Share) -> None:
+        if not (share.is_asked or share.is_confirmed) and self._stays(share.link):
+            self._name_next(share)
 
     def _is_pending(self, share: _Share) -> bool:
         is_late = self._now_ns - share.asked_ns >= self._map.tuning.session_idle_ms * MS
@@ -179,14 +209,18 @@ class DrainSender:
                     break
         if not (share.named or share.is_full):
             share.decided = len(keys)
+            if share.is_growing:
+                return
+        share.is_asked = True
         used_ms = tuple([times[position] for position in share.named.values()])
         self._state.send(share.link, Drain(list(share.named), used_ms, tuple(sizes)))
 
     def take(self, link: Link, reply: DrainReply, reading: Reading) -> None:
         """Send the values that a receiver has asked for, and name the next ones."""
         share, self._now_ns = self._shares.get(link.number), reading.mono_ns
-        if share is None or share.is_confirmed:
+        if share is None or not share.is_asked:
             return
+        share.is_asked = False
         if not share.named:
             share.is_confirmed, self.due_ns = True, 0
             return

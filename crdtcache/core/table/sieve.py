@@ -32,6 +32,7 @@ class Sieve(Lru):
     """
 
     DOES = "also resists scans"
+    ORDERS_BY_USE = False
     __slots__ = ("_ahead", "_evicted", "_generation", "_noted", "_passed")
 
     def __init__(self, budget: PythonBudget) -> None:
