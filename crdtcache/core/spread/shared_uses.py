@@ -22,7 +22,7 @@ from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.messages import ItemColumns
 
 SHARE_MS: Final = 60_000
-"""The reads of a key are shared once in this time."""
+"""The reads of a key are shared once in this time, and again whenever a quarter of the values has been evicted."""
 
 _MOST_AWAITED: Final = 4_096
 
@@ -35,10 +35,12 @@ class SharedUses:
         self._members = members
         self._fetches = fetches
         self._shared_ms: OrderedDict[Key, int] = OrderedDict()  # the recent shared uses of all replicas
+        self._evicted = 0  # the count of evictions at `_turned_ms`
+        self._turned_ms = 0  # other replicas may soon evict what was shared before this time
         self._postponed: OrderedDict[Key, None] = OrderedDict()
 
     def share(self, key: Key, unless_within_ms: int, reading: Reading) -> None:
-        """Count `key` as used on all replicas, unless any has done so within that time."""
+        """Count `key` as used on all replicas, unless any has done so within that time, and few evictions ago."""
         entry = self._map.visible(key, reading)
         if entry is None or is_pinned(entry) or key in self._map.table.sums:
             return
@@ -46,8 +48,12 @@ class SharedUses:
             _add_bounded(self._postponed, key)
             return
         touched_ms = stamp_ms(entry[TOUCH]) if entry[TOUCH] > entry[STAMP] else 0
-        age_ms = reading.wall_ms - max(touched_ms, self._shared_ms.get(key, 0))
-        if abs(age_ms) >= unless_within_ms and self._members.up():
+        last_ms = max(touched_ms, self._shared_ms.get(key, 0))
+        if 4 * (self._map.journal.evicted - self._evicted) > self._map.table.budget.live:
+            self._evicted = self._map.journal.evicted
+            self._turned_ms = reading.wall_ms
+        is_due = abs(reading.wall_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
+        if is_due and self._members.up():
             self._map.log_use(key, entry, reading)
             self._remember(key, reading.wall_ms)
 
