@@ -1,0 +1,61 @@
+"""The commands, variables, time limits and start-up code of the production set-up, from the text of the manual."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+
+WORKERS = 2  # fewer than in the manual, to save the CPU of their starts
+
+
+@dataclass(frozen=True)
+class Recipe:
+    """How a supervisor runs the service."""
+
+    command: list[str]
+    variables: dict[str, str]
+    pre_stop_s: int
+    stop_s: int  # from SIGTERM to SIGKILL
+
+
+def _find(pattern, text):
+    found = re.search(pattern, text, re.DOTALL)
+    assert found is not None, f"the manual no longer has {pattern!r}"
+    return found[1]
+
+
+def _block(page, word):
+    return next(block for block in re.findall(r"```\w+\n(.*?)```", page, re.DOTALL) if word in block)
+
+
+def _command(page, framework):
+    pattern = r"ExecStart=\S*/(gunicorn [^\n]*)" if framework == "django" else r"`(uvicorn [^`]*)`"
+    return shlex.split(re.sub(r"--workers \d+", f"--workers {WORKERS}", _find(pattern, page)))
+
+
+def kubernetes(page, framework):
+    manifest = _block(page, "kind: Deployment")
+    variables = dict(re.findall(r"{name: (CRDTCACHE_\w+), value: ([^}]*)}", manifest))
+    pre_stop_s = int(_find(r'preStop: .*?\[sleep, "(\d+)"]', manifest))
+    grace_s = int(_find(r"terminationGracePeriodSeconds: (\d+)", manifest))
+    return Recipe(_command(page, framework), variables, pre_stop_s, grace_s - pre_stop_s)
+
+
+def systemd(page, framework):
+    unit = _block(page, "[Service]").replace("%S", "/var/lib")
+    variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", unit))
+    variables["CRDTCACHE_PEERS"] = _find(r"CRDTCACHE_PEERS=(\S+)", page)
+    return Recipe(_command(page, framework), variables, 0, int(_find(r"TimeoutStopSec=(\d+)", unit)))
+
+
+def write_service(page, directory):
+    """Write the package `shop`: the start-up code of the manual, with the views of the drill."""
+    shop = directory / "shop"
+    shop.mkdir()
+    for site in Path(__file__).parent.glob("site_*.py"):
+        (shop / site.name).write_text(site.read_text())
+    (shop / "wsgi.py").write_text("import shop.site_django\n" + _block(page, "ProbeWSGI"))
+    views = "from shop.site_fastapi import add_views\nadd_views(app, cache)\n"
+    (shop / "web.py").write_text(_block(page, "FastAPI(") + views)

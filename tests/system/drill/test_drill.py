@@ -1,0 +1,37 @@
+"""The recipes of the manual keep all users logged in. `python -m tests.system.drill` also runs the other pairs."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.extras import needed
+from tests.system.drill.hosts import ISOLATED
+
+pytestmark = pytest.mark.slow
+
+
+def has_namespaces():
+    if not all(map(shutil.which, ("ip", "unshare", "nsenter", "setpriv", "hostname"))):
+        return False
+    probe = [*ISOLATED, "ip", "link", "add", "name", "switch", "type", "bridge"]
+    return subprocess.run(probe, capture_output=True, check=False).returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("supervisor", "server", "framework"), [("kubernetes", "gunicorn", "django"), ("systemd", "uvicorn", "fastapi")]
+)
+def test_no_deploy_kill_or_scale_in_logs_a_user_out_or_in(supervisor, server, framework):
+    needed(server)
+    needed(framework)
+    if not has_namespaces():
+        pytest.skip("needs root on Linux, iproute2 and util-linux")
+    command = [sys.executable, "-m", "tests.system.drill", supervisor, framework]
+    drill = subprocess.run(
+        command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False, timeout=800
+    )
+    assert drill.returncode == 0, drill.stdout + drill.stderr
