@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
+import time
 import urllib.request
 from contextlib import suppress
 
@@ -51,15 +53,35 @@ def test_a_successor_without_a_port_waits_for_the_folder_and_not_for_a_link(host
             assert former not in new("[peer.name for peer in cache.peers]")
 
 
-def test_the_replica_hands_over_for_as_long_as_close_allows(host):
+def test_after_sigterm_the_replica_does_not_wait_for_the_worker_of_another_service(host):
+    settings = {"listen": f"127.0.0.1:{free_port()}", "one_copy_per_host": "process"}
+    with Worker(host, **settings) as web:
+        assert web("cache.wait_ready(60) and cache.set('session', 'Ada')")
+        former = web("cache.status()['host']['full_node']")
+        with Worker(host, **settings) as job:
+            assert job("cache.wait_ready(60)")
+            began_s = time.monotonic()
+            os.kill(int(former.rpartition("-")[2]), signal.SIGTERM)
+            web.process.communicate()
+            eventually(lambda: job("cache.status()['host']['full_node']") not in (former, ""))
+            assert time.monotonic() - began_s < 30  # it would serve a worker of its own service for longer
+            assert job("cache.fetch('session', None, 60)") == "Ada"
+
+
+@pytest.mark.parametrize("settings", [{}, {"close_timeout": 60}], ids=["argument", "setting"])
+def test_the_replica_hands_over_for_as_long_as_close_allows(host, settings):
     address = f"127.0.0.1:{free_port()}"
     with (
         distant(address, 0, bits_per_second=800_000) as slow,
         Node(listen=address, advertise=slow) as peer,
-        Worker(host, slow, listen=None, one_copy_per_host="process") as worker,
+        Worker(host, slow, listen=None, one_copy_per_host="process", **settings) as worker,
     ):
         assert worker("cache.wait_ready(60)")
-        worker("[cache.set_many({key: os.urandom(100_000) for key in range(11)}), cache.close(60)]")  # 11 s
+        worker("cache.set_many({key: os.urandom(100_000) for key in range(11)})")  # 11 s
+        if settings:
+            worker.process.communicate()
+        else:
+            worker("cache.close(60)")
         assert len(peer.get_many(range(11))) == 11
 
 

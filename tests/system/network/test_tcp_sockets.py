@@ -17,6 +17,7 @@ from crdtcache.network.seed_lookup import Seeds
 from crdtcache.network.tcp_sockets import bind, call, callable_host
 from crdtcache.process.timeouts import TIMEOUTS
 from tests.ports import free_port
+from tests.waiting import aeventually
 
 WHY = "anybody there could write: give secret="  # as `config.security.exposed` has it
 
@@ -248,6 +249,22 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
     assert time.monotonic() - began < 30
     assert len(asked) <= 4
     release.set()
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+async def test_answers_that_are_always_late_still_count(names, monkeypatch, is_function):
+    monkeypatch.setattr(TIMEOUTS, "resolve_s", 0.05)
+    answers = threading.Semaphore(0)
+    names["slow"] = lambda: answers.acquire(timeout=60) and ["10.0.0.1"]
+    seeds = Seeds(names["slow"] if is_function else "slow")
+    threads = limiter()
+    results = []
+    for _ in range(2):
+        results.append(await seeds.resolve(threads))
+        answers.release()
+        await aeventually(lambda: not threads.borrowed_tokens)
+    assert results[0][0] == []
+    assert results[1] == (["10.0.0.1:2738"], {})
 
 
 async def test_resolving_is_cancelled_at_once(names, monkeypatch):

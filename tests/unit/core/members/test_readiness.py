@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache.cluster.replica_conditions import search_of
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
+from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 
 
@@ -82,3 +84,22 @@ def test_two_linked_successors_found_a_cluster_at_once():
     world.link("a", "b")
     world.run(500)
     assert [world[name].joining.ready for name in "ab"] == [True, True]
+
+
+@pytest.mark.parametrize("seed", ["silent", "unresolved", "idle"])
+def test_only_an_answer_ends_the_wait_before_the_join_timeout(seed):
+    world = World("a", tuning=Tuning(join_ms=100_000))
+    replica = world["a"]
+    replica.joining.begin()
+    replica.joining.doubt("names", holds=seed == "unresolved")
+    replica.links.learn_seeds(["10.0.0.2:2738"], world.reading("a"))
+    world.run(200)
+    replica.links.dial_failed("10.0.0.2:2738", world.reading("a"), vacant=seed != "silent")
+    world.run(70_000, 500)
+    assert replica.joining.ready == (seed == "idle")
+    if seed != "idle":
+        [condition] = search_of(replica, world.reading("a").mono_ns)
+        assert ("10.0.0.2:2738" if seed == "silent" else "the lookup of peers=") in condition.text
+        assert "CRDTCACHE_JOIN_TIMEOUT" in condition.text
+    world.run(61_000, 500)
+    assert replica.joining.ready

@@ -1,0 +1,141 @@
+"""V6 and N10: a value that any process uses stays in a full cache, also through a crash."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.core.entry import EXPIRES
+from crdtcache.core.spread.shared_uses import SHARE_MS
+from tests.protocol.following import WorldWithFollowers
+
+SESSION = "s" * 300  # so large that a touch crosses to another region without it
+
+
+def full_pair(region="eu"):
+    world = WorldWithFollowers("a", maxsize=20, region="eu")
+    world.add("b", region=region)
+    world.link_all()
+    world.run(200)
+    pages(world, "b", 20)
+    return world
+
+
+def pages(world, name, count):
+    for _ in range(count):
+        world.put(name, f"page:{world.now_ms}", "x")
+        world.run(10)
+
+
+def share(world, name, unless_within_ms=0):
+    """Returns whether the use was logged."""
+    before = world[name].operations.written
+    world[name].operations.share_use("session", unless_within_ms, world.reading(name))
+    return world[name].operations.written != before
+
+
+def has_session(world, name):
+    return world[name].table.shown("session") is not None
+
+
+@pytest.mark.parametrize("region", ["eu", "us"])
+@pytest.mark.parametrize("pages_before", [0, 1, 8], ids=["in one slice", "later", "after the eviction"])
+@pytest.mark.parametrize("use", ["shared", "touch", "none"])
+def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
+    world = full_pair(region)
+    world.put("a", "session", SESSION)
+    pages(world, "a", pages_before)
+    if use == "shared":
+        share(world, "a")
+    elif use == "touch":
+        world.touch("a", "session", 60_000)
+    pages(world, "a", 10)
+    assert has_session(world, "b") == (use != "none")
+    world.check()
+
+
+@pytest.mark.parametrize("ttl_ms", [5_000, 900_000])
+def test_a_use_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
+    world = full_pair()
+    world.put("a", "session", SESSION, 60_000)
+    world.run(10)
+    world.cut("a", "b")
+    world.touch("b", "session", ttl_ms)
+    expected = world.held("b", "session")[EXPIRES]
+    world.run(20)
+    assert share(world, "a")
+    world.link("a", "b")
+    world.calm()
+    assert [world.held(name, "session")[EXPIRES] for name in "ab"] == [expected] * 2
+
+
+def test_a_use_does_not_undo_a_concurrent_log_out():
+    world = full_pair()
+    world.put("a", "session", SESSION)
+    world.run(10)
+    world.cut("a", "b")
+    world.delete("b", "session")
+    world.run(20)
+    assert share(world, "a")
+    world.link("a", "b")
+    world.calm()
+    assert world.everywhere("session") == [None, None]
+
+
+def test_reads_are_shared_again_only_when_the_cache_turns_over():
+    world = full_pair()
+    world.put("a", "session", SESSION)
+    assert share(world, "a")
+    world.run(10)
+    assert not share(world, "a", SHARE_MS)
+    assert not share(world, "b", SHARE_MS)
+    pages(world, "b", 6)
+    assert share(world, "a", SHARE_MS)
+
+
+def only_in_a_worker():
+    world = full_pair()
+    worker = world.follower("a")
+    worker.put("session", SESSION)
+    world.run(2 * world.tuning.keepalive_ms, 50)
+    pages(world, "a", 25)
+    assert not has_session(world, "a")
+    assert not has_session(world, "b")
+    assert worker.follower.table.promote("session")
+    return world, worker
+
+
+def test_a_session_that_only_a_worker_has_returns_to_all_replicas():
+    world, worker = only_in_a_worker()
+    worker.follower.share_use("session", SHARE_MS, worker.now)
+    world.run(2 * world.tuning.keepalive_ms, 50)
+    assert world.everywhere("session") == [SESSION, SESSION]
+
+
+def test_a_closing_worker_gives_back_what_it_has_just_read():
+    world, worker = only_in_a_worker()
+    assert worker.attachment.report_last_uses()
+    worker.exchange()
+    assert world.get("a", "session") == SESSION
+
+
+def test_a_copy_that_is_given_back_does_not_fill_a_later_version():
+    world, worker = only_in_a_worker()
+    worker.attachment.report_last_uses()
+    worker.send()
+    worker.report()
+    worker.read()
+    world.put("a", "session", "later")
+    world["a"].operations.evict("session", world.reading("a"))
+    assert worker.send()
+    assert not has_session(world, "a")
+
+
+def test_the_early_writes_of_a_burst_do_not_return_to_displace_the_later_ones():
+    world = full_pair()
+    job = world.follower("a")
+    for number in range(60):
+        job.put(number, "x")
+        world.carry()
+    job.attachment.report_last_uses()
+    world.run(2 * world.tuning.keepalive_ms, 50)
+    assert all(world["a"].table.shown(number) for number in range(50, 60))
