@@ -129,6 +129,14 @@ def test_a_check_with_exceptions_still_finds_its_fault(bug, check):
         assert next(result.violation.invariant for result in results if result.violation) == check.name
 
 
+@pytest.mark.slow
+def test_a_queue_of_writes_may_displace_a_value_in_use_but_a_fault_in_that_plan_may_not():
+    plan = find("kitchen-sink").draw(27_091_039_114, None)
+    assert run(plan).violation is None
+    with bugs.planted("reads-are-no-use"):
+        assert run(plan).violation.invariant == "I20"
+
+
 def test_each_planted_bug_replaces_a_function_that_its_module_has():
     """Otherwise the bug is not planted, and all that is measured with it is wrong."""
     patches = [(name, patch) for name, planted in bugs.BUGS.items() for patch in planted.patches()]
