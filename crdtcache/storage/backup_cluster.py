@@ -70,12 +70,9 @@ def _complete(
 ) -> Counter[Place]:
     """Add the values that the copy lacks to `values`, and count all keys."""
     places: Counter[Place] = Counter()
-    total = contents.size()
 
     def lacking() -> Iterator[tuple[Key, Entry]]:
-        for done, (key, entry, place) in enumerate(contents.places(context, values)):
-            if done % _BATCH_KEYS == 0:
-                progress("checking values", done, total)
+        for key, entry, place in contents.places(context, values, progress):
             if place is Place.UNKNOWN:
                 yield key, entry
             else:

@@ -1,7 +1,8 @@
 """Reads a copied folder back as a node would load it, and counts which of its keys have a value.
 
-Decision: the latest change of each key is found in a scratch SQLite file. A dict would take as much memory as the node
-itself, and a backup often runs in the node's container.
+Decision: the changes are dealt into buckets by their keys, in a scratch file, and each bucket is replayed alone. One
+dict would take as much memory as the node, in whose container a backup often runs. Refused: an SQLite row for each key,
+which costs a read and a write of a page for each change.
 """
 
 from __future__ import annotations
@@ -14,34 +15,24 @@ from pathlib import Path
 from typing import Final
 
 import msgpack
+from xxhash import xxh32_intdigest
 
-from crdtcache.core.entry import (
-    DEAD,
-    EXPIRES,
-    GHOST,
-    LOADING,
-    STATE,
-    VALUE,
-    Entry,
-    Key,
-    cleared,
-    is_guard,
-    key_bytes,
-    pack,
-)
-from crdtcache.core.map.internal_keys import counter_of, is_tag, space_of, text_of
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LOADING, STATE, VALUE, Entry, Key, cleared, is_guard, pack
+from crdtcache.core.map.internal_keys import is_tag, named, space_of, text_of
+from crdtcache.storage.backup_files import Progress
 from crdtcache.storage.disk_format import decode_accounted, decode_changes
 from crdtcache.storage.overflow_file import ValueFile
 
 ANY_SIZE: Final = 1 << 62
 """The `max_value_bytes` with which a backup decodes rows."""
 
+_BUCKETS: Final = 256
+_BUFFER_BYTES: Final = 8_000  # of each bucket
 _SETUP: Final = """
     PRAGMA journal_mode = OFF;
     PRAGMA synchronous = OFF;
-    PRAGMA cache_size = -8000;
-    CREATE TABLE entries (key BLOB PRIMARY KEY, entry BLOB) WITHOUT ROWID;
-    CREATE TABLE counters (key BLOB PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE changes (bucket INTEGER, data BLOB);
+    CREATE INDEX by_bucket ON changes (bucket);
     CREATE TABLE absent (version BLOB PRIMARY KEY, place TEXT) WITHOUT ROWID;
 """
 
@@ -66,6 +57,7 @@ class Contents:
         self._scratch = scratch
         self._database = sqlite3.connect(scratch)
         self._database.executescript(_SETUP)
+        self._buffers = [bytearray() for _ in range(_BUCKETS)]
         self._clears: dict[str, tuple[int, int]] = {}  # the latest clear of each namespace
 
     def close(self) -> None:
@@ -75,7 +67,7 @@ class Contents:
 
     def begin(self) -> None:
         """Forget the entries, because a later copy follows. What `note_absent` has noted stays."""
-        self._database.executescript("DELETE FROM entries; DELETE FROM counters;")
+        self._database.execute("DELETE FROM changes")
 
     def take(self, row: bytes) -> bool:
         """Apply the next row of the change log. Returns whether a node could read it."""
@@ -83,41 +75,43 @@ class Contents:
             changes = decode_changes(row, ANY_SIZE)
         except ValueError:
             return False
-        rows = []
         for key, entry in changes:
             if entry is None or entry[STATE] in (DEAD, LOADING):
-                rows.append((key_bytes(key), b""))
+                kept = None
                 if entry is not None and (space := space_of(key)) is not None:
                     self._clears[space] = entry[:2]
             else:
-                rows.append((key_bytes(key), pack(entry if entry[STATE] == GHOST else (*entry[:VALUE], None))))
-        self._database.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?)", rows)
+                kept = entry if entry[STATE] == GHOST else (*entry[:VALUE], None)
+            bucket = xxh32_intdigest(pack(named(key))) % _BUCKETS  # the registers of a counter stay together
+            self._buffers[bucket] += pack((key, kept))
+            if len(self._buffers[bucket]) > _BUFFER_BYTES:
+                self._flush(bucket)
         return True
 
-    def size(self) -> int:
-        """The number of entries, which is at least that of the keys that `places` yields."""
-        return int(self._database.execute("SELECT count(*) FROM entries WHERE entry != x''").fetchone()[0])
-
-    def places(self, context: bytes, values: ValueFile) -> Iterator[tuple[Key, Entry, Place]]:
+    def places(self, context: bytes, values: ValueFile, progress: Progress) -> Iterator[tuple[Key, Entry, Place]]:
         """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
         mark = decode_accounted(context).clear_mark if context else (0, 0)
         now_ms = 1_000 * time.time()
-        for row in self._database.execute("SELECT key, entry FROM entries WHERE entry != x''"):
-            key = msgpack.unpackb(row[0], use_list=False)
-            entry = msgpack.unpackb(row[1], use_list=False)
-            if 0 < entry[EXPIRES] <= now_ms or cleared(entry, mark) or self._is_cleared(key, entry):
-                continue
-            if is_tag(key) or is_guard((*entry[:STATE], GHOST, None)):
-                continue
-            if (counter := counter_of(key)) is not None:
-                if self._is_new_counter(counter):
-                    yield counter, entry, Place.ENTRIES
-            elif entry[STATE] != GHOST:
-                yield key, entry, Place.ENTRIES
-            elif values.has(key, entry):
-                yield key, entry, Place.EVICTED
-            else:
-                yield key, entry, self._noted(entry)
+        for bucket in range(_BUCKETS):
+            found: dict[Key, Entry] = {}
+            for key, entry in self._latest(bucket).items():
+                if (
+                    entry is None
+                    or 0 < entry[EXPIRES] <= now_ms
+                    or cleared(entry, mark)
+                    or self._is_cleared(key, entry)
+                ):
+                    continue
+                if entry[STATE] == COUNT:
+                    found.setdefault(named(key), entry)
+                elif not (is_tag(key) or is_guard((*entry[:STATE], GHOST, None))):
+                    found[key] = entry
+            for key, entry in found.items():
+                if entry[STATE] != GHOST:
+                    yield key, entry, Place.ENTRIES
+                else:
+                    yield key, entry, Place.EVICTED if values.has(key, entry) else self._noted(entry)
+            progress("checking values", bucket + 1, _BUCKETS)
 
     def note_absent(self, places: Iterable[tuple[Entry, Place]]) -> None:
         """Remember why these values are not in the copy, so that they are not looked for again."""
@@ -135,9 +129,16 @@ class Contents:
         spaces = (text[:end] for end, character in enumerate(text) if character == ":")
         return any(cleared(entry, self._clears[space]) for space in spaces if space in self._clears)
 
-    def _is_new_counter(self, counter: Key) -> bool:
-        """Whether this counter has yet to be counted. It has several registers, and perhaps an entry of its own."""
-        packed = (key_bytes(counter),)
-        if self._database.execute("SELECT 1 FROM entries WHERE key = ? AND entry != x''", packed).fetchone():
-            return False
-        return self._database.execute("INSERT OR IGNORE INTO counters VALUES (?)", packed).rowcount > 0
+    def _flush(self, bucket: int) -> None:
+        self._database.execute("INSERT INTO changes VALUES (?, ?)", (bucket, self._buffers[bucket]))
+        self._buffers[bucket] = bytearray()
+
+    def _latest(self, bucket: int) -> dict[Key, Entry | None]:
+        """The last change of each key in `bucket`; None if it has removed the key."""
+        self._flush(bucket)
+        latest: dict[Key, Entry | None] = {}
+        changes = msgpack.Unpacker(use_list=False)
+        for (data,) in self._database.execute("SELECT data FROM changes WHERE bucket = ? ORDER BY rowid", (bucket,)):
+            changes.feed(data)
+            latest.update(changes)
+        return latest
