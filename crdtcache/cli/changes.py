@@ -26,10 +26,7 @@ def confirm(ask: Ask) -> Confirmation:
         confirmation = Confirmation(**ask(do="confirm", timeout_s=_SCAN_S))
         line = f"confirmed by {confirmation.summary}"
     except ConfigError:  # releases up to 0.6 do not know this request
-        status = ask(do="status")
-        confirmation = confirmation_of(
-            status, [peer["name"] for peer in status["peers"] if peer["standing"] == "suspect"]
-        )
+        confirmation = confirmation_of(ask(do="status"))
         line = f"sent to {confirmation.summary}, but a node of an earlier release cannot confirm that"
     write_lines(sys.stderr, [line, *confirmation.problems])
     return confirmation

@@ -92,16 +92,13 @@ class BackupValues:
 
         change = self._state.change_now
         is_done = change(begin, False) and wait_until(partial(change, is_over, False), _FETCH_S)
+        has_asked_all = is_done and not self._state.cluster.cuts().unreachable
 
         def answer(key: Key, ghost: Entry) -> Entry | Place:
             if key in values:
                 return (*ghost[:STATE], LIVE, values[key])
             is_too_large = isinstance(large := ghost[VALUE], tuple) and large[0] > self._roles.settings.max_value_bytes
-            is_denied = is_done and not is_too_large and self._state.unanswered_s(key) is None
+            is_denied = has_asked_all and not is_too_large and self._state.unanswered_s(key) is None
             return Place.NOWHERE if is_denied else Place.UNKNOWN
 
-        with self._state.lock:
-            # A member that is cut off was not asked.
-            peers = replica.report.peers(self._state.clock.reading().mono_ns)
-            is_done = is_done and all(peer.connected or peer.standing in ("alive", "left") for peer in peers)
         return {key: answer(key, ghost) for key, ghost in ghosts.items()}

@@ -19,6 +19,7 @@ from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import wait_until
 from crdtcache.runtime.roles import Roles
 
+_NOTICE_S: Final = 3.0  # a follower learns a moment later than its upstream that a member was declared gone
 _SAVE_S: Final = 300.0  # a disk that hangs is reported much sooner, but a large save may take long
 
 
@@ -34,10 +35,12 @@ class CheckingRequests:
 
     def _confirm(self, _request: dict[str, Any]) -> dict[str, Any]:
         problems = ["this process has disabled its cache, so nothing was changed"] if self._state.disabled else []
-        silent = []
+        if self._roles.replica is None:
+            wait_until(lambda: not self._unreachable(), _NOTICE_S)
+        silent = self._unreachable()  # one that returns after the wait has confirmed nothing
         if self._roles.replica is None or any(peer.standing in ("alive", "suspect") for peer in self._node.peers):
             result = self._node.wait_replicated(to="all", timeout=TIMEOUTS.confirm_s)
-            silent = result.missing
+            silent += result.missing
             if not (result.ok or silent):
                 problems.append(result.why)
         return self._committed(silent, problems)
@@ -60,7 +63,7 @@ class CheckingRequests:
             with self._state.lock:
                 return all(map(report.has_seen, announced))
 
-        silent = behind()
+        silent = behind() + self._unreachable()
         is_late = not silent and not wait_until(have_arrived, TIMEOUTS.confirm_s)
         return self._committed(silent, ["writes of other nodes are still on their way: try again"] if is_late else [])
 
@@ -68,12 +71,15 @@ class CheckingRequests:
         disk = self._roles.disk
         is_saved = disk is None or wait_until(disk.commit(), _SAVE_S)
         status = self._node.status()
-        confirmation = confirmation_of(status, silent)
+        confirmation = confirmation_of(status, [*silent, *self._unreachable()])
         confirmation.problems.extend(problems)
         if not is_saved or status["disk"] in ("failing", "loading"):
             text = f"{status['name']} cannot save, so its folder is out of date: `crdtcache status` says why"
             confirmation.problems.append(text)
         return confirmation._asdict()
+
+    def _unreachable(self) -> list[str]:
+        return list(self._state.cluster.cuts().unreachable)
 
     def _values(self, request: dict[str, Any]) -> dict[str, Any]:
         from crdtcache.monitoring.backup_values import BackupValues  # it loads sqlite3, which only a disk needs

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 
-from crdtcache.process.conditions import conditions_in
-
-_SILENT_SEEDS: Final = ("alone", "isolated", "silent-seed")
 _MOST_NAMED: Final = 10
 
 
@@ -24,14 +21,16 @@ class Confirmation(NamedTuple):
         return f"{len(self.nodes)} of {len(self.nodes) + len(self.missing)} nodes ({_some(self.nodes)})"
 
 
-def confirmation_of(status: Mapping[str, Any], silent: Collection[str] = ()) -> Confirmation:
-    """Judge by the `status` of a node, after a wait for all peers that are up, of which `silent` have not answered.
+def confirmation_of(status: Mapping[str, Any], absent: Collection[str] | None = None) -> Confirmation:
+    """Judge by the `status` of a node. `absent` are the nodes that have not answered, and its `Cuts.unreachable`.
 
-    Such a wait leaves out the members that are down. But these may be serving users beyond a partition.
+    A wait for all nodes is not enough. It leaves out those that are down, which may serve users beyond a partition.
+    Releases up to 0.6 know no cuts, so without `absent` the standings of the peers decide.
     """
-    peers = [peer for peer in status["peers"] if peer["connected"] or peer["standing"] != "left"]
-    down = [peer["name"] for peer in peers if peer["standing"] == "down" and not peer["connected"]]
-    missing = sorted({*down, *silent})
+    peers = status["peers"]
+    if absent is None:
+        absent = [peer["name"] for peer in peers if peer["standing"] in ("suspect", "down")]
+    missing = sorted(set(absent))
     problems = []
     if missing:
         problems.append(
@@ -40,11 +39,8 @@ def confirmation_of(status: Mapping[str, Any], silent: Collection[str] = ()) -> 
         )
     elif not status["ready"]:
         problems.append(f"{status['name']} is not ready: repeat this when `crdtcache status` exits with 0")
-    elif len(peers) == len(status["peers"]):
-        # A node that has started during a partition knows the other side only as seeds. If a member has left, however,
-        # its address is expected to be silent.
-        problems += [each.text for each in conditions_in(status) if each.kind in _SILENT_SEEDS]
-    answered = sorted(peer["name"] for peer in peers if peer["name"] not in missing)
+    up = [peer["name"] for peer in peers if peer["connected"] or peer["standing"] == "alive"]
+    answered = sorted(name for name in up if name not in missing)
     return Confirmation([status["name"], *answered], missing, problems)
 
 

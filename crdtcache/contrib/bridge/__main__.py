@@ -99,12 +99,9 @@ def copy(
     in_part: bool = False,
 ) -> int:
     """Copy all `caches`. Returns 1 if the result is incomplete, else 0."""
-    copying.check(list(caches.values()), back=back)
+    copying.check(list(caches.values()), back=back, in_part=in_part)
     for title, both in caches.items():
-        reach = copying.reach(both)
-        if reach.problems and not in_part:
-            raise copying.CopyFailed(f"{title}: {'. '.join(reach.problems)}. Nothing was copied; --partial goes on")
-        sys.stdout.write(f"{title}: copying with {harmless(reach.summary)}\n")
+        sys.stdout.write(f"{title}: copying with {harmless(copying.reach(both).summary)}\n")
     own = {title: OwnKeys(both.redis, both.ours, both.neighbours, skipped) for title, both in caches.items()}
     failures = list(_to_redis(caches, own, evicted) if back else _from_redis(caches, own, skipped, evicted))
     for failure in failures:

@@ -33,8 +33,11 @@ class CopyFailed(CrdtCacheError):
     """The copy cannot begin, or is incomplete. It may be run again."""
 
 
-def check(caches: Sequence[Both], *, back: bool) -> None:
-    """Raise `CopyFailed` if a copy would reach no process of the site, or would overwrite keys that are in use."""
+def check(caches: Sequence[Both], *, back: bool, in_part: bool = False) -> None:
+    """Raise `CopyFailed` if a copy would overwrite keys that are in use, or would not reach all nodes of the site.
+
+    With `in_part`, it need reach only those that are up.
+    """
     for both in caches:
         if both.reads_redis and back:
             raise CopyFailed("--back would overwrite Redis, which these settings read")
@@ -49,13 +52,15 @@ def check(caches: Sequence[Both], *, back: bool) -> None:
             )
         if not both.ours.node.wait_ready(_WAIT_S):
             raise CopyFailed("this process has not got the entries of the cluster: are its peers up?")
+        if not in_part and (problems := reach(both).problems):
+            raise CopyFailed(f"{'. '.join(problems)}. Nothing was copied; to copy all the same, add --partial")
         _confirm(both)
 
 
 def reach(both: Both) -> Confirmation:
     """The nodes that this process reaches, once it has the entries of the cluster."""
     both.ours.node.wait_ready(_WAIT_S)
-    return confirmation_of(both.ours.node.status())
+    return confirmation_of(both.ours.node.status(), both.ours.internals.unreachable())
 
 
 def _would_mix(one: Both, other: Both) -> bool:
