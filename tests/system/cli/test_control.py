@@ -23,6 +23,7 @@ from crdtcache.network.control_client import NotRunning, ask, choose, follow, no
 from crdtcache.process.socket_folder import directory
 from crdtcache.storage.sqlite_file import SqliteFile
 from crdtcache.testing import LocalCluster
+from tests.ports import free_port
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
@@ -469,3 +470,18 @@ def test_odd_options_give_a_message(option, said, capsys, monkeypatch):
     with suppress(SystemExit):
         main(["top", option])
     assert said in "".join(capsys.readouterr())
+
+
+def test_a_change_fails_on_a_node_that_has_started_during_a_partition(run):
+    seed = f"127.0.0.1:{free_port()}"
+    with Node(listen="127.0.0.1:0", peers=[seed]) as node:
+        node["sessions:1"] = "Ada"
+        status, said, hint = run("clear", "sessions")
+        assert (status, said.startswith("deleted so far on 1 of 2 nodes"), len(node)) == (1, True, 0)
+        assert "no answer from" in hint
+
+
+def test_del_fails_if_the_key_is_stored_only_behind_djangos_prefix(run):
+    with Node(listen=None) as node:
+        node["b2b:1:price"] = 1
+        assert [run("del", key)[0] for key in ("price", "b2b:1:price", "price")] == [1, 0, 0]
