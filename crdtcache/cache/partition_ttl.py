@@ -45,7 +45,7 @@ class PartitionTtl:
     """Applies the rule on one node. Each method takes the caller's `limit_ms`, and does nothing if that is 0."""
 
     def __init__(self, state: State, forms: ArgumentConverter, reader: Reader) -> None:
-        #: Whether any caller has a limit. Only then does the node watch for partitions between lookups.
+        #: Whether any caller has a limit. Only then does the node show the condition.
         self.is_used = False
         self._state = state
         self._forms = forms
@@ -117,9 +117,9 @@ class PartitionTtl:
         return ttl if 0 < usual_ms <= limit_ms else limit_ms / 1_000
 
     def conditions(self) -> list[Condition]:
-        """The condition that shows while the rule applies."""
-        names = self._cuts().unreachable if self.is_used else ()
-        if not (names and self._state.cluster.readiness().is_authoritative):
+        """The condition that shows while the rule applies. Polling it also records partitions between lookups."""
+        names = self._state.cluster.cuts().unreachable
+        if not (names and self.is_used and self._state.cluster.readiness().is_authoritative):
             return []
         some = ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)
         text = f"partition_ttl applies, because {some} cannot be reached: if one is gone, run `crdtcache forget NAME`"
