@@ -143,3 +143,53 @@ def test_a_name_that_would_mix_the_keys_of_two_aliases_is_refused(more, cause):
     """
     )
     assert printed.startswith(cause)
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [({"PICKLE": False}, "True"), ({"MAX_ENTRIES": 5}, "maxsize is ignored"), ({"listen": None}, "a second node")],
+)
+def test_a_namespace_without_a_location_is_in_the_cluster_of_the_default_alias(options, said):
+    with Node(listen="127.0.0.1:0", cluster="shop") as peer:
+        aliases = {"default": {"LOCATION": url_of(peer, "shop")}, "own": {"OPTIONS": {"NAMESPACE": "own", **options}}}
+        printed = script(
+            site(aliases)
+            + """
+    logging.getLogger("crdtcache").addHandler(logging.StreamHandler(sys.stdout))
+    caches["own"].set("ada", "logged in")
+    print(caches["own"].node is cache.node)
+    """
+        )
+        assert said in printed
+        assert str("listen" not in options) in printed.splitlines()
+        eventually(lambda: "own::1:ada" in peer)
+
+
+@pytest.mark.parametrize("role", ["listen=127.0.0.1:0", "follow=true"])
+def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role):
+    with Node(listen="127.0.0.1:0", cluster="shop") as peer:
+        at = {"LOCATION": url_of(peer, "shop", role), "OPTIONS": {"WAIT": LIMIT_S}}
+        elsewhere = at | {"LOCATION": url_of(peer, "shop", f"{role}&name=editor")}
+        script(
+            site({"default": at, "editor": elsewhere, "sessions": {"OPTIONS": {"NAMESPACE": "sessions"}}})
+            + """
+    node = cache.node
+    spared = node.namespace("sessions")
+    spared.set("tagged", 1, tags=["user"])
+    spared[42] = 2
+    for alias in "default", "editor":
+        def load():
+            caches[alias].clear()
+            return "old"
+
+        for key in f"new {alias}:1", f"bare {alias}", (alias, "a", "b"):
+            assert [node.get_or_set(key, each) for each in (load, "new", "later")] == ["old", "new", "new"], key
+        assert [cache.get_or_set(alias, each) for each in (load, "new", "later")] == ["old", "new", "new"]
+        spared.get_or_set(alias, load)
+    assert dict(spared) == {"tagged": 1, 42: 2, "default": "old", "editor": "old"}
+    node.set_many({f"tenant{number % 3}:{number}": 0 for number in range(900)})
+    cache.clear()
+    assert node.get("tenant0:0") is None
+    """
+        )
+        assert peer.stats()["dead"] < 30  # one tombstone for each prefix, not for each key
