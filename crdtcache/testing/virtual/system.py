@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from crdtcache.errors import StateError
 from crdtcache.followers import shared_memory
+from crdtcache.network import frame_mover
 from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.virtual import clock, polling, processes, threads
 from crdtcache.testing.virtual.modules import OwnModules
@@ -63,8 +64,7 @@ class System:
         self.tcp.install(patches)
         Placement(self.machines, settings).install(patches)
         OwnModules(modules, self.scheduler.test.process).install(patches)
-        if not shares_memory:
-            patches.function(shared_memory.offer, lambda _: None)
+        _same_on_both_tables(patches, shares_memory=shares_memory)
         patches.apply()
         patches.callback(self._end)
         here.task = self.scheduler.test
@@ -78,3 +78,11 @@ class System:
             for process in self.scheduler.processes:
                 process.free()
             gc.collect(1)
+
+
+def _same_on_both_tables(patches: Patches, *, shares_memory: bool) -> None:
+    """Remove the two differences that the extension makes to frames: which thread sends them, and shared memory."""
+    patches.attribute(frame_mover, "_LINKS_OF_A_WRITE", 4)
+    patches.attribute(frame_mover, "_LINKS_OF_A_WAIT", 8)
+    if not shares_memory:
+        patches.function(shared_memory.offer, lambda _: None)
