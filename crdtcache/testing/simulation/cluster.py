@@ -15,7 +15,7 @@ from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
 from crdtcache.testing.simulation import services
 from crdtcache.testing.simulation.faults import OF_LINKS, Faults, check_kind
-from crdtcache.testing.simulation.hosts import Host, Worker
+from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
 from crdtcache.testing.simulation.services import Handler, Service
 from crdtcache.testing.simulation.shown import Shown
 from crdtcache.testing.simulation.steps import Fault, Logged, Request
@@ -72,16 +72,10 @@ class Simulation:
         shared_memory: bool = False,
         **settings: Any,
     ) -> None:
-        for name, count in ("n", n), ("workers", workers):
-            if not isinstance(count, int) or not 1 <= count <= _MOST_PROCESSES:
-                raise ConfigError(f"{name}={count!r}: a number from 1 to {_MOST_PROCESSES}")
+        _check_count(n, "n")
+        _check_count(workers, "workers")
         if not isinstance(seed, int):
             raise ArgumentTypeError(f"seed={seed!r}: an integer")
-        regions = _names(regions, "regions")
-        if not 1 <= len(regions) <= n or len(set(regions)) < len(regions):
-            raise ConfigError(
-                f"regions={regions!r}: different names, at least one, and at most one for each of {n} hosts"
-            )
         self._kinds = _names(faults, "faults")
         for kind in self._kinds:
             check_kind(kind)
@@ -90,9 +84,7 @@ class Simulation:
         placement.check(settings)
         self._service = services.checked(service)
         self._modules = services.own_modules(self._service, None if modules is None else _names(modules, "modules"))
-        self._regions = {
-            f"{regions[i % len(regions)]}-{i // len(regions) + 1}": regions[i % len(regions)] for i in range(n)
-        }
+        self._regions = _regions_by_host(n, _names(regions, "regions"))
         self._workers = workers
         self._without = without
         self._shared_memory = shared_memory
@@ -255,7 +247,7 @@ class Simulation:
         self._await(lambda: all(step.ended is not None for step in self.steps), "a request still runs")
         for _ in range(round(_PATIENCE_S / _CALM_S)):
             sleep(_CALM_S)
-            if self._nodes_agree():
+            if nodes_agree(self._hosts):
                 return
         raise self._timed_out("the nodes do not agree")
 
@@ -266,25 +258,6 @@ class Simulation:
     def _timed_out(self, problem: str) -> AssertionError:
         last = f". {self.log[-1].process} has logged: {self.log[-1].text}" if self.log else ""
         return AssertionError(f"{problem} after {_PATIENCE_S:g} virtual seconds{last}")
-
-    def _nodes_agree(self) -> bool:
-        """Whether the replicas of each cluster are connected and have one digest, and all followers are served."""
-        processes = [process for host in self._hosts for process in host.machine.processes]
-        nodes = [node for process in processes for node in placement.nodes_of(process) if node.lifecycle.driver]
-        for node in nodes:
-            if not node.lifecycle.running:
-                return False
-            if (connection := node.roles.connection) is not None:
-                if connection.follower.queue.waiting or not connection.attachment.welcomed:
-                    return False
-        replicas = [node.roles.replica for node in nodes if node.roles.replica is not None]
-        for one, other in itertools.permutations(replicas, 2):
-            if one.profile.cluster == other.profile.cluster:
-                peers = [peer for peer in one.report.peers() if peer.name == other.name and peer.standing == "alive"]
-                is_linked = any(peer.connected or one.profile.region != other.profile.region for peer in peers)
-                if not is_linked or one.report.digest() != other.report.digest():
-                    return False
-        return True
 
     # ---- reports --------------------------------------------------------------------------------------------------
 
@@ -303,7 +276,19 @@ def _first_serving(candidates: list[tuple[Host, int]]) -> Worker | None:
     return next((host.workers[index] for host, index in candidates if host.workers[index] in host.serving), None)
 
 
-def _names(given: Sequence[str], what: str) -> tuple[str, ...]:
+def _check_count(count: object, what: str) -> None:
+    if not isinstance(count, int) or not 1 <= count <= _MOST_PROCESSES:
+        raise ConfigError(f"{what}={count!r}: a number from 1 to {_MOST_PROCESSES}")
+
+
+def _regions_by_host(n: int, regions: Sequence[str]) -> dict[str, str]:
+    if not 1 <= len(regions) <= n:
+        raise ConfigError(f"regions={regions!r}: at least one, and at most one for each of the {n} hosts")
+    dealt = list(itertools.islice(itertools.cycle(regions), n))
+    return {f"{region}-{dealt[: index + 1].count(region)}": region for index, region in enumerate(dealt)}
+
+
+def _names(given: object, what: str) -> tuple[str, ...]:
     if isinstance(given, str):
         return tuple(given.replace(",", " ").split())
     if not isinstance(given, Collection) or not all(isinstance(name, str) for name in given):

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import itertools
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
 from crdtcache import Node
+from crdtcache.assembly import Assembly
+from crdtcache.core.replica import Replica
 from crdtcache.errors import CrdtCacheError, WouldBlock
 from crdtcache.testing.simulation.services import READY_S, Handler, Running
 from crdtcache.testing.simulation.steps import Request
@@ -147,3 +150,26 @@ class Host:
         for index, worker in enumerate(self.workers):
             if worker.process is killed and killed.parent is not None and not self._outages:
                 self.workers[index] = Worker(killed.parent, self._start, self._observers)
+
+
+def nodes_agree(hosts: Sequence[Host]) -> bool:
+    """Whether all started nodes are connected, and the replicas of each cluster have the same entries."""
+    processes = [process for host in hosts for process in host.machine.processes]
+    nodes = [node for process in processes for node in nodes_of(process) if node.lifecycle.driver is not None]
+    replicas = [node.roles.replica for node in nodes if node.roles.replica is not None]
+    return all(map(_is_idle, nodes)) and all(itertools.starmap(_agrees_with, itertools.permutations(replicas, 2)))
+
+
+def _is_idle(node: Assembly) -> bool:
+    connection = node.roles.connection
+    if connection is None:
+        return node.lifecycle.running
+    return connection.attachment.welcomed and not connection.follower.queue.waiting
+
+
+def _agrees_with(one: Replica, other: Replica) -> bool:
+    if one.profile.cluster != other.profile.cluster:
+        return True
+    is_far = one.profile.region != other.profile.region  # then a gateway may stand between them
+    peers = [peer for peer in one.report.peers() if peer.name == other.name and peer.standing == "alive"]
+    return any(peer.connected or is_far for peer in peers) and one.report.digest() == other.report.digest()

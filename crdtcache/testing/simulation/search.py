@@ -47,8 +47,7 @@ def chaos(
     fixtures, which all runs share. A failure names its seed and the steps that suffice, and leaves a picture of them in
     the current folder.
     """
-    if not isinstance(seeds, int | Iterable) or not (chosen := list(range(seeds) if isinstance(seeds, int) else seeds)):
-        raise ConfigError(f"seeds={seeds!r}: a number of at least 1, or a list such as [7]")
+    chosen = _listed(seeds)
     if "seed" in options:
         raise ConfigError(f"chaos() takes a list of seeds: write seeds=[{options['seed']!r}]")
     simulation = partial(Simulation, service, n, faults=faults, **options)
@@ -86,6 +85,13 @@ def chaos(
         return run_all
 
     return decorate
+
+
+def _listed(seeds: object) -> list[int]:
+    each = range(seeds) if isinstance(seeds, int) else seeds
+    if not isinstance(each, Iterable) or not (listed := list(each)):
+        raise ConfigError(f"seeds={seeds!r}: a number of at least 1, or a list such as [7]")
+    return listed
 
 
 def _failures() -> tuple[type[BaseException], ...]:

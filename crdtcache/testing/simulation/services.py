@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
+import importlib.util
 import inspect
 import re
 import sys
@@ -130,5 +130,5 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
             loop.run_forever()  # until it would wait
         for task in asyncio.all_tasks(loop):
             with suppress(BaseException):
-                task.get_coro().close()  # type: ignore[union-attr]
+                task.get_coro().close()
         loop.close()

@@ -61,7 +61,7 @@ class PerProcess:
         return key in self._target()
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._target())
+        yield from self._target()
 
     def __len__(self) -> int:
         return len(self._target())

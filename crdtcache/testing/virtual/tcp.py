@@ -116,11 +116,12 @@ class Tcp:
         self.network.dial(source, f"{ip}:{number}", _CONNECT_NS, target)
         try:
             await trio.lowlevel.wait_readable(own)
-            if code := own.recv(1)[0]:
-                raise OSError(code, os.strerror(code))
         except BaseException:
             own.close()
             raise
+        if code := own.recv(1)[0]:
+            own.close()
+            raise OSError(code, os.strerror(code))
         return trio.SocketStream(trio.socket.from_stdlib_socket(own))
 
     def _close_all(self) -> None:
