@@ -1,0 +1,1 @@
+"""A Django site with its sessions in the cache."""
