@@ -11,7 +11,8 @@ from crdtcache.process.wait import now
 class LockInBoth:
     """A lock that is held in Redis and in crdtcache. It has the interface of `Lock`.
 
-    The lock in Redis is taken first and released last, so that two bridges never compete in crdtcache.
+    The lock in Redis is taken first and released last, so that two bridges never compete in crdtcache. Both have the
+    same token, so that it can be passed to another process.
     """
 
     def __init__(self, redis: Any, ours: Lock) -> None:
@@ -36,7 +37,7 @@ class LockInBoth:
         while self._redis.acquire(sleep, blocking, left(), token):
             has_ours = False
             try:
-                has_ours = self._ours.acquire(sleep, blocking, left(), token)
+                has_ours = self._ours.acquire(sleep, blocking, left(), self._redis.local.token)
             finally:
                 # The lock in Redis may have expired during the wait for the lock in crdtcache.
                 has_redis = self._redis.owned()
@@ -51,10 +52,18 @@ class LockInBoth:
 
     def release(self) -> None:
         """Give both up."""
+        self._ours.local.token = getattr(self._redis.local, "token", None)  # the caller may have set it
         try:
             self._ours.release()
         finally:
             self._redis.release()
+
+    def do_release(self, expected_token: str | bytes) -> None:
+        """Release both locks that any process has acquired with this token."""
+        try:
+            self._ours.do_release(expected_token)
+        finally:
+            self._redis.do_release(expected_token)
 
     def locked(self) -> bool:
         """Whether any process holds either lock."""

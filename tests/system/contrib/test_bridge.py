@@ -267,7 +267,10 @@ def test_processes_of_neighbouring_steps_never_hold_one_lock(bridge, cluster, fi
     with one.lock("lock", timeout=60) as held:
         assert (held.owned(), held.extend(5), other.lock("lock").locked()) == (True, True, True)
         assert not other.lock("lock").acquire(blocking=False)
-    assert other.lock("lock").acquire(blocking=False)
+    taken = other.lock("lock")
+    assert taken.acquire(blocking=False)
+    other.lock("lock").do_release(taken.local.token)
+    assert not one.lock("lock").locked()
 
 
 def test_the_report_counts_equal_missing_and_different_reads(bridge, capsys):
