@@ -10,6 +10,7 @@ one process. The first task waits until the node has the entries of the others, 
 
 from __future__ import annotations
 
+import _thread
 import signal
 import threading
 from contextlib import suppress
@@ -38,7 +39,7 @@ __all__ = ["use"]
 N = TypeVar("N", bound=Node[Any, Any])
 
 _READY_S: Final = 10.0
-_REPEAT_S: Final = 0.05  # time enough for a task to begin
+_REPEAT_S: Final = 0.5  # time enough for a task to begin
 
 
 def use(node: N) -> N:
@@ -46,7 +47,7 @@ def use(node: N) -> N:
     first_use = FirstUse(node, _READY_S)
     # Set in worker processes. A web process may run a task eagerly, which must not start the node.
     works = threading.Event()
-    repeats: list[threading.Timer] = []
+    repeats: list[threading.Event] = []  # each is set when its task has ended
 
     def wait(**_: object) -> None:
         try:
@@ -55,12 +56,13 @@ def use(node: N) -> N:
                 first_use.node()
         except SoftTimeLimitExceeded:
             # Celery would only log it here, and run the task without a limit. So send its signal again, into the task.
-            repeats.append(threading.Timer(_REPEAT_S, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1)))
-            repeats[-1].start()
+            repeats.append(threading.Event())
+            # `Thread.start` waits, so the signal could strike here again.
+            _thread.start_new_thread(_repeat_limit, (threading.get_ident(), repeats[-1]))
 
     def cancel_repeats(**_: object) -> None:
         while repeats:
-            repeats.pop().cancel()
+            repeats.pop().set()
 
     def begin() -> None:
         # Ignore a failed start in this background thread. Each task tries the start again, and logs the error.
@@ -95,3 +97,8 @@ def use(node: N) -> N:
     worker_ready.connect(start_beside, weak=False)
     worker_shutdown.connect(close, weak=False)
     return node
+
+
+def _repeat_limit(thread: int, has_ended: threading.Event) -> None:
+    if not has_ended.wait(_REPEAT_S):
+        signal.pthread_kill(thread, signal.SIGUSR1)
