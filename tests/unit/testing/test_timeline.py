@@ -79,3 +79,22 @@ class TestClocks:
         clock.step(5 * MS, -86_400_000)
         assert clock.reading(6 * MS).mono_ns == before + MS
         assert abs(other.reading(0).mono_ns - clock.reading(0).mono_ns) > 1_000 * SECOND
+
+
+def test_a_step_makes_one_call_however_late_it_is_due():
+    engine = Engine()
+    made = []
+    engine.at(9 * SECOND, Rank.TIMER, made.append, "second")
+    engine.at(7 * SECOND, Rank.TIMER, made.append, "first")
+    assert engine.step()
+    assert (made, engine.now) == (["first"], 7 * SECOND)
+    assert engine.step()
+    assert not engine.step()
+
+
+def test_a_step_of_the_wall_clock_leaves_the_monotonic_one_alone():
+    clock = MachineClock(0)
+    before = clock.mono_ns(0)
+    clock.step(5, -3)
+    assert clock.wall_ns(7) == (EPOCH_MS - 3) * MS + 7
+    assert clock.mono_ns(7) == before + 7
