@@ -1,0 +1,94 @@
+"""Run seeds of the swarm. The exit code is 1 if one of them breaks a guarantee."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import multiprocessing
+import secrets
+import sys
+import time
+import traceback
+from collections.abc import Iterator
+from functools import partial
+from typing import NamedTuple
+
+from tests.swarm.bugs import BUGS, planted
+from tests.swarm.drawing import draw
+from tests.swarm.running import run, shrunk
+
+
+class Report(NamedTuple):
+    seed: int
+    calls: int
+    cpu_s: float
+    failure: str
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.swarm", description=__doc__)
+    parser.add_argument("--seeds", type=_positive, help="how many seeds to run (default: 20)")
+    first = parser.add_mutually_exclusive_group()
+    first.add_argument("--seed", type=int, help="the first seed; without --seeds, show its run, shrunk if it fails")
+    first.add_argument("--fresh", action="store_true", help="begin at a random seed")
+    parser.add_argument("--bug", choices=BUGS, help="plant this bug, and stop at the first seed that finds it")
+    parser.add_argument("--jobs", type=_positive, default=1, help="processes")
+    given = parser.parse_args()
+    gc.freeze()  # each run ends with a collection, which need not look at the modules
+    if given.seed is not None and given.seeds is None:
+        return _show(given.seed, given.bug)
+    start = secrets.randbelow(10**9) if given.fresh else given.seed or 0
+    return _sweep(range(start, start + (given.seeds or 20)), given.bug, given.jobs)
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is no number above 0")
+    return int(text)
+
+
+def _show(seed: int, bug: str | None) -> int:
+    with planted(bug):
+        outcome = run(draw(seed))
+        if outcome.violation:
+            outcome = shrunk(outcome)
+    print(outcome.story())
+    print(f"\nbroken: {outcome.violation}" if outcome.violation else "\nall guarantees hold")
+    return int(outcome.violation is not None)
+
+
+def _sweep(seeds: range, bug: str | None, jobs: int) -> int:
+    reports = []
+    for report in _reports(seeds, bug, jobs):
+        reports.append(report)
+        if report.failure:
+            print(f"--seed {report.seed} breaks: {report.failure}", flush=True)
+            if bug:
+                break
+    failed = sum(bool(report.failure) for report in reports)
+    calls = sum(report.calls for report in reports)
+    cpu_s = sum(report.cpu_s for report in reports) / len(reports)
+    print(f"{failed} of {len(reports)} seeds from {seeds[0]} failed; {calls} requests, {cpu_s:.2f} s of CPU a seed")
+    return int(failed > 0)
+
+
+def _reports(seeds: range, bug: str | None, jobs: int) -> Iterator[Report]:
+    if jobs == 1:
+        yield from map(partial(_report, bug), seeds)
+        return
+    with multiprocessing.get_context("fork").Pool(jobs) as pool:
+        yield from pool.imap(partial(_report, bug), seeds)
+
+
+def _report(bug: str | None, seed: int) -> Report:
+    began = time.process_time()
+    with planted(bug):
+        try:
+            outcome = run(draw(seed))
+        except Exception:  # noqa: BLE001 - it is reported with its seed
+            return Report(seed, 0, time.process_time() - began, f"the run itself\n{traceback.format_exc()}")
+    return Report(seed, len(outcome.calls), time.process_time() - began, str(outcome.violation or ""))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

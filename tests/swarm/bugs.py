@@ -1,0 +1,50 @@
+"""Faults that the product once had, planted again to show that the swarm finds them. No plan is staged for them."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, nullcontext
+from typing import NamedTuple
+from unittest.mock import patch
+
+
+class Bug(NamedTuple):
+    target: str
+    replacement: object
+    rules: tuple[str, ...]  # those that it breaks
+
+
+def _delete_the_lock(entry, grant):
+    entry._cache.mapping.delete(entry.key)
+    return True
+
+
+def _delete_known_keys(node, spared, own_key):
+    prefixes = tuple(f"{name}:" for name in spared)
+    node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
+
+
+_LOSSES = ("a value in use stays", "a user stays logged in")
+
+BUGS = {
+    "release-frees-successor": Bug(
+        "crdtcache.cache.lock_entry.LockEntry._end",
+        _delete_the_lock,
+        ("a holder keeps its lock", "a lock has one holder"),
+    ),
+    "load-survives-clear": Bug(
+        "crdtcache.contrib.django.clear_outside", _delete_known_keys, ("a clear beats an older load",)
+    ),
+    "deploy-loses-workers-values": Bug(
+        "crdtcache.core.follower_relay.FollowerRelay.wants_back", lambda *_: False, _LOSSES
+    ),
+    "close-gives-up-in-an-outage": Bug(
+        "crdtcache.core.repair.handover.Handover._awaits_return", lambda *_: False, _LOSSES
+    ),
+    "dogpile-stores-invalidated-load": Bug(
+        "crdtcache.contrib.dogpile._Loads.began", lambda *_: None, ("an invalidation beats an older load",)
+    ),
+}
+
+
+def planted(name: str | None) -> AbstractContextManager:
+    return nullcontext() if name is None else patch(BUGS[name].target, BUGS[name].replacement)

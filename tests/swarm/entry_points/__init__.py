@@ -1,0 +1,10 @@
+"""The same request handlers, written for each way into the cache. The workloads say what a handler must do.
+
+Each takes the `service` module of its process. A handler that removes something returns when its region has that.
+"""
+
+from __future__ import annotations
+
+from tests.swarm.entry_points import async_node, django_cache, dogpile_region, node
+
+ENTRY_POINTS = {"node": node, "async": async_node, "django": django_cache, "dogpile": dogpile_region}

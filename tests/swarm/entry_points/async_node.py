@@ -1,0 +1,95 @@
+"""Handlers that await the async versions of `Node`'s calls."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+from crdtcache import LockError, LockNotOwnedError
+from crdtcache.contrib.sessions import SessionEnded
+from tests.swarm.entry_points.holding import Held
+
+LOADERS = ("function", "tag", "namespace")
+
+
+async def _confirm(service):
+    await service.node.areplicated(to="region", timeout=1, skip_stalled=True)
+
+
+async def put(service, key, value, ttl):
+    await service.node.aset(key, value, ttl)
+
+
+async def get(service, key):
+    return await service.node.afetch(key)
+
+
+async def delete(service, key):
+    await service.node.adelete(key)
+    await _confirm(service)
+
+
+async def log_in(service, user):
+    service.world.cookies[user] = await service.sessions.alog_in(user, {"cart": 0})
+
+
+async def visit(service, user):
+    return (await service.sessions.aget(service.world.cookies[user]) or {}).get("cart")
+
+
+async def save(service, user, cart, takes):
+    if await visit(service, user) is None:
+        return False
+    await asyncio.sleep(takes)
+    try:
+        await service.sessions.asave(service.world.cookies[user], {"user": user, "cart": cart})
+    except SessionEnded:
+        return False
+    return True
+
+
+async def log_out(service, user, everywhere):
+    if everywhere:
+        await service.sessions.alog_out_everywhere(user)
+    else:
+        await service.sessions.alog_out(service.world.cookies[user])
+
+
+async def load(service, key, loader, takes):
+    if loader == "namespace":
+        return await service.prices.aget_or_set(key, partial(service.aquery, key, takes))
+    return await (service.atagged_price if loader == "tag" else service.aprice)(key, takes)
+
+
+async def change(service, key, loader):
+    revision = service.world.update(key)
+    if loader == "namespace":
+        await service.prices.aclear()
+    elif loader == "tag":
+        await service.node.ainvalidate_tags(f"row:{key}")
+    else:
+        await service.node.adelete(service.aprice.key(key, 0))
+    await _confirm(service)
+    return revision
+
+
+async def hold(service, key, ttl, renew, patience, takes):
+    held = None
+    with suppress(LockError, LockNotOwnedError):
+        async with service.node.lock(key, ttl=ttl, timeout=patience, renew=renew) as lock:
+            entered = service.world.now()
+            await asyncio.sleep(takes)
+            held = Held(entered, service.world.now(), lock.owned(), lock.token)
+    return held
+
+
+async def redeem(service, key):
+    return await service.node.aadd(key, True, ttl="1h", confirm="region")
+
+
+async def incr(service, key, amount):
+    await service.node.aincr(key, amount)
+
+
+count = get

@@ -1,0 +1,113 @@
+"""Handlers that use Django's cache and sessions."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+from django.conf import settings
+from django.contrib.sessions.backends.base import UpdateError
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import cache
+from django.test import override_settings
+
+from crdtcache import LockError, LockNotOwnedError
+from tests.swarm.entry_points.holding import Held
+
+LOADERS = ("function", "get_or_set")
+
+
+def configured(set_up):
+    """A context with the settings of the manual."""
+    if not settings.configured:
+        settings.configure(SECRET_KEY="swarm" * 10)
+    default = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "TIMEOUT": 3600}
+    aliases = {"default": default}
+    if set_up.session_alias:
+        aliases["sessions"] = {**default, "OPTIONS": {"NAMESPACE": "sessions", "SLIDING": True}}
+    return override_settings(
+        CACHES=aliases,
+        SESSION_ENGINE="django.contrib.sessions.backends.cache",
+        SESSION_CACHE_ALIAS="sessions" if set_up.session_alias else "default",
+    )
+
+
+def put(service, key, value, ttl):
+    cache.set(key, value, ttl)
+
+
+def get(service, key):
+    return cache.get(key)
+
+
+def delete(service, key):
+    cache.delete(key)
+
+
+def log_in(service, user):
+    session = SessionStore()
+    session["cart"] = 0
+    session.save()
+    service.world.cookies[user] = session.session_key
+
+
+def visit(service, user):
+    return SessionStore(service.world.cookies[user]).get("cart")
+
+
+def save(service, user, cart, takes):
+    session = SessionStore(service.world.cookies[user])
+    if "cart" not in session:
+        return False
+    time.sleep(takes)
+    session["cart"] = cart
+    try:
+        session.save()
+    except UpdateError:
+        return False
+    return True
+
+
+def log_out(service, user, everywhere):
+    SessionStore(service.world.cookies[user]).flush()
+
+
+def load(service, key, loader, takes):
+    if loader == "function":
+        return service.price(key, takes)
+    return cache.get_or_set(key, lambda: service.query(key, takes))
+
+
+def change(service, key, loader):
+    revision = service.world.update(key)
+    if loader == "function":
+        service.price.invalidate(key, 0)
+    cache.delete(key)  # its wait covers both
+    return revision
+
+
+def clear(service, key):
+    revision = service.world.update(key)
+    cache.clear()
+    return revision
+
+
+def hold(service, key, ttl, renew, patience, takes):
+    lock = cache.lock(key, timeout=ttl, blocking_timeout=patience, renew=renew)
+    held = None
+    with suppress(LockError, LockNotOwnedError), lock:
+        entered = service.world.now()
+        time.sleep(takes)
+        held = Held(entered, service.world.now(), lock.owned())
+    return held
+
+
+def redeem(service, key):
+    return cache.add(key, "used")
+
+
+def incr(service, key, amount):
+    cache.incr(key, amount, ignore_key_check=True)
+
+
+count = get

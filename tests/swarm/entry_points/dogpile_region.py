@@ -1,0 +1,33 @@
+"""Handlers that use a region of dogpile.cache."""
+
+from __future__ import annotations
+
+from dogpile.cache.api import NO_VALUE
+
+LOADERS = ("one", "many")
+
+
+def put(service, key, value, ttl):
+    assert ttl is None, "dogpile.cache has no TTL for one key"
+    service.region.set(key, value)
+
+
+def get(service, key):
+    value = service.region.get(key)
+    return None if value is NO_VALUE else value
+
+
+def delete(service, key):
+    service.region.delete(key)
+
+
+def load(service, key, loader, takes):
+    if loader == "many":
+        return service.region.get_or_create_multi([key], lambda _: [service.query(key, takes)])[0]
+    return service.region.get_or_create(key, lambda: service.query(key, takes))
+
+
+def change(service, key, loader):
+    revision = service.world.update(key)
+    service.region.delete(key)
+    return revision

@@ -1,0 +1,104 @@
+"""Handlers that make the blocking calls of `Node`."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+from crdtcache import LockError, LockNotOwnedError
+from crdtcache.contrib.sessions import SessionEnded
+from tests.swarm.entry_points.holding import Held
+
+LOADERS = ("function", "tag", "namespace")
+
+
+def _confirm(service):
+    service.node.wait_replicated(to="region", timeout=1, skip_stalled=True)
+
+
+def put(service, key, value, ttl):
+    service.node.set(key, value, ttl)
+
+
+def get(service, key):
+    return service.node.fetch(key)
+
+
+def delete(service, key):
+    service.node.delete(key)
+    _confirm(service)
+
+
+def crawl(service, prefix, pages):
+    service.node.set_many({f"{prefix}:{number}": "<html>" for number in range(pages)})
+
+
+def log_in(service, user):
+    service.world.cookies[user] = service.sessions.log_in(user, {"cart": 0})
+
+
+def visit(service, user):
+    return (service.sessions.get(service.world.cookies[user]) or {}).get("cart")
+
+
+def save(service, user, cart, takes):
+    if visit(service, user) is None:
+        return False
+    time.sleep(takes)
+    try:
+        service.sessions.save(service.world.cookies[user], {"user": user, "cart": cart})
+    except SessionEnded:
+        return False
+    return True
+
+
+def log_out(service, user, everywhere):
+    if everywhere:
+        service.sessions.log_out_everywhere(user)
+    else:
+        service.sessions.log_out(service.world.cookies[user])
+
+
+def load(service, key, loader, takes):
+    if loader == "namespace":
+        return service.prices.get_or_set(key, lambda: service.query(key, takes))
+    return (service.tagged_price if loader == "tag" else service.price)(key, takes)
+
+
+def change(service, key, loader):
+    revision = service.world.update(key)
+    if loader == "namespace":
+        service.prices.clear()
+    elif loader == "tag":
+        service.node.invalidate_tags(f"row:{key}")
+    else:
+        service.price.invalidate(key, 0)
+    _confirm(service)
+    return revision
+
+
+def clear(service, key):
+    revision = service.world.update(key)
+    service.node.clear()
+    _confirm(service)
+    return revision
+
+
+def hold(service, key, ttl, renew, patience, takes):
+    held = None
+    with suppress(LockError, LockNotOwnedError), service.node.lock(key, ttl=ttl, timeout=patience, renew=renew) as lock:
+        entered = service.world.now()
+        time.sleep(takes)
+        held = Held(entered, service.world.now(), lock.owned(), lock.token)
+    return held
+
+
+def redeem(service, key):
+    return service.node.add(key, True, ttl="1h", confirm="region")
+
+
+def incr(service, key, amount):
+    service.node.incr(key, amount)
+
+
+count = get

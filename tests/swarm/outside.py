@@ -1,0 +1,24 @@
+"""What all processes of a run share: their configuration, the database and the true time."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from tests.swarm.plan import SetUp
+
+
+@dataclass
+class Outside:
+    set_up: SetUp
+    now: Callable[[], float]
+    revisions: Counter[str] = field(default_factory=Counter)  # the database: how often each row has changed
+    cookies: dict[str, str] = field(default_factory=dict)  # the session token in the browser of each user
+
+    def update(self, key: str) -> int:
+        self.revisions[key] += 1
+        return self.revisions[key]
+
+
+current: Outside | None = None

@@ -1,0 +1,36 @@
+"""The increments of all nodes add up, also in a partition (docs/counters.md).
+
+Each increment is another power of four, so the digits of a sum say how often it has counted.
+"""
+
+from __future__ import annotations
+
+from tests.swarm.history import Violation, answered, named
+
+_BASE = 4
+
+
+def requests(clients):
+    for key in clients.keys("incr", "counter", 2):
+        for number, at in enumerate(clients.times(14)):
+            if clients.random.random() < 0.7:
+                yield clients.request(at, "incr", key, _BASE**number)
+            else:
+                yield clients.request(at, "count", key)
+        yield from clients.at_the_end("count", key)
+
+
+def violations(calls, promises):
+    clears = named(calls, "clear")
+    for read in answered(calls, "count"):
+        total = read.result or 0
+        made = [incr for incr in named(calls, "incr", key=read.key) if incr.began <= read.ended]
+        counted = [incr for incr in made if total // incr.args[1] % _BASE]
+        if total != sum(incr.args[1] for incr in counted):
+            yield Violation("an increment counts at most once", (read,))
+        if read.result is None and not promises.connected(read.host, read.host, read.began, read.ended):
+            continue  # a lookup misses in an outage
+        for incr in made:
+            is_missing = incr not in counted and promises.must_see(read, incr)
+            if is_missing and not any(promises.may_remove(clear, incr, read) for clear in clears):
+                yield Violation("increments add up", (incr, read))
