@@ -120,7 +120,7 @@ class Timeouts:
     hung_disk_s: float = 20.0
     """A save without progress for this long is reported as a disk failure."""
 
-    values_save_s: float = 0.5
+    values_save_s: float = 1.0
     """The interval between saves of evicted values to the disk."""
 
     values_retry_s: float = 5.0
