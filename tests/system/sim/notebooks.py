@@ -34,6 +34,7 @@ COVERS = {
     "workers_take_over": "through a takeover",
     "your_topology": "Keys behind",
     "live_cluster": "real nodes",
+    "a_lost_item": "Seed",
 }
 """For each notebook, words in the title of the picture that the guide shows."""
 
