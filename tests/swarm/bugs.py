@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
-from unittest.mock import patch
+
+import pytest
 
 
 class Bug(NamedTuple):
@@ -46,5 +48,9 @@ BUGS = {
 }
 
 
-def planted(name: str | None) -> AbstractContextManager:
-    return nullcontext() if name is None else patch(BUGS[name].target, BUGS[name].replacement)
+@contextmanager
+def planted(name: str | None) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if name is not None:
+            patch.setattr(BUGS[name].target, BUGS[name].replacement)
+        yield

@@ -38,7 +38,6 @@ UNLESS_CUT_OFF = {
     "an invalidation beats an older load": [call(1, 1, "change", result=1), call(2, 2, "load", result=0)],
     "a clear beats an older load": [call(1, 1, "clear", result=1), call(2, 2, "load", result=0)],
     "a lock has one holder": [hold(1, 1, takes=4), hold(2, 2)],
-    "a holder keeps its lock": [hold(1, 2, owned=False)],
     "fencing tokens rise": [hold(1, 1, token=7), hold(3, 2, token=7)],
     "a free lock is granted": [call(20, 2, "hold", 30, False, 0, 0)],
     "a code is redeemed once": [call(1, 1, "redeem", result=True), call(1, 2, "redeem", result=True)],
@@ -46,6 +45,7 @@ UNLESS_CUT_OFF = {
     "increments add up": [INCR, call(20, 2, "count", result=0)],
 }
 ALWAYS = {
+    "a holder keeps its lock": [hold(1, 2, owned=False)],
     "a read returns only what was written": [PUT, call(2, 2, "get", result="other")],
     "an entry expires": [call(1, 1, "put", "old", 1), call(3.2, 2, "get", result="old")],
     "an increment counts at most once": [INCR, call(2, 2, "count", result=8)],
