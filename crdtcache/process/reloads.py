@@ -22,8 +22,11 @@ import time
 import traceback
 import weakref
 from contextlib import suppress
+from functools import partial
 from types import CodeType, FrameType
 from typing import Final, Protocol
+
+from crdtcache.process.threads import start_daemon
 
 log = logging.getLogger("crdtcache")
 
@@ -81,7 +84,7 @@ def close_in_supervisor(node: Closable) -> None:
     if _top_level() is not None or "django" in sys.modules:
         # If the system refuses a new thread, do without this check.
         with suppress(RuntimeError, MemoryError):
-            threading.Thread(target=_watch, args=(weakref.ref(node),), name="crdtcache reloads", daemon=True).start()
+            start_daemon(partial(_watch, weakref.ref(node)), "crdtcache reloads")
 
 
 def _top_level() -> tuple[str, str, CodeType] | None:

@@ -8,9 +8,14 @@ from collections.abc import Callable
 
 
 def start_daemon(work: Callable[[], object], name: str) -> None:
-    """Run `work` in a new daemon thread. Raises RuntimeError or MemoryError if the system refuses one.
+    """Run `work` in a new daemon thread, as `start_unharmed` does."""
+    start_unharmed(lambda: threading.Thread(target=work, name=name, daemon=True).start())
 
-    An exception in the middle of `Thread.start` can turn into a RuntimeError, or leave the new thread blocked for ever.
+
+def start_unharmed(start_thread: Callable[[], None]) -> None:
+    """Make a call that starts a thread. Raises RuntimeError or MemoryError if the system refuses one.
+
+    An exception in the middle of `Thread.start` can turn into a KeyError, or leave the new thread blocked for ever.
     So a bare thread makes that call, because no signal handler runs there.
     """
     refusals: list[BaseException] = []
@@ -19,8 +24,8 @@ def start_daemon(work: Callable[[], object], name: str) -> None:
 
     def start() -> None:
         try:
-            threading.Thread(target=work, name=name, daemon=True).start()
-        except (RuntimeError, MemoryError) as refusal:
+            start_thread()
+        except BaseException as refusal:  # noqa: BLE001 - the caller raises it
             refusals.append(refusal)
         finally:
             has_tried.release()

@@ -19,6 +19,7 @@ import trio
 from crdtcache.errors import ConfigError
 from crdtcache.network.shutdown import GOODBYE_S, handover_s
 from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
+from crdtcache.process.threads import start_unharmed
 
 _log = logging.getLogger("crdtcache")
 
@@ -118,7 +119,7 @@ class TrioLoop:
             self.started.set()
         self.thread = threading.Thread(target=run, name=name, daemon=True)
         try:  # also stop the thread if a signal handler raises here, as for Ctrl-C
-            self.thread.start()
+            start_unharmed(self.thread.start)
             at_exit(self._at_exit)
             if not self.started.wait(timeout) or self.error is not None:
                 raise self.error or ConfigError(f"the node did not listen within timeout={timeout:g} s")  # noqa: TRY301
