@@ -9,7 +9,7 @@ Decision: no new kind of clear. Nodes of earlier releases would ignore it, and k
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from crdtcache import Node
@@ -37,15 +37,24 @@ def clear_outside(node: Node[Any, Any], spared: Collection[str], own_key: str) -
     internals = Internals(node)
     internals.clear_below(FENCE)
     kept = {*spared, *_OF_TAGS, FENCE}
-    counts = Counter(map(_prefix_of, internals.entry_keys()))
+    counts = _counted_prefixes(internals.entry_keys())
+    kept.update(name for name in counts if name.partition(":")[0] in spared)  # as of the key ("sessions:eu", 42)
     expected = map(_prefix_of, [own_key, *internals.declared_prefixes()])
     common = (name for name, _ in counts.most_common(_MOST_CLEARS))
     cleared = [name for name in dict.fromkeys([*expected, *common]) if name and name not in kept]
-    for name in cleared:
-        internals.clear_below(name)
+    internals.clear_below(*cleared)
     done = {*kept, *cleared}
     if not done.issuperset(counts):
         node.delete_many([key for key in internals.known_keys("") if _prefix_of(key) not in done])
+
+
+def _counted_prefixes(keys: Iterable[Any]) -> Counter[str]:
+    """The number of keys for each prefix. Texts are cut at their first colon here, which saves a call for each."""
+    heads = Counter(key[: key.find(":", 1) + 1] if key.__class__ is str else key for key in keys)
+    counts: Counter[str] = Counter()
+    for head, count in heads.items():
+        counts[_prefix_of(head)] += count
+    return counts
 
 
 def _prefix_of(key: Any) -> str:

@@ -1,6 +1,7 @@
 """The CPU time of Django's `cache.clear()` for 90,000 keys beside a namespace: `python -m tests.bench.clears`.
 
-It is the time of the calling thread. The node frees the entries afterwards, as it does after any clear.
+It is the time of the calling thread. The node frees the entries afterwards, as it does after any clear. The first clear
+of a process also builds the index of prefixes.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ KEYS: dict[str, Callable[[int], Any]] = {
 }
 
 
-def cpu_s(key_of: Callable[[int], Any], clear: Callable[[Node], None]) -> float:
+def cpu_s(key_of: Callable[[int], Any], clear: Callable[[Node], None], *, is_first: bool = False) -> float:
     with Node(listen="127.0.0.1:0", control=False) as node:
+        if not is_first:
+            clear(node)
         node.set_many(dict.fromkeys(map(key_of, range(90_000)), "value"))
         assert len(node) == 90_000
         began_s = time.thread_time()
@@ -32,10 +35,16 @@ def cpu_s(key_of: Callable[[int], Any], clear: Callable[[Node], None]) -> float:
         return used_s
 
 
+def beside_sessions(node: Node) -> None:
+    clear_outside(node, ["sessions"], ":1:key")
+
+
 def main() -> None:
     for name, key_of in KEYS.items():
-        beside_s = cpu_s(key_of, lambda node: clear_outside(node, ["sessions"], ":1:key"))
-        print(f"{name:22}{beside_s:6.3f} s, {beside_s / cpu_s(key_of, Node.clear):6.1f} times a clear of everything")
+        first_s = cpu_s(key_of, beside_sessions, is_first=True)
+        later_s = cpu_s(key_of, beside_sessions)
+        ratio = later_s / cpu_s(key_of, Node.clear)
+        print(f"{name:22}first {first_s:.3f} s, later {later_s:.3f} s: {ratio:.0f} times a clear of everything")
 
 
 if __name__ == "__main__":

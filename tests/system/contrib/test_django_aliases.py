@@ -176,7 +176,7 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
     node = cache.node
     spared = node.namespace("sessions")
     spared.set("tagged", 1, tags=["user"])
-    spared[42] = 2
+    spared[42] = node["sessions:eu", 42] = 2
     for alias in "default", "editor":
         def load():
             caches[alias].clear()
@@ -189,7 +189,7 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
     assert dict(spared) == {"tagged": 1, 42: 2, "default": "old", "editor": "old"}
     node.set_many({f"tenant{number % 3}:{number}": 0 for number in range(900)})
     cache.clear()
-    assert node.get("tenant0:0") is None
+    assert (node.get("tenant0:0"), node["sessions:eu", 42]) == (None, 2)
     """
         )
         assert peer.stats()["dead"] < 30  # one tombstone for each prefix, not for each key
