@@ -1,7 +1,7 @@
 """Answers the requests by which a command checks its result. They wait, so only the control socket takes them.
 
     {"do": "confirm"}                    a `Confirmation`: the other nodes and the own disk have this node's writes
-    {"do": "save"}                       a `Confirmation`: the own disk has the writes of all nodes
+    {"do": "save"}                       a `Confirmation`: the own disk has the writes of all replicas
     {"do": "values", "ghosts": ROW}      {"values": ROW, "places": ["NOWHERE", null]}, with null for each value
 
 A ROW is one of `storage.disk_format`, in base64.
@@ -51,11 +51,11 @@ class CheckingRequests:
 
         def behind() -> list[str]:
             with self._state.lock:
-                members = [member for member in report.up() if not member.partial]
+                members = [member for member in report.connected() if not member.partial]
                 return [member.name for member in members if report.frontier.get(member.origin, 0) < began]
 
         wait_until(lambda: self._state.cluster.can_serve() and not behind(), TIMEOUTS.confirm_s)
-        # The members have by now announced the writes of their followers too, which may still be on their way.
+        # The members have by now announced the writes of their followers and other peers, which may be on their way.
         with self._state.lock:
             announced = [(report.expected(origin), origin) for origin in report.frontier]
 
@@ -65,7 +65,10 @@ class CheckingRequests:
 
         silent = behind() + self._unreachable()
         is_late = not silent and not wait_until(have_arrived, TIMEOUTS.confirm_s)
-        return self._committed(silent, ["writes of other nodes are still on their way: try again"] if is_late else [])
+        answer = self._committed(silent, ["writes of other nodes are still on their way: try again"] if is_late else [])
+        with self._state.lock:
+            replicas = {self._node.name, *(member.name for member in report.up())}
+        return {**answer, "nodes": [name for name in answer["nodes"] if name in replicas]}  # no follower was asked
 
     def _committed(self, silent: list[str], problems: list[str]) -> dict[str, Any]:
         disk = self._roles.disk
