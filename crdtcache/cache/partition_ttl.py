@@ -18,7 +18,7 @@ from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import AS_OF, STAMP, is_pinned
-from crdtcache.core.members.partitions import Cuts
+from crdtcache.core.partitions import Cuts
 from crdtcache.errors import ConfigError
 from crdtcache.process.conditions import Condition
 
