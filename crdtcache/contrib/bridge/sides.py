@@ -169,7 +169,7 @@ class NodeSide:
 
     def value_and_ttl(self, name: str) -> tuple[Any, float | None]:
         """The value or MISSING, and its remaining TTL in seconds. Raises TimeoutError if the replica is silent."""
-        value = self.adapter._get_session(self.prefix + name, MISSING)  # noqa: SLF001
+        value = self.adapter._get_strictly(self.prefix + name, MISSING)  # noqa: SLF001
         try:
             return value, self.node.ttl(self.prefix + name)
         except KeyError:
