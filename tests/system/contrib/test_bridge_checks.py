@@ -129,13 +129,15 @@ def test_a_copy_into_too_small_a_cache_fails_with_the_size_that_is_enough(bridge
         ):
             cache = bridge(node=command)
             cache.old.set_many({f"{SESSION}{number}": "x" * 10_000 for number in range(150)})
-            return copy({"default": cache._both}), len(list(site)), cache._both
+            return copy({"default": cache._both}), len(list(site))
 
-    status, kept, both = copy_into(maxsize=20)
+    status, kept = copy_into(maxsize=20)
     assert (status, kept) == (1, 20)
-    advice = re.search(r"has not kept 130 values.*maxsize=(\d+) and max_bytes=(\d+MB)", capsys.readouterr().err)
-    assert "the last copy has failed" in verdict_on({"default": both}, capsys)
-    assert copy_into(maxsize=int(advice[1]), max_bytes=advice[2])[:2] == (0, 150)
+    said = capsys.readouterr().err
+    advice = re.search(r"has not kept 130 values.*maxsize=(\d+) and max_bytes=(\d+MB)", said)
+    assert advice, said
+    assert "the last copy has failed" in verdict_on({"default": bridge()._both}, capsys)
+    assert copy_into(maxsize=int(advice[1]), max_bytes=advice[2]) == (0, 150)
 
 
 @pytest.mark.slow
