@@ -16,7 +16,7 @@ AT_THE_END = inf
 """The time of a request that is made when the cluster has recovered from all faults."""
 
 
-def some(random: Random, items: Sequence) -> list:
+def _some(random: Random, items: Sequence) -> list:
     """At least one of the items."""
     return random.sample(items, random.randint(1, len(items)))
 
@@ -31,7 +31,7 @@ class Clients:
     def keys(self, call: str, kind: str, count: int) -> list[str]:
         """Keys such as "django-lock-0". Each names its entry point, which is one that offers `call`."""
         usable = [name for name in ENTRY_POINTS if name != "django" or self.set_up.django]
-        chosen = some(self.random, [name for name in usable if hasattr(ENTRY_POINTS[name], call)])
+        chosen = _some(self.random, [name for name in usable if hasattr(ENTRY_POINTS[name], call)])
         return [f"{self.random.choice(chosen)}-{kind}-{number}" for number in range(count)]
 
     def times(self, count: int) -> list[float]:
@@ -58,8 +58,9 @@ class Clients:
 
     def crawls(self) -> Iterator[Request]:
         """Pages that fill the cache, and are never read again."""
-        for number, at in enumerate(self.times(self.random.randint(1, 2))):
-            for host in some(self.random, self.set_up.hosts):
+        for number in range(self.random.choice([1, 1, 2])):
+            at = round(self.random.uniform(0, 0.6 * BUSY_S), 3)
+            for host in self.random.choice([self.set_up.hosts, _some(self.random, self.set_up.hosts)]):
                 yield self.request(at, "crawl", f"node-page-{number}-{host}", self.set_up.maxsize)._replace(host=host)
 
     def _worker(self) -> tuple[str, int]:

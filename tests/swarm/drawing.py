@@ -14,7 +14,7 @@ from tests.swarm.plan import Fault, Plan, SetUp
 from tests.swarm.workloads import WORKLOADS
 
 # The share of the plans that may have each kind.
-_KINDS = {"cut": 0.6, "deploy": 0.6, "delay": 0.3, "crash": 0.25, "kill": 0.25, "pause": 0.25, "skew": 0.12}
+_KINDS = {"cut": 0.6, "delay": 0.3, "deploy": 0.6, "crash": 0.2, "kill": 0.2, "pause": 0.2, "skew": 0.1}
 
 
 def draw(seed: int) -> Plan:
@@ -22,7 +22,7 @@ def draw(seed: int) -> Plan:
     set_up = _set_up(random)
     steps = list(_faults(random, set_up))
     clients = Clients(random, set_up)
-    for workload in random.sample(WORKLOADS, random.randint(2, len(WORKLOADS))):
+    for workload in random.sample(WORKLOADS, random.randint(3, len(WORKLOADS))):
         steps += workload.requests(clients)
     if set_up.maxsize:
         steps += clients.crawls()
@@ -40,31 +40,32 @@ def _set_up(random: Random) -> SetUp:
         workers=2 if sharing is True or (n == 2 and random.random() < 0.3) else 1,
         one_copy_per_host=sharing,
         shared_memory=random.random() < 0.3 and bool(sharing),
-        disk=random.random() < 0.35,
+        disk=random.random() < 0.25,
         maxsize=random.choice([None, 150]),
         django=django,
-        session_alias=random.random() < 0.6 and django,
+        session_alias=random.random() < 0.7 and django,
         distributed_lock=random.random() < 0.5,
     )
 
 
 def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
     kinds = [kind for kind, share in _KINDS.items() if random.random() < share]
-    random.shuffle(kinds)
+    if random.random() < 0.5:  # otherwise the network fails first
+        random.shuffle(kinds)
     kinds += [kind for kind in kinds if random.random() < 0.3]
     host = random.choice(set_up.hosts)
     former = None
     for kind in kinds[:4]:
-        # Trouble comes in clusters: often during the former fault, and on the same host.
-        at = random.uniform(0, 0.6 * BUSY_S)
+        # Trouble comes in clusters: often around the end of the former fault, and on the same host.
+        at = random.uniform(0, 0.5 * BUSY_S)
         if former and random.random() < 0.6:
-            at = former.at + former.lasts * random.uniform(0.3, 1)
+            at = former.at + max(0, former.lasts + random.uniform(-3, 0.5))
         if random.random() < 0.4:
             host = random.choice(set_up.hosts)
         place = host
         if kind in ("cut", "delay") and len(set_up.regions) > 1 and random.random() < 0.5:
             place = random.choice(set_up.regions)
-        lasts = random.choice([0.2, 1, 3] if kind in ("crash", "kill", "deploy") else [1, 3, 5, 7, 9])
+        lasts = random.choice([0.2, 1, 3] if kind in ("crash", "kill", "deploy") else [1, 3, 5, 6, 8])
         by = random.choice({"delay": [0.05, 0.15, 0.4], "skew": [-90, -3, -0.3, 0.3, 3, 90]}.get(kind, [0]))
         former = Fault(round(at, 3), kind, place, lasts, by)
         yield former

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import ceil, inf
 
-from tests.swarm.history import Call, Trouble
+from tests.swarm.history import Call, Trouble, named
 from tests.swarm.plan import SetUp, region_of
 
 # The manual gives no figure for the first three, so these are what the swarm demands.
@@ -13,6 +13,7 @@ SPREAD_S = 0.5  # "one network delay"
 _DETOUR_S = 6.0  # the same, while a third host that may relay the write is in trouble
 _SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
+_REPORT_S = 1.2  # a worker reports its hits once a second
 _STAMP_S = 0.005  # writes within this time may be ordered either way
 _TICK_S = 0.25
 
@@ -88,11 +89,23 @@ class Promises:
             return False
         if self.set_up.disk and self.set_up.workers == 1:
             return True
+        if self.set_up.one_copy_per_host and not self._is_reported(use, read, calls):
+            return False
         since = [call for call in calls if call.began <= read.ended and call.ended + SPREAD_S >= use.began]
         if any(call.name == "crawl" for call in since):  # all other keys together take under half of the room
             return False
         deploys = [trouble for trouble in troubles if trouble.kind == "deploy"]
         return all(region_of(each.place) in map(region_of, self.heirs(each)) for each in deploys)
+
+    def _is_reported(self, use: Call, read: Call, calls: list[Call]) -> bool:
+        """Whether the replica has the value of `use` again, if that was a hit on a worker's last copy."""
+        if use.name != read.name:
+            return True
+        reported = use.ended + _REPORT_S
+        writes = named(calls, "put", "log_in", "save", key=use.key)
+        if reported > read.began or any(0 <= use.ended - write.began < _REPORT_S for write in writes):
+            return False
+        return not any(each.kind == "pause" for each in self.troubles(use.began, reported))
 
     def heirs(self, deploy: Trouble) -> list[str]:
         """The hosts that a closing host can reach in its time."""

@@ -12,14 +12,14 @@ from tests.swarm.history import Violation, answered
 
 def requests(clients):
     random = clients.random
-    clears = random.random() < 0.35
-    for key in clients.keys("load", "row", 3):
+    clears = random.random() < 0.3
+    for key in clients.keys("clear" if clears else "load", "row", 4):
         entry_point = ENTRY_POINTS[entry_point_of(key)]
         loader = random.choice(entry_point.LOADERS)
-        for at in clients.times(14):
+        for at in clients.times(12):
             if random.random() < 0.65:
                 yield clients.request(at, "load", key, loader, random.choice([0.002, 0.2, 1, 2.5]))
-            elif clears and hasattr(entry_point, "clear"):
+            elif clears and random.random() < 0.6:
                 yield clients.request(at, "clear", key)
             else:
                 yield clients.request(at, "change", key, loader)

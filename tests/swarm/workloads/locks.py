@@ -11,10 +11,10 @@ from tests.swarm.history import Violation, answered, named
 
 def requests(clients):
     random = clients.random
-    for key in clients.keys("hold", "lock", 2):
+    for key in clients.keys("hold", "lock", 3):
         ttl = random.choice([2.5, 30])
         renew = random.random() < 0.5
-        for at in clients.times(12):
+        for at in clients.times(9):
             yield clients.request(
                 at, "hold", key, ttl, renew, random.choice([0, 0, 0.5]), random.choice([0.05, 0.5, 1, 3])
             )
