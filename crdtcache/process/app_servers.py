@@ -27,9 +27,14 @@ def is_server_stopping() -> bool:
     Neither has a hook for that moment. Both handle SIGTERM in a method of the object that has the flag.
     """
     server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-    if isinstance(server, getattr(sys.modules.get("gunicorn.workers.base"), "Worker", ())):
-        return not server.alive and server.nr < server.max_requests  # otherwise it is only recycled
-    return isinstance(server, getattr(sys.modules.get("uvicorn.server"), "Server", ())) and server.should_exit
+    if _is_instance(server, "gunicorn.workers.base", "Worker"):
+        return bool(not server.alive and server.nr < server.max_requests)  # otherwise it is only recycled
+    return _is_instance(server, "uvicorn.server", "Server") and bool(server.should_exit)
+
+
+def _is_instance(server: object, module: str, name: str) -> bool:
+    """As `isinstance`, without importing the module of the class."""
+    return isinstance(server, getattr(sys.modules.get(module), name, ()))
 
 
 def check_host(*, needs_trio: bool = True) -> None:
