@@ -22,7 +22,7 @@ _BACK_BATCH: Final = 2_000
 _LAST_BATCHES: Final = (100, 400)  # the sizes of the last batches of `copy_back`, from the end
 _REPAIRS: Final = 3
 _WAIT_S: Final = 30.0
-# After this many lost values, `read_back` asks only the own region, which is quicker. The copy has failed in any case.
+# After this many lost values, `read_back` no longer waits for writes in flight. The copy has failed in any case.
 _PROVEN: Final = 100
 
 LOST: Final = "lost"
@@ -137,7 +137,7 @@ def read_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
         time.sleep(TIMEOUTS.bridge_lag_s if missed and lost < _PROVEN else 0)  # the site may be writing these keys
         before = lost
         for name in _sizes(both, missed):
-            lost += lost >= _PROVEN or ours.value_and_ttl(name)[0] is MISSING
+            lost += ours.value_and_ttl(name)[0] is MISSING
         yield Counter({"checked": len(some) - (lost - before), LOST: lost - before})
 
 

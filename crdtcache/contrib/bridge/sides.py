@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from crdtcache import Node
@@ -156,7 +157,7 @@ class NodeSide:
 
     def request(self, names: Sequence[str]) -> None:
         """Ask for the entries and evicted values of `names`, so that the lookups of all share round trips."""
-        self.internals.request([self.prefix + name for name in names])
+        self.internals.request([self.prefix + name for name in names], inf)
 
     def evict(self, names: Sequence[str]) -> None:
         """Drop these values from the memory of this process, so that a lookup shows whether another one has them."""
