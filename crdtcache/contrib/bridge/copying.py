@@ -16,6 +16,7 @@ from crdtcache.contrib.bridge.own_keys import OwnKeys
 from crdtcache.contrib.bridge.sides import Record
 from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
 from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.process.wait import wait_until
 
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000
@@ -60,6 +61,7 @@ def check(caches: Sequence[Both], *, back: bool, in_part: bool = False) -> None:
 def reach(both: Both) -> Confirmation:
     """The nodes that this process reaches, once it has the entries of the cluster."""
     both.ours.node.wait_ready(_WAIT_S)
+    wait_until(lambda: not both.ours.internals.unreachable(), TIMEOUTS.confirm_s)  # a brief stall is no partition
     return confirmation_of(both.ours.node.status(), both.ours.internals.unreachable())
 
 
