@@ -40,7 +40,7 @@ BUGS = {
         "crdtcache.core.follower_relay.FollowerRelay.wants_back", lambda *_: False, _LOSSES
     ),
     "close-gives-up-in-an-outage": Bug(
-        "crdtcache.core.repair.handover.Handover._awaits_return", lambda *_: False, _LOSSES
+        "crdtcache.core.repair.handover.Handover.awaits_return", lambda *_: False, _LOSSES
     ),
     "dogpile-stores-invalidated-load": Bug(
         "crdtcache.contrib.dogpile._Loads.began", lambda *_: None, ("an invalidation beats an older load",)

@@ -1,0 +1,47 @@
+"""The faults that the swarm has found, each as a staged case."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.testing import Simulation, sleep
+
+pytestmark = pytest.mark.slow
+
+
+def itself(node):
+    return node
+
+
+@pytest.mark.parametrize("sharing", [False, True, "process"])
+def test_a_close_hands_over_a_write_that_went_into_a_dead_link(sharing):
+    with Simulation(itself, 2, one_copy_per_host=sharing) as sim:
+        sim.fault("cut", "node-1", 7)
+        sim.call("set", "order", "paid", at="node-1")
+        sleep(5)
+        sim.fault("deploy", "node-1", 1)
+        sim.settle()
+        assert sim.call("get", "order", at="node-2") == "paid"
+
+
+def test_a_close_in_an_outage_does_not_wait_if_the_peer_has_everything():
+    with Simulation(itself, 2) as sim:
+        sim.call("set", "order", "paid", at="node-1")
+        sleep(3)
+        sim.fault("cut", "node-1", 60)
+        sleep(5)
+        began = sim.now
+        sim.call("close", at="node-1")
+        assert sim.now - began < 1
+
+
+def test_a_paused_host_serves_again_at_once_although_its_link_has_ended():
+    with Simulation(itself, 2, one_copy_per_host="process") as sim:
+        sim.fault("delay", "node-1", 20, by=0.05)
+        sim.fault("pause", "node-1", 5)
+        for price in range(5):
+            sim.call("set", "price", price, at="node-2")
+            sleep(0.99)
+        began = sim.now
+        assert sim.call("fetch", "price", at="node-1") == 4
+        assert sim.now - began < 1
