@@ -19,6 +19,8 @@ PACKAGE = sorted(TOP.glob("crdtcache/**/*.py"))
 PURE = [path for folder in ("core", "followers/protocol") for path in sorted(TOP.glob(f"crdtcache/{folder}/**/*.py"))]
 SIMULATOR = sorted(TOP.glob("sim/**/*.py"))
 TESTS = sorted(TOP.glob("tests/**/*.py"))
+# Like the adapters, these import the packages of the user's own service.
+FOR_FRAMEWORKS = [TOP / f"crdtcache/testing/simulation/{name}.py" for name in ("frameworks", "web")]
 DEPENDENCIES = (
     "crdtcache",
     "trio",
@@ -40,7 +42,7 @@ RULES = (
     (checks.no_docstring, [*PACKAGE, *SIMULATOR, *TESTS]),
     (
         lambda source: checks.foreign_imports(source, DEPENDENCIES, sys.stdlib_module_names | {"annotationlib"}),
-        [path for path in PACKAGE if "contrib" not in path.parts],
+        [path for path in PACKAGE if "contrib" not in path.parts and path not in FOR_FRAMEWORKS],
     ),
 )
 
