@@ -9,7 +9,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, date, datetime, tzinfo
 from hashlib import shake_128
 from typing import Any
 
@@ -30,8 +30,9 @@ def install(patches: Patches, seed: int) -> None:
     patches.function(time.gmtime, _now_by_default(time.gmtime))
     patches.function(time.localtime, _now_by_default(time.localtime))
     patches.function(time.sleep, _sleep)
-    _replace_in_datetime(patches, "now", _datetime_now)
-    _replace_in_datetime(patches, "utcnow", lambda kind: _datetime_now(kind, UTC).replace(tzinfo=None))
+    _replace_in_class(patches, date, "today", lambda kind: kind.fromtimestamp(_wall_s()))
+    _replace_in_class(patches, datetime, "now", _datetime_now)
+    _replace_in_class(patches, datetime, "utcnow", lambda kind: _datetime_now(kind, UTC).replace(tzinfo=None))
 
     patches.function(os.urandom, _random_bytes)
     patches.method(random.Random, "seed", _seed)
@@ -79,16 +80,16 @@ def _datetime_now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
     return kind.fromtimestamp(_wall_s(), tz)
 
 
-def _replace_in_datetime(patches: Patches, name: str, virtual: Callable[..., datetime]) -> None:
+def _replace_in_class(patches: Patches, owner: type, name: str, virtual: Callable[..., date]) -> None:
     """Replace a class method inside the built-in class. Serializers look that class up, so no subclass would do."""
-    [methods] = gc.get_referents(vars(datetime))
+    [methods] = gc.get_referents(vars(owner))
     real = methods[name]
     call = either(real, virtual)
 
     def assign(method: object) -> None:
         former = methods[name]  # keep it alive while the cache of methods may point to it
         methods[name] = method
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime))
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
         del former
 
     def replacement(kind: type, /, *args: Any, **kwargs: Any) -> Any:
