@@ -35,14 +35,14 @@ _REFUSED: Final = {
 
 def check(settings: Mapping[str, Any]) -> None:
     """Raise `ConfigError` unless a simulation can give these arguments to its nodes."""
+    if why := _objection(settings):
+        raise NotSimulated(why)
     for name, value in settings.items():
         if name not in ARGUMENTS:
             raise ConfigError(f"{name}= is an argument of neither Simulation nor Node")
         if name in _CHOSEN:
             raise ConfigError(f"a simulation chooses {name}= for each node: give it the number of hosts, and regions=")
         ARGUMENTS[name].checked(value, name)
-    if why := _objection(settings):
-        raise NotSimulated(why)
 
 
 def _objection(arguments: Mapping[str, Any]) -> str:
