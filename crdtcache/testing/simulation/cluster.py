@@ -13,7 +13,7 @@ from typing import Any, Final, Self
 
 from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
-from crdtcache.testing.simulation import services
+from crdtcache.testing.simulation import frameworks, services
 from crdtcache.testing.simulation.faults import OF_LINKS, Faults, check_kind
 from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
 from crdtcache.testing.simulation.services import Handler, Service
@@ -46,7 +46,8 @@ class Simulation:
 
     - a function or class that takes a ready node. Handlers get its result.
     - a module, such as "shop". Each process imports it anew, and handlers get that copy.
-    - a WSGI or ASGI app, such as "shop.main:app". Handlers get a client of httpx. All clients share their cookies.
+    - a WSGI or ASGI app, such as "shop.main:app" or "shop:create_app()". Handlers get a client of httpx. All clients
+      share their cookies.
 
     `regions`: the hosts are dealt to these in turn, and named "eu-1", "us-1", "eu-2" and so on.
     `faults`: the kinds of `fault` that strike at random, one at a time, until `settle`.
@@ -119,7 +120,7 @@ class Simulation:
         scheduler = self._scheduler = system.scheduler
         scheduler.after_step = self._shown.look
         if isinstance(self._service, str) and ":" in self._service:
-            services.separate_django(patches)
+            frameworks.install(patches)
         system.enter(self._settings, self._modules, shares_memory=self._shared_memory)
         start = partial(services.Running, self._service, CookieJar())
         self._hosts = [Host(scheduler, machine, self._workers, start, self._observers) for machine in system.machines]
@@ -189,8 +190,7 @@ class Simulation:
     def _begin(
         self, number: int | None, candidates: list[tuple[Host, int]], handler: Handler, args: tuple[Any, ...]
     ) -> Request:
-        if not (isinstance(handler, str) or callable(handler)):
-            raise ArgumentTypeError(f"a request needs a function or the name of one, not {handler!r}")
+        services.check_handler(self._service, handler)
         name = handler if isinstance(handler, str) else getattr(handler, "__name__", type(handler).__name__)
         worker = _first_serving(candidates)
         host = candidates[0][0].name if worker is None else worker.process.machine.name

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import importlib.util
+import importlib
 import inspect
 import re
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from http.cookiejar import CookieJar
+from operator import attrgetter
 from types import ModuleType
 from typing import Any, TypeAlias
 
 from crdtcache import Node
 from crdtcache.errors import ArgumentTypeError, ConfigError
-from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.placement import ALL_HOSTS
-from crdtcache.testing.virtual.scheduler import current
 
 Service: TypeAlias = "Callable[[Node[Any, Any]], object] | ModuleType | str"
 Handler: TypeAlias = Callable[..., Any] | str
@@ -33,7 +31,7 @@ def checked(service: Service) -> Service:
     if isinstance(service, ModuleType):
         return service.__name__
     if isinstance(service, str):
-        if not re.fullmatch(r"\w+(\.\w+)*(:\w+)?", service) or service.endswith(".py"):
+        if not re.fullmatch(r"\w+(\.\w+)*(:\w+(\(\))?)?", service) or service.endswith(".py"):
             raise ConfigError(f"service={service!r}: give {forms}")
         return service
     try:
@@ -43,32 +41,23 @@ def checked(service: Service) -> Service:
     return service
 
 
+def check_handler(service: Service, handler: Handler) -> None:
+    """Raise an error of the caller unless `handler` can serve a request."""
+    if isinstance(handler, str):
+        if not all(map(str.isidentifier, handler.split("."))):
+            raise ConfigError(f"{handler!r} is not the name of a function; for a URL, give lambda web: web.get(URL)")
+    elif not callable(handler):
+        raise ArgumentTypeError(f"a request needs a function or the name of one, not {handler!r}")
+    elif getattr(handler, "__module__", None) == service and getattr(handler, "__qualname__", "").isidentifier():
+        raise ConfigError(f"each process has its own copy of {service}: give the name of its function as a string")
+
+
 def own_modules(service: Service, modules: Sequence[str] | None) -> Sequence[str]:
     """The modules of which each process has its own copy."""
     if not isinstance(service, str):
         return modules or ()
     module = service.partition(":")[0]
     return [module.partition(".")[0]] if modules is None else [module, *modules]
-
-
-def separate_django(patches: Patches) -> None:
-    """Let each process resolve URLs by itself, so that it finds its own copies of the views."""
-    if "django" not in sys.modules and importlib.util.find_spec("django") is None:
-        return
-    from django.conf import settings
-    from django.urls import resolvers
-
-    def no_resolvers() -> dict[str, Any]:
-        return {}
-
-    def get_resolver(urlconf: str | None = None) -> Any:
-        name = urlconf or settings.ROOT_URLCONF
-        known = current().process.own(no_resolvers)
-        if name not in known:
-            known[name] = resolvers.URLResolver(resolvers.RegexPattern(r"^/"), name)
-        return known[name]
-
-    patches.function(resolvers.get_resolver, get_resolver)
 
 
 class Running:
@@ -88,12 +77,15 @@ class Running:
         if app:
             from crdtcache.testing.simulation.web import WebApp
 
-            self._web = self._cleanup.enter_context(WebApp(getattr(self._object, app), cookies, self.result_of))
+            found = getattr(self._object, app.removesuffix("()"))
+            if app.endswith("()"):
+                found = found()
+            self._web = self._cleanup.enter_context(WebApp(found, cookies, self.result_of))
 
     def handle(self, handler: Handler, args: tuple[Any, ...]) -> Any:
         """Serve one request in the calling thread. The work of an `async def` runs in the process's event loop."""
         if isinstance(handler, str):
-            return self.result_of(getattr(self._object, handler)(*args))
+            return self.result_of(attrgetter(handler)(self._object)(*args))
         if self._web is None:
             return self.result_of(handler(self._object, *args))
         return self.result_of(handler(self._web.client(is_async=inspect.iscoroutinefunction(handler)), *args))

@@ -22,8 +22,11 @@ class WebApp:
     """`app` in one process. `run` waits for a coroutine in the event loop of that process."""
 
     def __init__(self, app: Any, cookies: CookieJar, run: Callable[[Awaitable[Any]], Any]) -> None:
-        if not callable(app):
-            raise ArgumentTypeError(f"the name after the colon must be a WSGI or ASGI app, not {type(app).__name__}")
+        if not (_takes(app, "environ", "start_response") or _takes(app, "scope", "receive", "send")):
+            raise ArgumentTypeError(
+                f"the name after the colon must be a WSGI or ASGI app, not {type(app).__name__}; "
+                'for a factory, write "shop:create_app()"'
+            )
         self._app = app
         self._cookies = cookies
         self._run = run
@@ -77,6 +80,14 @@ class WebApp:
 
     async def _with_state(self, scope: MutableMapping[str, Any], receive: Any, send: Any) -> None:
         await self._app({**scope, "state": dict(self._state)}, receive, send)
+
+
+def _takes(app: Any, *arguments: str) -> bool:
+    try:
+        inspect.signature(app).bind(*arguments)
+    except TypeError:
+        return False
+    return True
 
 
 def _whole(response: httpx.Response, body: list[bytes]) -> httpx.Response:

@@ -42,6 +42,9 @@ def test_each_process_has_its_own_global_node_and_classes(database):
         assert sim.call(is_named, "Ada", at="node-3")
         sim.settle()
         assert sim.call(is_named, "Grace", at="node-3")
+        database.names[7] = "Joan"
+        sim.call("load_profile.invalidate", 7)
+        assert sim.call(is_named, "Joan")
     assert "profiles" not in sys.modules
 
 
@@ -50,6 +53,8 @@ def test_the_tests_own_copy_of_the_module_is_refused_and_kept():
     with profiles.cache:
         with Simulation(profiles, 1) as sim, pytest.raises(ConfigError, match="made outside the simulation"):
             sim.call(lambda _: profiles.rename(7, "Ada"))
+        with Simulation(profiles, 1) as sim, pytest.raises(ConfigError, match="name of its function as a string"):
+            sim.call(profiles.load_profile, 7)
         assert sys.modules["profiles"] is profiles
         assert profiles.cache.running
 
@@ -100,6 +105,7 @@ def test_threads_wait_for_the_mutex_of_dogpile(database):
 
 
 def test_fastapi_with_its_lifespan():
+    needed("fastapi")
     needed("httpx")
 
     async def add(web, item):
@@ -116,6 +122,24 @@ def test_fastapi_with_its_lifespan():
         assert sim.call(lambda web: web.get("/cart").json()) == [1, 3]
 
 
+def test_flask_from_a_factory_raises_the_exception_of_a_view():
+    needed("httpx")
+    with Simulation("flask_of_shares:create_app()", 1) as sim:
+        assert sim.call(lambda web: web.get("/share/3").json()) == {"each": 4}
+        assert sim.call(lambda web: web.get("/other").status_code) == 404
+        with pytest.raises(ConfigError, match="for a URL"):
+            sim.call("/share/3")
+        sim.request(lambda web: web.get("/share/0"))
+        with pytest.raises(ZeroDivisionError):
+            sim.settle()
+
+
+def test_a_factory_is_not_taken_for_an_app():
+    needed("httpx")
+    with pytest.raises(TypeError, match="for a factory"), Simulation("flask_of_shares:create_app", 1):
+        pass
+
+
 def test_a_django_site_under_its_own_runner():
     needed("httpx")
     done = subprocess.run(
@@ -128,5 +152,5 @@ def test_a_django_site_under_its_own_runner():
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert "Ran 2 tests" in done.stderr
+    assert "Ran 4 tests" in done.stderr
     assert "Traceback" not in done.stderr

@@ -3,7 +3,7 @@
 SECRET_KEY = "made up for this test, and long enough to sign pickles"
 ROOT_URLCONF = "site_of_carts.urls"
 ALLOWED_HOSTS = ["testserver"]
-DEBUG_PROPAGATE_EXCEPTIONS = True
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
 MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
 SESSION_ENGINE = "django.contrib.sessions.backends.cache"
 CACHES = {"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": "crdtcache://cache.invalid/shop"}}

@@ -1,7 +1,9 @@
 """Chaos tests for Django's own runner."""
 
-from django.test import SimpleTestCase
+import pytest
+from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
+from crdtcache import ConfigError
 from crdtcache.testing import Simulation, chaos
 
 
@@ -29,3 +31,20 @@ class Carts(SimpleTestCase):
             sim.call(add, 3, at="node-2")
             sim.settle()
             assert sim.call(items) == [1, 3]
+
+
+class Committed(TransactionTestCase):
+    def test_the_exception_of_a_view_reaches_the_test(self):
+        for app in ("wsgi", "asgi"):
+            with Simulation(f"site_of_carts.apps:{app}", 1) as sim:
+                assert sim.call(lambda web: web.get("/share/3").json()) == {"each": 4}
+                with pytest.raises(ZeroDivisionError):
+                    sim.call(lambda web: web.get("/share/0"))
+
+
+class Uncommitted(TestCase):
+    def test_only_the_database_is_refused(self):
+        with Simulation("site_of_carts.apps:wsgi", 1) as sim:
+            assert sim.call(items) == []
+            with pytest.raises(ConfigError, match="use TransactionTestCase"):
+                sim.call(lambda web: web.get("/share/3"))

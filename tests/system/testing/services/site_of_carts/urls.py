@@ -1,6 +1,7 @@
 """The views."""
 
 from django.core.cache import cache
+from django.db import connection
 from django.http import JsonResponse
 from django.urls import path
 
@@ -19,4 +20,10 @@ def show(request):
     return JsonResponse(request.session.get("cart", []), safe=False)
 
 
-urlpatterns = [path("cart/<int:item>", add), path("cart", show)]
+def share(request, people):
+    with connection.cursor() as cursor:
+        [total] = cursor.execute("SELECT 12").fetchone()
+    return JsonResponse({"each": total / people})
+
+
+urlpatterns = [path("cart/<int:item>", add), path("cart", show), path("share/<int:people>", share)]
