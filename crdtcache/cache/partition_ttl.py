@@ -18,7 +18,7 @@ from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import AS_OF, STAMP, is_pinned
-from crdtcache.core.partitions import Cuts
+from crdtcache.core.partitions import UNJOINED, Cuts
 from crdtcache.errors import ConfigError
 from crdtcache.process.conditions import Condition
 
@@ -118,7 +118,7 @@ class PartitionTtl:
 
     def conditions(self) -> list[Condition]:
         """The condition that shows while the rule applies. Polling it also records partitions between lookups."""
-        names = self._state.cluster.cuts().unreachable
+        names = [name for name in self._state.cluster.cuts().unreachable if name != UNJOINED]
         if not (names and self.is_used and self._state.cluster.readiness().is_authoritative):
             return []
         some = ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)

@@ -17,6 +17,8 @@ from crdtcache.core.replica_state import ReplicaState
 
 _MOST_PERIODS: Final = 16
 _SEEDS: Final = "the hosts in peers="
+#: Stands for the unknown members while a replica is not ready, although all its seeds answer. That is no fault.
+UNJOINED: Final = "the cluster that this node is joining"
 
 
 class Cuts(NamedTuple):
@@ -58,7 +60,7 @@ class Partitions:
             self._began_ms = None
         names = [member.row.name for member in absent] + self._silent_seeds(reading)
         if not (names or self._joining.ready):
-            names = [_SEEDS]
+            names = [UNJOINED]
         return Cuts(tuple(names), self._periods)
 
     def forget(self, name: str, reading: Reading) -> list[str]:

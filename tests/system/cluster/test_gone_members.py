@@ -49,3 +49,20 @@ def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, ca
         else:
             stack.enter_context(Node(seed, listen=address if remedy == "same port" else "127.0.0.1:0"))
         eventually(lambda: not any(map(applies, nodes)))
+
+
+def test_hosts_that_form_a_cluster_together_report_no_partition():
+    seeds = [f"127.0.0.{host}:{free_port()}" for host in (2, 3)]
+    with Node(seeds, listen=seeds[0]) as first, Node(seeds, listen=seeds[1]) as second:
+        nodes = first, second
+        eventually(lambda: all(any(peer.connected for peer in node.peers) for node in nodes))
+        for node in nodes:
+            node.namespace("role", partition_ttl=1)
+        seen = []
+
+        def are_ready():
+            seen.extend(map(applies, nodes))
+            return all(node.status()["ready"] for node in nodes)
+
+        eventually(are_ready)
+        assert not any(seen)
