@@ -116,9 +116,13 @@ class PartitionTtl:
         usual_ms = self._forms.expiry(ttl, None, 0)
         return ttl if 0 < usual_ms <= limit_ms else limit_ms / 1_000
 
+    def unreachable(self) -> list[str]:
+        """The members and seeds that an operator should look after."""
+        return [name for name in self._state.cluster.cuts().unreachable if name != UNJOINED]
+
     def conditions(self) -> list[Condition]:
         """The condition that shows while the rule applies. Polling it also records partitions between lookups."""
-        names = [name for name in self._state.cluster.cuts().unreachable if name != UNJOINED]
+        names = self.unreachable()
         if not (names and self.is_used and self._state.cluster.readiness().is_authoritative):
             return []
         some = ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)

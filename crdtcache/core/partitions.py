@@ -64,19 +64,21 @@ class Partitions:
         return Cuts(tuple(names), self._periods)
 
     def forget(self, name: str, reading: Reading) -> list[str]:
-        """Declare that the members with this name or address have ended, and return their names.
+        """Declare that the members with this name, address or IP address have ended, and return their names.
 
         All members learn of it. The address of a seed that has never answered is ignored only by this replica.
         Nothing happens if such a member is connected.
         """
-        named = [each for each in self._members.known.values() if name in (each.row.name, each.row.advertise)]
+        named = [each for each in self._members.known.values() if _is_named(each, name)]
         if any(member.link is not None for member in named):
             return []
+        named = list(filter(self._members.may_return, named)) or named
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
-        if not named and name in self._book.seeds():
-            self._forgotten_seeds[name] = None
-            return [name]
+        if not named:
+            seeds = [address for address in self._book.seeds() if _is_at(address, name)]
+            self._forgotten_seeds.update(dict.fromkeys(seeds))
+            return seeds
         return list(dict.fromkeys(member.row.name for member in named))
 
     def _absent_members(self, own_address: str, reading: Reading) -> list[Member]:
@@ -164,3 +166,12 @@ class Partitions:
             first, second = periods[:2]
             periods[:2] = [(min(first[0], second[0]), second[1])]
         self._periods = tuple(periods)
+
+
+def _is_named(member: Member, name: str) -> bool:
+    return name == member.row.name or _is_at(member.row.advertise, name)
+
+
+def _is_at(address: str, place: str) -> bool:
+    """Whether `place` is `address`, with or without its port."""
+    return bool(address) and place in (address, host_of(address))

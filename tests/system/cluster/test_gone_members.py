@@ -26,9 +26,11 @@ def test_a_node_that_starts_alone_serves_no_old_value_from_its_disk(tmp_path):
             eventually(lambda: roles.get("ada") == "admin")
 
 
-@pytest.mark.parametrize("remedy", ["same port", "same host", "forget", "forget at a follower"])
+@pytest.mark.parametrize("remedy", ["same port", "same host", "forget", "forget its host", "forget at a follower"])
 def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, capsys):
-    seed, address = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    by_host = remedy == "forget its host"
+    seed = f"127.0.0.1:{free_port()}"
+    address = f"127.0.0.{2 if by_host else 1}:{free_port()}"
     with ExitStack() as stack:
         nodes = [Node(listen=seed), Node(seed, listen="127.0.0.1:0"), Node(seed, follow=True)]
         for node in nodes:
@@ -38,13 +40,16 @@ def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, ca
         victim = stack.enter_context(subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE))
         stack.callback(victim.kill)
         eventually(lambda: all(any(p.name == "victim" and p.connected for p in node.peers) for node in nodes))
-        forget = ["forget", "victim", "--node", nodes[2 if "follower" in remedy else 0].name]
+        asked = ["--node", nodes[2 if "follower" in remedy else 0].name]
+        forget = ["forget", "127.0.0.2" if by_host else "victim", *asked]
         assert main(forget) != 0
         assert "not the name or address of an unreachable member" in capsys.readouterr().err
         victim.kill()
         victim.wait()
         eventually(lambda: all(map(applies, nodes)))
         if remedy.startswith("forget"):
+            assert main(["forget", "vic", *asked]) != 0
+            assert "unreachable now: victim" in capsys.readouterr().err
             assert main(forget) == 0
         else:
             stack.enter_context(Node(seed, listen=address if remedy == "same port" else "127.0.0.1:0"))
