@@ -91,6 +91,9 @@ def test_functions_serve_no_old_result_not_even_as_a_stale_one(cluster):
     assert one.peek(1) is MISSING
     with pytest.raises(KeyError):
         one(1)
+    one.invalidate(1, keep_stale=True)  # this must not make the old result young
+    with pytest.raises(KeyError):
+        one(1)
     for database[1] in ("guest", "a young result is a hit"):
         assert (one(1), many([1]), asyncio.run(awaited())) == ("guest", {1: "guest"}, "guest")
     one.put("guest", 2)
