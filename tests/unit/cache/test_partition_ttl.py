@@ -44,6 +44,20 @@ def test_old_values_are_hidden_from_every_read_until_the_heal(cluster):
     assert (us["ada"], applies(cluster[1])) == ("admin", False)
 
 
+def test_a_hidden_value_is_missing_for_an_add_unless_that_is_confirmed(cluster):
+    roles = roles_of(cluster[0])
+    roles.set_many(dict.fromkeys("abcde", "admin"))
+    cluster.cut("eu")
+    cluster.advance(3)
+    assert roles.add("a", "guest")
+    assert roles.set("b", "guest", if_absent=True)
+    assert asyncio.run(roles.aadd("c", "guest"))
+    assert asyncio.run(roles.aset("d", "guest", if_absent=True))
+    assert not roles.add("e", "guest", confirm="region")  # it may be a used code for which no pin was left
+    assert not roles.add("a", "second")
+    assert dict(roles) == dict.fromkeys("abcd", "guest")
+
+
 def test_new_values_expire_soon_but_locks_counters_and_pins_do_not(cluster):
     roles = roles_of(cluster[0])
     cluster.cut("eu")
