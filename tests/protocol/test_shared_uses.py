@@ -111,6 +111,22 @@ def test_a_session_that_only_a_worker_has_returns_to_all_replicas():
     assert world.everywhere("session") == [SESSION, SESSION]
 
 
+@pytest.mark.parametrize(("region", "value"), [("us", SESSION), ("eu", SESSION * 20)], ids=["far", "large"])
+def test_a_shared_use_brings_a_value_that_all_members_have_just_denied(region, value):
+    world = full_pair(region)
+    world.put("a", "session", value)
+    world.run(200)
+    copy_of_a_worker = world.held("a", "session")
+    for name in "ab":
+        world[name].operations.evict("session", world.reading(name))
+    assert world["b"].operations.fetch_value("session", world.reading("b"))
+    world.run(200)
+    world["a"].relay.refill("session", copy_of_a_worker, world.reading("a"))
+    assert share(world, "a")
+    world.run(200)
+    assert has_session(world, "b")
+
+
 def test_a_closing_worker_gives_back_what_it_has_just_read():
     world, worker = only_in_a_worker()
     assert worker.attachment.report_last_uses()

@@ -76,6 +76,7 @@ class SharedUses:
                 continue
             is_touch = latest <= entry[TOUCH]
             if not is_touch:
+                self._fetches.forget_denial(key)  # a follower may have given the value back (N10)
                 self._remember(key, reading.wall_ms)
             if entry[STATE] == LIVE:
                 table.promote(key)
