@@ -245,7 +245,7 @@ def _full_ms(plan: Plan) -> float:
     room = min(machine.max_bytes or inf for machine in plan.machines) / 2
     sizes: dict[str, int] = {}
     for op in plan.ops:
-        if op.kind not in ("get", "use", "touch", "evict", "fetch", "sync"):
+        if op.kind not in ("get", "use", "share", "touch", "evict", "fetch", "sync"):
             size = _ENTRY_BYTES * (3 * len(plan.machines) if op.kind == "incr" else 1) + len(op.value)
             room -= max(0, size - sizes.get(op.key, 0))
             sizes[op.key] = max(size, sizes.get(op.key, 0))

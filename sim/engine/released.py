@@ -29,7 +29,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from sim.engine.releases import archive
 
-__all__ = ["RELEASE", "hidden", "is_partial", "module", "release_of", "replica"]
+__all__ = ["RELEASE", "has_rounds", "hidden", "is_partial", "module", "release_of", "replica"]
 
 RELEASE: Final = "0.2.0"
 _PACKAGE: Final = "crdtcache_released_"  # and the release, as in 0_2_0
@@ -89,6 +89,11 @@ def replica(*, release: str = RELEASE, stubborn: bool = False, **arguments: Any)
         arguments["tuning"] = kind(**{field.name: getattr(tuning, field.name) for field in dataclasses.fields(kind)})
     made: Replica = _kind(release, stubborn=stubborn)(**arguments)
     return made
+
+
+def has_rounds(replica: Replica) -> bool:
+    """Whether a replica takes part in key GC rounds (F1), as all do since 0.3.0."""
+    return release_of(replica) != "0.2.0"
 
 
 def is_partial(replica: Replica) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sim.engine import faults, workload
 from sim.engine.plan import Op, Plan
-from sim.scenarios import scenario
+from sim.scenarios import find, scenario
 from sim.scenarios.making import make, rng_of
 
 __all__: list[str] = []
@@ -54,3 +54,39 @@ def small_replicas(seed: int, nodes: int | None) -> Plan:
         mix={**workload.MIX, "fetch": 20},
         tuning={"log_records": rng.choice((24, 200, 2_000))},
     )
+
+
+@scenario
+def sessions_among_rows(seed: int, nodes: int | None) -> Plan:
+    """Large rows turn the caches over, so rounds begin early. A session that one node reads stays on all of them."""
+    rng = rng_of("sessions-among-rows", seed)
+    count = nodes or 3
+    calm_ms = 7_000
+    rows = workload.filling(rng, nodes=range(count), start_ms=2_000, end_ms=calm_ms, count=80 * count)
+    ops = [op._replace(value="x" * 900, ttl_ms=0) for op in rows]
+    for node in range(count):
+        session = f"session{node}"
+        own = f"own{node}"
+        ops += [Op(1_500_000, node, "put", key, "s" * 300) for key in (session, own)]
+        for at_us in range(1_900_000, calm_ms * 1_000, 200_000):
+            ops += [Op(at_us, node, "use", session), Op(at_us, node, "share", session), Op(at_us, node, "use", own)]
+        # The others read it only before and after the rows. I20 expects them to find it again.
+        ops += [Op(at * 1_000, other, "use", session) for other in range(count) for at in (1_950, calm_ms - 1)]
+    return make(
+        "sessions-among-rows",
+        seed,
+        nodes=count,
+        regions=1 + seed % 2,
+        calm_ms=calm_ms,
+        machines={index: {"max_bytes": 24_000 * (count + 1)} for index in range(count)},
+        ops=ops,
+        count=0,
+    )
+
+
+@scenario
+def shared_reads(seed: int, nodes: int | None) -> Plan:
+    """The faults and operations of kitchen-sink, while each read is shared with all replicas, as that of a session."""
+    plan = find("kitchen-sink").draw(seed, nodes)
+    ops = tuple(op._replace(kind="share") if op.kind == "get" else op for op in plan.ops)
+    return plan.but(scenario="shared-reads", ops=ops)
