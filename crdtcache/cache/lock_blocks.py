@@ -14,13 +14,32 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial, update_wrapper
+from inspect import iscoroutinefunction
 from typing import Any, TypeVar, cast
 
 from crdtcache.context_variables import assign
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_entering: ContextVar[weakref.ref[object] | None] = ContextVar("crdtcache block", default=None)
+
+class _Block:
+    """One lookup of an `__exit__` or `__aexit__`."""
+
+    #: A reference to the result of the lookup.
+    end: weakref.ref[object]
+    #: Whether a call of that result has returned. The holding to which it belongs is then over.
+    has_returned = False
+
+    def call(self, method: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        method(*args, **kwargs)
+        self.has_returned = True
+
+    async def acall(self, method: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        await method(*args, **kwargs)
+        self.has_returned = True
+
+
+_entering: ContextVar[_Block | None] = ContextVar("crdtcache block", default=None)
 
 
 class _Exit:
@@ -28,11 +47,14 @@ class _Exit:
 
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
+        self._call: Callable[..., Any] = _Block.acall if iscoroutinefunction(method) else _Block.call
 
     def __get__(self, lock: object, owner: type | None = None) -> Callable[..., Any]:
-        method = self._method
-        end = update_wrapper(partial(method), method) if lock is None else partial(method, lock)
-        assign(_entering, weakref.ref(end))
+        block = _Block()
+        unbound = partial(self._call, block, self._method)
+        end = update_wrapper(unbound, self._method) if lock is None else partial(unbound, lock)
+        block.end = weakref.ref(end)
+        assign(_entering, block)
         return end
 
 
@@ -41,8 +63,14 @@ def ends_block(method: F) -> F:
     return cast("F", _Exit(method))
 
 
-def take_block() -> weakref.ref[object] | None:
-    """A reference that lives as long as the block which the caller is entering. None if it is entering none."""
+def take_block(otherwise: Callable[[], object]) -> Callable[[], object]:
+    """A reference that lives as long as the block which the caller is entering, or `otherwise` if there is none.
+
+    The last lookup may be that of another lock, as after `ExitStack.push`. That shows when its call has returned and
+    the caller's holding goes on.
+    """
     block = _entering.get()
     assign(_entering, None)
-    return block if block is not None and block() is not None else None
+    if block is None or block.end() is None:
+        return otherwise
+    return lambda: block.end() or (otherwise() if block.has_returned else None)

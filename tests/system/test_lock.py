@@ -336,6 +336,21 @@ def test_only_the_lock_whose_holder_has_gone_is_no_longer_renewed(caplog):
     del cache["leader"]
 
 
+def test_the_end_of_a_pushed_lock_does_not_stop_the_renewal_of_the_next():
+    clock = FakeClock()
+    cache = Node(listen=None, clock=clock)
+    first = cache.lock("first")
+    second = cache.lock("second", ttl=0.09, renew=True)
+    with ExitStack() as stack:
+        first.__enter__()
+        stack.push(first)
+        second.__enter__()
+    for _ in range(2):
+        clock.tick(0.05)
+        eventually(lambda: cache.ttl("second") > 0.08)
+    second.__exit__(None, None, None)
+
+
 # ---- a clock that is set back ----------------------------------------------------------------------------------------
 
 
