@@ -52,7 +52,7 @@ def test_it_is_not_stored_and_warns_once(respond, caplog):
     assert node.stats()["unstored"] == 2
 
 
-@pytest.mark.parametrize("options", [{}, {"tags": ["pages"]}, {"cache_if": lambda _: False}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"tags": ["pages"]}, {"cache_if": lambda _: False}])
 async def test_visitors_that_miss_together_get_their_own(options, autojump_clock):
     needed("starlette")
     numbers = itertools.count()
