@@ -56,6 +56,8 @@ class Simulation:
     `shared_memory`: lets workers read their replica's shared memory. A seed then differs on the Python table.
     `settings`: arguments of `Node`, which override those of the service. `path=` is a folder of each host.
 
+    A test can read the names of the `hosts`, the `seed`, the `steps` so far and the time `now`, and draw a `picture`.
+
     Raises `ConfigError` for what cannot be simulated, such as `overflow=` or a connection to a real server.
     """
 
