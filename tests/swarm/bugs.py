@@ -25,7 +25,7 @@ def _delete_known_keys(node, spared, own_key):
     node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
 
 
-_LOSSES = ("a value in use stays", "a user stays logged in")
+_LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed once", "increments add up")
 
 BUGS = {
     "release-frees-successor": Bug(
@@ -34,7 +34,9 @@ BUGS = {
         ("a holder keeps its lock", "a lock has one holder"),
     ),
     "load-survives-clear": Bug(
-        "crdtcache.contrib.django.clear_outside", _delete_known_keys, ("a clear beats an older load",)
+        "crdtcache.contrib.django.clear_outside",
+        _delete_known_keys,
+        ("a clear beats an older load", "the later write wins"),
     ),
     "deploy-loses-workers-values": Bug(
         "crdtcache.core.follower_relay.FollowerRelay.wants_back", lambda *_: False, _LOSSES

@@ -13,13 +13,15 @@ from tests.swarm.history import Violation, answered
 def requests(clients):
     random = clients.random
     clears = random.random() < 0.3
-    for key in clients.keys("clear" if clears else "load", "row", 4):
+    # With clears there is one row, because the clears of others would remove a stale value before anybody reads it.
+    only_row = "django-row" if clients.set_up.django else "node-row"
+    for key in [only_row] if clears else clients.keys("load", "row", 4):
         entry_point = ENTRY_POINTS[entry_point_of(key)]
         loader = random.choice(entry_point.LOADERS)
-        for at in clients.times(12):
+        for at in clients.times(20 if clears else 12):
             if random.random() < 0.65:
                 yield clients.request(at, "load", key, loader, random.choice([0.002, 0.2, 1, 2.5]))
-            elif clears and random.random() < 0.6:
+            elif clears:
                 yield clients.request(at, "clear", key)
             else:
                 yield clients.request(at, "change", key, loader)

@@ -42,8 +42,15 @@ def _of_a_hit(read, puts, removals, promises):
     if ttl and read.began > source.ended + ttl + 1 + 2 * promises.clock_error(read.ended):
         yield Violation("an entry expires", (source, read))
     for write in puts + removals:
+        if write.name == "clear" and _may_miss(write, source, promises):
+            continue
         if promises.is_later(write, source) and promises.must_see(read, write, confirmed=write in removals):
             yield Violation("the later write wins", (source, write, read))
+
+
+def _may_miss(clear, put, promises):
+    """Beside a namespace, Django's clear misses a foreign key that is still on its way (docs/django.md)."""
+    return promises.set_up.session_alias and put.entry_point != "django" and not promises.must_see(clear, put)
 
 
 def _of_a_miss(read, puts, removals, calls, promises):

@@ -1,0 +1,47 @@
+"""Seeds of the swarm are clean, and find each planted bug. A subprocess keeps them from the suite's Django."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.swarm.bugs import BUGS
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
+
+# The search begins at a seed that has found the bug. If a change shifts that seed, the search only takes longer.
+FIRST_SEEDS = {
+    "release-frees-successor": 20,
+    "load-survives-clear": 67,
+    "deploy-loses-workers-values": 51,
+    "close-gives-up-in-an-outage": 21,
+    "dogpile-stores-invalidated-load": 4,
+}
+
+
+def swarm(first, seeds, *more):
+    command = [sys.executable, "-m", "tests.swarm", f"--seed={first}", f"--seeds={seeds}", *more]
+    root = Path(__file__).parents[2]
+    return subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=3600, check=False)
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(3, 2), pytest.param(5, 15, marks=pytest.mark.slow)])
+def test_the_guarantees_hold(first, seeds):
+    done = swarm(first, seeds)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert f"0 of {seeds} seeds" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_planted_bug_is_found(bug):
+    done = swarm(FIRST_SEEDS[bug], 200, f"--bug={bug}")
+    found = re.search(r"--seed (\d+) breaks: (.*)", done.stdout)
+    assert found, done.stdout + done.stderr
+    assert found[2] in BUGS[bug].rules, done.stdout
+    without = swarm(found[1], 1)
+    assert without.returncode == 0, without.stdout + without.stderr
