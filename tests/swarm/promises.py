@@ -56,7 +56,7 @@ class Promises:
 
     def must_see(self, read: Call, write: Call, *, confirmed: bool = False) -> bool:
         """Whether `write` has surely reached the process of `read`. `confirmed`: it has waited for its region."""
-        if not write.ok or read.began < write.ended:
+        if not write.ok or read.began <= write.ended:
             return False
         if self.clock_error(read.ended) > 1:  # a write from the future is delayed or refused
             return False

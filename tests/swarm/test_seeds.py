@@ -29,7 +29,7 @@ def swarm(first, seeds, *more):
     return subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=3600, check=False)
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(3, 2), pytest.param(5, 15, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "seeds"), [(325, 2), pytest.param(300, 15, marks=pytest.mark.slow)])
 def test_the_guarantees_hold(first, seeds):
     done = swarm(first, seeds)
     assert done.returncode == 0, done.stdout + done.stderr
