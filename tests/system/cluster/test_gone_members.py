@@ -71,3 +71,12 @@ def test_hosts_that_form_a_cluster_together_report_no_partition():
 
         eventually(are_ready)
         assert not any(seen)
+
+
+def test_a_follower_knows_of_no_partition_once_it_is_ready():
+    seed = f"127.0.0.2:{free_port()}"
+    with Node(seed, listen=seed), Node(seed, follow=True) as follower:
+        roles = follower.namespace("role", ttl="1d", partition_ttl="1h")
+        assert follower.wait_ready(LIMIT_S)
+        roles["ada"] = "admin"
+        assert roles.ttl("ada") > 3_600
