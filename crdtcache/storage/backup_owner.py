@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.platforms import POSIX
+from crdtcache.process.platforms import POSIX, ids_of_user
 
 _RECORD: Final = "OWNER"
 
@@ -35,16 +35,13 @@ def owner_name(path: Path) -> str:
 
 def named_owner(name: str) -> Owner:
     """The user with this name or number. Raises `ConfigError`."""
-    import pwd
-
     is_number = name.isascii() and name.isdecimal() and len(name) <= 10 and int(name) < (1 << 32) - 1
     try:
-        user = pwd.getpwuid(int(name)) if is_number else pwd.getpwnam(name)
+        return Owner(*ids_of_user(int(name) if is_number else name))
     except (KeyError, ValueError):
         if is_number:
             return Owner(int(name), int(name))
         raise ConfigError(f"this host has no user {name!r}: name the user of the service with --owner") from None
-    return Owner(user.pw_uid, user.pw_gid)
 
 
 def record_owner(file: Path, backup: Path) -> None:
