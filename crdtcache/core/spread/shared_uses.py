@@ -65,6 +65,8 @@ class SharedUses:
 
     def take(self, link: Link, items: ItemColumns, since: int, reading: Reading) -> None:
         """Count the touches and shared uses of an applied slice that are later than the stamp `since`."""
+        if link.hello.partial:  # it touches its entries under each new origin, only to send them again
+            return
         table = self._map.table
         since = max(since, self._map.horizon.born)  # a bootstrap has an order of its own (V3)
         for index, (_, latest, base) in items.odd.items():
