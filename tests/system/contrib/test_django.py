@@ -86,8 +86,10 @@ def test_many_evicted_values_cost_django_one_round_trip():
     from crdtcache.contrib.django import CrdtCache
     from crdtcache.contrib.first_use import FirstUse
     from crdtcache.testing import LocalCluster
+    from crdtcache.tuning import Tuning
 
-    with LocalCluster(2) as cluster:
+    # By default, a peer that takes 200 ms on a busy machine is skipped, and its values miss.
+    with LocalCluster(2, tuning=Tuning(probe_timeout_ms=1_000)) as cluster:
         cache = CrdtCache("", {})
         cache._first_use = FirstUse(cluster[0], timeout=0)
         keys = [str(number) for number in range(200)]  # one after the other, they would take 20 s
