@@ -33,11 +33,13 @@ OTHER_CALLS = {
     "life of a node": "from_env from_url start close wait_ready aready",
     "waits": "wait_replicated areplicated wait_seen aseen wait_handled ahandled repair",
     "reports on one node": "status stats cache_info inspect hot_keys conflicts digest on watch web_app",
+    "the plain call, and a report on what this process did for it": "with_status",
     "keys": "key make_key validate_key make_and_validate_key get_backend_timeout",
     "Django's own code, made of get, set and delete": "incr_version decr_version",
 }
 OTHER_OPTIONS = {
     "limits of waits": "timeout",
+    "it acts only in a partition, which the model does not have": "partition_ttl",
     "they only form the key": "key ignore version prefix",
     "the model has them under another name": "default default_or_factory function",
 }
