@@ -45,3 +45,22 @@ def test_a_paused_host_serves_again_at_once_although_its_link_has_ended():
         began = sim.now
         assert sim.call("fetch", "price", at="node-1") == 4
         assert sim.now - began < 1
+
+
+def redeem(node):
+    return node.add("code", True, ttl="1h", confirm="region")
+
+
+@pytest.mark.parametrize(("sharing", "pause_s"), [(False, 3), ("process", 3), ("process", 9)])
+def test_a_paused_add_does_not_free_a_code_that_was_redeemed_without_it(sharing, pause_s):
+    with Simulation(itself, 2, one_copy_per_host=sharing) as sim:
+        sim.fault("cut", "node-2", 3)
+        winner = sim.request(redeem, at="node-1")
+        sleep(0.2)
+        sim.request(redeem, at="node-2")
+        sleep(0.2)
+        sim.fault("pause", "node-2", pause_s)
+        sleep(pause_s + 5)
+        assert winner.result
+        assert not sim.call(redeem, at="node-1")
+        assert not sim.call(redeem, at="node-2")

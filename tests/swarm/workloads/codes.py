@@ -27,14 +27,5 @@ def violations(calls, promises):
         for first, second in combinations(winners, 2):
             end = max(first.ended, second.ended)
             together = promises.neighbours(first, second, first.began, end) and promises.clock_error(end) < 1
-            is_known = together or promises.must_see(second, first)
-            if is_known and not any(_may_free(rival, first, promises) for rival in tries):
+            if together or promises.must_see(second, first):
                 yield Violation("a code is redeemed once", (first, second))
-
-
-def _may_free(rival, winner, promises):
-    """A call that is interrupted takes its write back, which may have replaced that of the winner."""
-    if rival.result or rival.ended < winner.began or promises.must_see(rival, winner):
-        return False
-    own = [each for each in promises.troubles(rival.began, rival.ended) if each.strikes(rival.host)]
-    return not rival.ok or any(each.kind == "pause" and each.began >= rival.began for each in own)
