@@ -155,3 +155,14 @@ def test_the_early_writes_of_a_burst_do_not_return_to_displace_the_later_ones():
     job.attachment.report_last_uses()
     world.run(2 * world.tuning.keepalive_ms, 50)
     assert all(world["a"].table.shown(number) for number in range(50, 60))
+
+
+def test_a_value_that_is_read_right_after_its_write_and_its_eviction_is_given_back():
+    world = full_pair()
+    worker = world.follower("a")
+    worker.put("session", SESSION)
+    world.carry()
+    world["a"].operations.evict("session", world.reading("a"))
+    assert worker.follower.table.promote("session")
+    world.run(2 * world.tuning.keepalive_ms, 50)
+    assert has_session(world, "a")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import ceil, inf
 
-from tests.swarm.history import Call, Trouble, named
+from tests.swarm.history import Call, Trouble
 from tests.swarm.plan import SetUp, region_of
 
 # The manual gives no figure for the first three, so these are what the swarm demands.
@@ -89,7 +89,7 @@ class Promises:
             return False
         if self.set_up.disk and self.set_up.workers == 1:
             return True
-        if self.set_up.one_copy_per_host and not self._is_reported(use, read, calls):
+        if self.set_up.one_copy_per_host and not self._is_reported(use, read):
             return False
         since = [call for call in calls if call.began <= read.ended and call.ended + SPREAD_S >= use.began]
         if any(call.name == "crawl" for call in since):  # all other keys together take under half of the room
@@ -97,13 +97,12 @@ class Promises:
         deploys = [trouble for trouble in troubles if trouble.kind == "deploy"]
         return all(region_of(each.place) in map(region_of, self.heirs(each)) for each in deploys)
 
-    def _is_reported(self, use: Call, read: Call, calls: list[Call]) -> bool:
+    def _is_reported(self, use: Call, read: Call) -> bool:
         """Whether the replica has the value of `use` again, if that was a hit on a worker's last copy."""
         if use.name != read.name:
             return True
         reported = use.ended + _REPORT_S
-        writes = named(calls, "put", "log_in", "save", key=use.key)
-        if reported > read.began or any(0 <= use.ended - write.began < _REPORT_S for write in writes):
+        if reported > read.began:
             return False
         return not any(each.kind == "pause" for each in self.troubles(use.began, reported))
 
