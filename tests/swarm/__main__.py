@@ -9,12 +9,14 @@ import secrets
 import sys
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from tests.swarm.bugs import BUGS, planted
 from tests.swarm.drawing import draw
+from tests.swarm.plan import Plan
 from tests.swarm.running import run, shrunk
 
 
@@ -32,13 +34,19 @@ def main() -> int:
     first.add_argument("--seed", type=int, help="the first seed; without --seeds, show its run, shrunk if it fails")
     first.add_argument("--fresh", action="store_true", help="begin at a random seed")
     parser.add_argument("--bug", choices=BUGS, help="plant this bug, and stop at the first seed that finds it")
+    parser.add_argument("--plan", type=int, help="keep the plan of this seed, so that seeds vary only the timing")
     parser.add_argument("--jobs", type=_positive, default=1, help="processes")
     given = parser.parse_args()
     gc.freeze()  # each run ends with a collection, which need not look at the modules
     if given.seed is not None and given.seeds is None:
-        return _show(given.seed, given.bug)
+        return _show(_plan(given.plan, given.seed), given.bug)
     start = secrets.randbelow(10**9) if given.fresh else given.seed or 0
-    return _sweep(range(start, start + (given.seeds or 20)), given.bug, given.jobs)
+    seeds = range(start, start + (given.seeds or 20))
+    return _sweep(_reports(partial(_report, given.bug, given.plan), seeds, given.jobs), given.bug)
+
+
+def _plan(kept: int | None, seed: int) -> Plan:
+    return replace(draw(seed if kept is None else kept), seed=seed)
 
 
 def _positive(text: str) -> int:
@@ -47,9 +55,9 @@ def _positive(text: str) -> int:
     return int(text)
 
 
-def _show(seed: int, bug: str | None) -> int:
+def _show(plan: Plan, bug: str | None) -> int:
     with planted(bug):
-        outcome = run(draw(seed))
+        outcome = run(plan)
         if outcome.violation:
             outcome = shrunk(outcome)
     print(outcome.story())
@@ -57,9 +65,9 @@ def _show(seed: int, bug: str | None) -> int:
     return int(outcome.violation is not None)
 
 
-def _sweep(seeds: range, bug: str | None, jobs: int) -> int:
+def _sweep(coming: Iterator[Report], bug: str | None) -> int:
     reports = []
-    for report in _reports(seeds, bug, jobs):
+    for report in coming:
         reports.append(report)
         if report.failure:
             print(f"--seed {report.seed} breaks: {report.failure}", flush=True)
@@ -68,23 +76,24 @@ def _sweep(seeds: range, bug: str | None, jobs: int) -> int:
     failed = sum(bool(report.failure) for report in reports)
     calls = sum(report.calls for report in reports)
     cpu_s = sum(report.cpu_s for report in reports) / len(reports)
-    print(f"{failed} of {len(reports)} seeds from {seeds[0]} failed; {calls} requests, {cpu_s:.2f} s of CPU a seed")
+    first = reports[0].seed
+    print(f"{failed} of {len(reports)} seeds from {first} failed; {calls} requests, {cpu_s:.2f} s of CPU a seed")
     return int(failed > 0)
 
 
-def _reports(seeds: range, bug: str | None, jobs: int) -> Iterator[Report]:
+def _reports(report_of: Callable[[int], Report], seeds: range, jobs: int) -> Iterator[Report]:
     if jobs == 1:
-        yield from map(partial(_report, bug), seeds)
+        yield from map(report_of, seeds)
         return
     with multiprocessing.get_context("fork").Pool(jobs) as pool:
-        yield from pool.imap(partial(_report, bug), seeds)
+        yield from pool.imap(report_of, seeds)
 
 
-def _report(bug: str | None, seed: int) -> Report:
+def _report(bug: str | None, kept: int | None, seed: int) -> Report:
     began = time.process_time()
     with planted(bug):
         try:
-            outcome = run(draw(seed))
+            outcome = run(_plan(kept, seed))
         except Exception:  # noqa: BLE001 - it is reported with its seed
             return Report(seed, 0, time.process_time() - began, f"the run itself\n{traceback.format_exc()}")
     return Report(seed, len(outcome.calls), time.process_time() - began, str(outcome.violation or ""))

@@ -13,8 +13,9 @@ from tests.swarm.bugs import BUGS
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
 
-# The search begins at a seed that has found the bug. If a change shifts that seed, the search only takes longer.
-FIRST_SEEDS = {
+# The seeds whose plans have found the bugs. A change of the product shifts only the timing of a plan, so several
+# timings are tried. After a change of the drawing, search again as README.md shows.
+PLANS = {
     "release-frees-successor": 20,
     "load-survives-clear": 67,
     "deploy-loses-workers-values": 51,
@@ -26,7 +27,7 @@ FIRST_SEEDS = {
 def swarm(first, seeds, *more):
     command = [sys.executable, "-m", "tests.swarm", f"--seed={first}", f"--seeds={seeds}", *more]
     root = Path(__file__).parents[2]
-    return subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=3600, check=False)
+    return subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=600, check=False)
 
 
 @pytest.mark.parametrize(("first", "seeds"), [(325, 2), pytest.param(300, 15, marks=pytest.mark.slow)])
@@ -39,9 +40,10 @@ def test_the_guarantees_hold(first, seeds):
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(bug):
-    done = swarm(FIRST_SEEDS[bug], 200, f"--bug={bug}")
+    plan = f"--plan={PLANS[bug]}"
+    done = swarm(PLANS[bug], 10, plan, f"--bug={bug}")
     found = re.search(r"--seed (\d+) breaks: (.*)", done.stdout)
     assert found, done.stdout + done.stderr
     assert found[2] in BUGS[bug].rules, done.stdout
-    without = swarm(found[1], 1)
+    without = swarm(found[1], 1, plan)
     assert without.returncode == 0, without.stdout + without.stderr
