@@ -75,8 +75,8 @@ def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled()
     assert broken([*calls, call(5, 1, "get", result="old")], maxsize=150)
 
 
-@pytest.mark.parametrize(("rival_at", "is_excused"), [(1.001, True), (5, False)])
-def test_a_paused_call_can_free_a_code_only_if_it_had_not_seen_the_winner(rival_at, is_excused):
+@pytest.mark.parametrize("rival_at", [1.001, 5])
+def test_a_paused_call_may_not_free_a_code(rival_at):
     rival = call(rival_at, 3, "redeem", result=False, takes=4)
     calls = [call(1, 1, "redeem", result=True), rival, call(20, 2, "redeem", result=True)]
-    assert bool(broken(calls, Trouble("pause", "eu-3", rival_at, rival.ended))) != is_excused
+    assert broken(calls, Trouble("pause", "eu-3", rival_at, rival.ended))
