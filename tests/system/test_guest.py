@@ -30,7 +30,9 @@ def test_no_module_draws_from_the_applications_random_or_switches_the_collector(
     found = []
     for file in TOP.glob("crdtcache/**/*.py"):
         text = file.read_text()
-        if "demo" in file.parts or not re.search(r"(import|from) (random|gc)\b", text):  # the demo owns its processes
+        # The demo owns its processes. A simulation must control both to repeat a seed, and restores them at its end.
+        is_owner = "demo" in file.parts or file.parent == TOP / "crdtcache/testing/virtual"
+        if is_owner or not re.search(r"(import|from) (random|gc)\b", text):
             continue
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):

@@ -3,6 +3,7 @@
 import gc
 import os
 import queue
+import random
 import socket
 import subprocess
 import sys
@@ -240,6 +241,7 @@ def test_nothing_is_left_behind():
 
     threads, files = resources()
     real = functions()
+    draws = random.getstate()
     with Simulation(itself, 2, **PRODUCTION) as sim:
         sim.fault("crash", "node-1", 0.1)
         sim.fault("pause", "node-2", 60)
@@ -249,6 +251,7 @@ def test_nothing_is_left_behind():
     assert resources()[1] <= files
     assert functions() == real
     assert gc.isenabled()
+    assert random.getstate() == draws
 
 
 def test_real_nodes_go_on_beside_a_simulation():
