@@ -56,7 +56,7 @@ def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
     status, reason, headers, cookie_lines, content, *more = parts
     cookies, attributes = more or ((), {})
     response = kind.__new__(kind)
-    http.HttpResponse.__init__(response, content, status=status)
+    http.HttpResponse.__init__(response, content, status=status, content_type="")  # the default needs settings
     # A standard phrase is left unset, so that Django derives it anew if the status changes.
     if reason != response.reason_phrase:
         response.reason_phrase = reason
