@@ -325,7 +325,7 @@ def test_a_window_does_not_grow_to_cover_a_long_queue_on_the_way_back():
 def test_a_window_drains_only_until_the_former_route_is_confirmed(round_trip_ms, drains):
     window, now_ms = Window(16_384), 9_100
     for took_ms in (160, 400, 400, round_trip_ms):  # a queue forms, and the third one ends in a new epoch
-        mark = window.sent(2_000, now_ms * MS)
+        mark = window.sent(4_096, now_ms * MS)
         now_ms += took_ms
         window.returned(mark, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), 0)
     window.sent(window.size // 2, now_ms * MS)

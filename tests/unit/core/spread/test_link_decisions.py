@@ -20,7 +20,8 @@ from tests.protocol.test_large_values import LARGE, linked
 def test_a_mark_counts_only_the_bytes_that_have_not_arrived():
     window = Window(16_000)
     window.returned(window.sent(5_000, 0), Reading(0, 100 * MS), 0)
-    assert window.sent(3_000, 100 * MS).flying == 3_000
+    assert window.sent(3_000, 100 * MS) is None  # a calm link waits for a quarter of its window
+    assert window.sent(1_000, 100 * MS).flying == 4_000
 
 
 @pytest.mark.parametrize(("took_ms", "drains"), [(150, False), (300, True)])
@@ -28,7 +29,7 @@ def test_an_epoch_drains_a_queue_only_if_it_is_still_there(took_ms, drains):
     window = Window(16_000)
     for second, wall_ms, round_trip_ms in ((1, 0, 100), (2, 0, 300), (3, 10_000, took_ms)):
         now = second * 1_000 * MS
-        window.returned(window.sent(2_000, now), Reading(wall_ms, now + round_trip_ms * MS), 0)
+        window.returned(window.sent(4_000, now), Reading(wall_ms, now + round_trip_ms * MS), 0)
     window.sent(window.size // 2, 4_000 * MS)
     assert window.full == drains
 
