@@ -15,6 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 import trio
 
+from crdtcache.network import shutdown
 from crdtcache.network.poller import takes_mail
 from crdtcache.process import wait
 from crdtcache.testing.engine.timeline import SECOND
@@ -39,6 +40,7 @@ def install(patches: Patches) -> None:
     patches.method(selectors.SelectSelector, "select", _select_by_map)
     patches.function(takes_mail, lambda _: False)  # the extension would wait in C
     patches.function(vars(wait)["_pauses"], partial(_rarer_polls, vars(wait)["_pauses"]))
+    patches.attribute(shutdown, "_POLL_S", _POLL_S / 4)
 
     patches.function(trio.run, partial(_run_trio, trio.run))
     # These two are trio's own hooks for Hypothesis.

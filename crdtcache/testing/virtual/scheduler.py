@@ -9,6 +9,7 @@ The tasks of a killed process are never resumed, so no `finally` of theirs has a
 from __future__ import annotations
 
 import contextvars
+import ctypes
 import gc
 import itertools
 import math
@@ -224,6 +225,7 @@ class Scheduler:
         self.before_step: Callable[[Process], object] = lambda _: None
         self.after_step: Callable[[Process], object] = lambda _: None
         self.test = Task(Process(self, machine, "test"), threading.current_thread())
+        self._core = ctypes.CDLL(None).sched_getcpu()
         self._running = self.test
         self._exiting: threading.Thread | None = None
         self._failure: BaseException | None = None
@@ -260,8 +262,10 @@ class Scheduler:
         self.runnable.append(task)
 
     def _main(self, task: Task, work: Callable[[], object]) -> None:
-        # Otherwise a thread that gets the baton would displace the giver, only to wait for the GIL.
         with suppress(OSError):
+            # Only one thread runs anyway, and a switch to another core costs a wake-up and its caches.
+            os.sched_setaffinity(0, {self._core})
+            # Otherwise a thread that gets the baton would displace the giver, only to wait for the GIL.
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
         task.baton.acquire()
         try:
