@@ -105,21 +105,21 @@ def a_partition_keeps_no_token_valid(cloud):
     project, of_project = cloud.new_project()
     _, revoked = cloud.new_project()
     cloud.ocean.is_cut = True
-    cut_s = time.monotonic()
-    with ThreadPoolExecutor(2) as pool:
+    # One change at a time, because SQLite refuses a second writer at once.
+    with ThreadPoolExecutor(1) as pool:
         # The revocation begins a new generation of tokens, in which that side may file a verdict from a stale row.
-        changes = [pool.submit(cloud.change, project, enabled=False), pool.submit(cloud.revoke, cloud.us, revoked)]
-        end_s = float("inf")
-        accepted_s = cut_s
-        while (asked_s := time.monotonic()) < end_s + 1:
-            if cloud.accepts(cloud.us, of_project) | cloud.accepts(cloud.eu, revoked):
-                accepted_s = asked_s
-            if all(change.done() for change in changes):
-                end_s = min(end_s, time.monotonic() + BOUND_S)
+        changes = {
+            pool.submit(cloud.change, project, enabled=False): (cloud.us, of_project),
+            pool.submit(cloud.revoke, cloud.us, revoked): (cloud.eu, revoked),
+        }
+        ends_s = dict.fromkeys(changes, float("inf"))
+        while (asked_s := time.monotonic()) < max(ends_s.values()) + 1:
+            for change, (other_side, token) in changes.items():
+                assert not cloud.accepts(other_side, token) or asked_s < ends_s[change]
+                if change.done():
+                    change.result()
+                    ends_s[change] = min(ends_s[change], time.monotonic() + BOUND_S)
             time.sleep(0.2)
-    assert [change.result() for change in changes] == [None, None]
-    print(f"a revoked token was last accepted {accepted_s - cut_s:.1f} s after the cut")
-    assert accepted_s < end_s
     cloud.ocean.is_cut = False
     for _ in range(10):
         assert not any(cloud.accepts(host, token) for host in (cloud.eu, cloud.us) for token in (of_project, revoked))
