@@ -11,6 +11,8 @@ The extension switches the collector off for the call instead, which takes a thi
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar, Token, copy_context
 from typing import TYPE_CHECKING, TypeVar
 
@@ -36,3 +38,17 @@ elif sys.version_info < (3, 12):
     assign, restore = extension.set_variable, extension.reset_variable
 else:
     assign, restore = ContextVar.set, ContextVar.reset
+
+
+@contextmanager
+def assigned(variable: ContextVar[T], value: T) -> Iterator[None]:
+    """Give `variable`, which needs a default, this value inside the `with`.
+
+    A signal handler can raise between a call and the `try` after it. So the value changes only inside the `try`.
+    """
+    token = assign(variable, variable.get())
+    try:
+        assign(variable, value)
+        yield
+    finally:
+        restore(variable, token)

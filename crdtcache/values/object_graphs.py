@@ -9,12 +9,12 @@ nothing, and the packer may make several attempts at a part: a position, once gi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
-from crdtcache.context_variables import assign, restore
+from crdtcache.context_variables import assigned
 from crdtcache.errors import EncodeError
 
 
@@ -55,18 +55,14 @@ class Table:
 
 
 # The table that collects the ORM objects of the value being packed. With None, each object is written in full.
-_written: Final[ContextVar[Table | None]] = ContextVar("crdtcache_graph")
+# It is False outside of `writing`.
+_written: Final[ContextVar[Table | Literal[False] | None]] = ContextVar("crdtcache_graph", default=False)
 _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", default=None)
 
 
-@contextmanager
-def writing(table: Table | None) -> Iterator[None]:
+def writing(table: Table | None) -> AbstractContextManager[None]:
     """Inside the `with`, ORM objects are packed as positions in `table`. With None, each is packed in full."""
-    token = assign(_written, table)
-    try:
-        yield
-    finally:
-        restore(_written, token)
+    return assigned(_written, table)
 
 
 def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) -> int | None:
@@ -74,23 +70,17 @@ def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) 
 
     Outside of `writing` it raises `NeedsGraph`, which makes the packing start again with a table.
     """
-    try:
-        table = _written.get()
-    except LookupError:
-        raise NeedsGraph(reader, write) from None
+    table = _written.get()
+    if table is False:
+        raise NeedsGraph(reader, write)
     return None if table is None else table.position(obj)
 
 
-@contextmanager
-def reading(objects: list[Any]) -> Iterator[None]:
+def reading(objects: list[Any]) -> AbstractContextManager[None]:
     """Inside the `with`, a stored position decodes to that item of `objects`. Nesting raises `EncodeError`."""
     if _read.get() is not None:
         raise EncodeError("a table of objects inside another one")
-    token = assign(_read, objects)
-    try:
-        yield
-    finally:
-        restore(_read, token)
+    return assigned(_read, objects)
 
 
 def resolve(position: int) -> object:

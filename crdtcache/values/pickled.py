@@ -15,13 +15,13 @@ from __future__ import annotations
 import hmac
 import os
 import pickle
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from functools import cache, lru_cache
 from typing import Final
 
-from crdtcache.context_variables import assign, restore
+from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.values.class_names import home
@@ -129,14 +129,9 @@ in_use: Final[ContextVar[Pickles | None]] = ContextVar("pickles", default=None)
 """Takes the place of a node's own `pickle_key=` during a call. Apps with different keys may share a node."""
 
 
-@contextmanager
-def sealed() -> Iterator[None]:
+def sealed() -> AbstractContextManager[None]:
     """Load no pickle inside the `with`: lookups find a `Sealed`. For requests from outside the application."""
-    before = assign(in_use, _Seal(tuple))
-    try:
-        yield
-    finally:
-        restore(in_use, before)
+    return assigned(in_use, _Seal(tuple))
 
 
 def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Packed:

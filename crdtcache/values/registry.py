@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
-from crdtcache.context_variables import assign, restore
+from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import Codec, Layout
@@ -285,11 +285,8 @@ def read_data(read: Callable[[object], object], stored: object) -> object:
 
     Named tuples become tuples, and enum members that are text or numbers become these. Other objects become `object()`.
     """
-    before = assign(_data_only, True)
-    try:
+    with assigned(_data_only, True):
         return read(stored)
-    finally:
-        restore(_data_only, before)
 
 
 def read_named(items: list[Any]) -> object:

@@ -12,12 +12,15 @@ import os
 import sys
 import traceback
 from contextlib import ExitStack, closing
+from contextvars import ContextVar
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.context_variables import assign, assigned
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
+from crdtcache.loading.sync_and_async import running
 from tests.waiting import LIMIT_S, eventually
 
 pytestmark = pytest.mark.slow
@@ -116,6 +119,28 @@ def test_it_reaches_the_caller_and_the_node_goes_on(nodes, role, name):
         call()
     node["last"] = role + name
     eventually(lambda: nodes["peer"].get("last") == role + name)
+
+
+@pytest.mark.parametrize("name", ["cached", "write_through"])
+def test_the_thread_is_not_left_inside_an_interrupted_load(name):
+    call = CALLS[name](Node(listen=None, control=False))
+    for at in places_of(call, 100_000):
+        strike(call, at)
+        assert running() == ()
+        call()
+
+
+@pytest.mark.skipif(inspect.isfunction(assign), reason="a handler can interrupt the Python version of `restore`")
+def test_a_context_variable_gets_its_former_value_back():
+    variable = ContextVar("mode", default="usual")
+
+    def call():
+        with assigned(variable, "special"):
+            assert variable.get() == "special"
+
+    for at in places_of(call, 100_000):
+        strike(call, at)
+        assert variable.get() == "usual"
 
 
 LOCKS = {
