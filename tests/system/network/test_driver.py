@@ -9,6 +9,7 @@ import time
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 
 import pytest
 import trio
@@ -53,20 +54,18 @@ async def test_a_long_merge_leaves_others_their_turn():
         first.set(f"key{number}", number)
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
-        async with running(second.driver), trio.open_nursery() as nursery:
-            merged = []
+        merged = [0]
+        end_turn = second.driver._end_turn
 
-            async def tick():
-                while True:
-                    before = len(second.events)
-                    await trio.lowlevel.checkpoint()
-                    merged.append(len(second.events) - before)
+        def note_turn():
+            merged.append(len(second.events))
+            end_turn()
 
-            nursery.start_soon(tick)
-            await aeventually(lambda: second.get("key29999") is not None, 60)
-            nursery.cancel_scope.cancel()
-    # Work is counted in entries. CPU time would include a garbage collection of what earlier tests left behind.
-    assert 0 < max(merged) < 10_000
+        second.driver._end_turn = note_turn
+        async with running(second.driver):
+            await aeventually(lambda: merged[-1] >= 30_000, 60)
+    # After each turn the pump serves the other links and the workers. When another thread runs is up to the system.
+    assert max(after - before for before, after in pairwise(merged)) < 10_000
 
 
 async def test_a_call_that_was_given_up_before_it_was_answered_replaces_no_link():
