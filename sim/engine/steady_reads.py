@@ -6,14 +6,14 @@ __all__ = ["SteadyReads"]
 
 
 class SteadyReads:
-    """Counts the writes that followers deliver to one node between two reads of a key. A queue arrives all at once."""
+    """Counts the keys that one node uses between two reads of a key. The queue of a follower arrives all at once."""
 
     def __init__(self, maxsize: int | None) -> None:
         self._maxsize = maxsize
         self._between: dict[object, set[object]] = {}
 
-    def note_delivery(self, key: object) -> None:
-        """A follower's write of `key` has reached the node."""
+    def note_write(self, key: object) -> None:
+        """The node writes `key`, for itself or for a follower."""
         for others in self._between.values():
             others.add(key)
 
