@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import product
 from math import inf
 
 from crdtcache import NoAnswer, native
@@ -13,13 +14,14 @@ from tests.swarm import outside
 from tests.swarm.clients import AT_THE_END
 from tests.swarm.entry_points import ENTRY_POINTS, django_cache
 from tests.swarm.history import Call, Trouble, Violation
-from tests.swarm.plan import Fault, Plan, Request
+from tests.swarm.plan import Fault, Plan, Request, SetUp
 from tests.swarm.promises import RECOVERY_S, RESTARTS, SPREAD_S, Promises
 from tests.swarm.workloads import WORKLOADS
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
 _SERVICE = "tests.swarm.service"
 _PATIENCE_S = 120  # for faults and requests to end
+_START_S = 10  # for a killed host to get ready, once all others have recovered
 _POLL_S = 0.25
 
 
@@ -117,6 +119,7 @@ class _Operator:
         recovered = max((trouble.ended + RECOVERY_S for trouble in self.troubles()), default=0)
         if recovered < inf:
             self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
+        self._wait_for_workers(plan.set_up)
         for step in plan.steps:
             if step.at == AT_THE_END:
                 self._request(step)
@@ -167,6 +170,17 @@ class _Operator:
         deadline = self._simulation.now + _PATIENCE_S
         while self._simulation.now < deadline and self._is_busy():
             self._wait_until(self._simulation.now + _POLL_S)
+
+    def _wait_for_workers(self, set_up: SetUp) -> None:
+        """A crash ends when its host starts again. A load balancer sends no requests until that host is ready."""
+        deadline = self._simulation.now + _START_S
+        for host, worker in product(set_up.hosts, range(set_up.workers)):
+            while self._simulation.now < deadline and self._is_down(host, worker):
+                sleep(_POLL_S)
+
+    def _is_down(self, host: str, worker: int) -> bool:
+        probe = self._simulation.request(bool, at=host, worker=worker)
+        return probe.ended is not None and not probe.answered
 
     def _is_busy(self) -> bool:
         return bool(self._waiting_deploys) or any(made.ended is None for _, made in self._faults + self._requests)

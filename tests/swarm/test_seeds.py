@@ -47,3 +47,23 @@ def test_a_planted_bug_is_found(bug):
     assert found[2] in BUGS[bug].rules, done.stdout
     without = swarm(found[1], 1, plan)
     assert without.returncode == 0, without.stdout + without.stderr
+
+
+NEVER_READY_AGAIN = """
+import math, time
+from crdtcache import Node
+from tests.swarm import outside
+from tests.swarm.plan import Fault, Plan, Request, SetUp
+from tests.swarm.running import run
+
+plan = Plan(0, SetUp(), (Fault(9, "kill", "eu-1", 1), Request(math.inf, "eu-1", 0, "node", "get", ("node-value-0",))))
+assert run(plan).violation is None
+wait_ready = Node.wait_ready
+Node.wait_ready = lambda *args: wait_ready(*args) if outside.current.now() < 9 else time.sleep(30)
+assert run(plan).violation.rule == "a call succeeds, except in an outage"
+"""
+
+
+@pytest.mark.slow
+def test_a_killed_host_that_does_not_get_ready_is_found():
+    subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN], cwd=Path(__file__).parents[2], timeout=600, check=True)
