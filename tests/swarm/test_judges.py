@@ -80,3 +80,17 @@ def test_a_paused_call_may_not_free_a_code(rival_at):
     rival = call(rival_at, 3, "redeem", result=False, takes=4)
     calls = [call(1, 1, "redeem", result=True), rival, call(20, 2, "redeem", result=True)]
     assert broken(calls, Trouble("pause", "eu-3", rival_at, rival.ended))
+
+
+@pytest.mark.parametrize(
+    ("sharing", "paused", "total", "is_excused"),
+    [
+        ("process", "eu-2", 16, True),
+        ("process", "eu-2", 80, False),
+        ("process", "eu-3", 16, False),
+        (False, "eu-2", 16, False),
+    ],
+)
+def test_only_a_follower_in_an_outage_may_count_on_its_own(sharing, paused, total, is_excused):
+    calls = [INCR, call(2, 1, "incr", 64), call(19, 2, "incr", 16), call(20, 2, "count", result=total)]
+    assert bool(broken(calls, Trouble("pause", paused, 10, 19), one_copy_per_host=sharing)) != is_excused

@@ -28,9 +28,17 @@ def violations(calls, promises):
         counted = [incr for incr in made if total // incr.args[1] % _BASE]
         if total != sum(incr.args[1] for incr in counted):
             yield Violation("an increment counts at most once", (read,))
-        if read.result is None and not promises.connected(read.host, read.host, read.began, read.ended):
-            continue  # a lookup misses in an outage
+        if _is_of_an_outage(read, counted, promises):
+            continue
         for incr in made:
             is_missing = incr not in counted and promises.must_see(read, incr)
             if is_missing and not any(promises.may_remove(clear, incr, read) for clear in clears):
                 yield Violation("increments add up", (incr, read))
+
+
+def _is_of_an_outage(read, counted, promises):
+    """In an outage a lookup misses, or a follower has only what it has counted itself (docs/waiting.md)."""
+    if promises.connected(read.host, read.host, read.began, read.ended):
+        return False
+    is_own = all((incr.host, incr.worker) == (read.host, read.worker) for incr in counted)
+    return read.result is None or (is_own and bool(promises.set_up.one_copy_per_host))
