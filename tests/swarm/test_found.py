@@ -64,3 +64,17 @@ def test_a_paused_add_does_not_free_a_code_that_was_redeemed_without_it(sharing,
         assert winner.result
         assert not sim.call(redeem, at="node-1")
         assert not sim.call(redeem, at="node-2")
+
+
+def test_an_add_whose_replica_is_killed_does_not_free_the_code_of_another_region():
+    with Simulation(itself, 3, regions=["eu", "us"], one_copy_per_host="process") as sim:
+        sim.fault("cut", "eu-2", 3)  # so the election in eu takes long
+        winner = sim.request(redeem, at="us-1")
+        sleep(0.01)
+        sim.request(redeem, at="eu-1")
+        sleep(0.5)
+        [replica] = [each for each in sim._hosts[0].machine.processes if each.kind == "replica"]
+        replica.kill()
+        sleep(10)
+        assert winner.result
+        assert not sim.call(redeem, at="us-1")

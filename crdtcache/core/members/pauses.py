@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
-from crdtcache.core.entry import EXPIRES, STAMP, Entry
+from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, Entry
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.control_link import ControlLink
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Probe
@@ -62,14 +63,16 @@ class Pauses:
         return (now_ns - (self._paused_ns if self._behind else self._ran_ns)) // MS if self.is_behind(now_ns) else 0
 
     def binds(self, added: Entry, reading: Reading) -> bool:
-        """Whether the entry of a confirmed `add` must not be taken back, because this replica was paused since.
+        """Whether the entry of a confirmed `add` must not be taken back, because its replica has paused or crashed.
 
-        The others may have chosen a winner without this replica. If `added` replaces that winner's entry, it is all
+        The others may have chosen a winner without that replica. If `added` replaces that winner's entry, it is all
         that keeps the key taken. An entry without an expiry is not bound, since it could block a lock for ever.
         """
         added_ns = reading.mono_ns - (reading.wall_ms - stamp_ms(added[STAMP])) * MS
         was_paused = self.is_behind(reading.mono_ns) or self._resumed_ns > max(0, added_ns)
-        return was_paused and bool(added[EXPIRES])
+        writer = self._members.known.get(added[ORIGIN])
+        has_crashed = writer is not None and writer.link is None and writer.claim.standing != Standing.LEFT
+        return (was_paused or has_crashed) and bool(added[EXPIRES])
 
     def reset(self) -> None:
         """Forget when the replica last ran, so that the time before its driver starts does not count as a pause."""
