@@ -78,3 +78,22 @@ def test_an_add_whose_replica_is_killed_does_not_free_the_code_of_another_region
         sleep(10)
         assert winner.result
         assert not sim.call(redeem, at="us-1")
+
+
+def confirm_a_write(node):
+    node["seen"] = True
+    return node.wait_replicated(to="region", timeout=1, skip_stalled=True).ok
+
+
+@pytest.mark.parametrize("sharing", [False, True, "process"])
+@pytest.mark.parametrize("cut_s", [2, 4, 12])
+def test_a_member_that_was_skipped_in_a_partition_is_awaited_after_it(sharing, cut_s):
+    with Simulation(itself, 2, workers=2 if sharing else 1, one_copy_per_host=sharing) as sim:
+        sim.fault("cut", "node-1", cut_s)
+        waits = [sim.request(confirm_a_write, at=host) for host in sim.hosts]
+        sleep(cut_s + 5)
+        assert [wait.result for wait in waits] == [False, False]
+        tries = [sim.request(redeem, at=host) for host in sim.hosts]
+        sim.settle()
+        assert sorted(each.result for each in tries) == [False, True]
+        assert all(sim.call(confirm_a_write, at=host) for host in sim.hosts)
