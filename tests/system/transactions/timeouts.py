@@ -65,7 +65,8 @@ class Service:
                         rng.choice(self.changes)(rng.randrange(ROWS), order)
                 self.price(rng.randrange(ROWS))
         except Exception as error:
-            if "timeout" not in str(error):
+            # Now and then, PostgreSQL reports a timeout as "canceling statement due to user request".
+            if "canceling statement" not in str(error):
                 raise
             return "refused"
         return "stood_in" if self.own.has_failed else "served"
