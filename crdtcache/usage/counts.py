@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
 from crdtcache.process.fork_hooks import rng
-from crdtcache.usage.key_groups import OTHER, Group, group_of
+from crdtcache.usage.key_groups import OTHER, Group, groups_of
 
 Figures: TypeAlias = defaultdict[str, float]
 """The numbers of one group by name, such as "hits"."""
@@ -159,8 +159,8 @@ class Counts:
         for name, tally in self._tallies.items():
             pending, tally.pending = tally.pending, defaultdict(float)
             times, tally.times = tally.times, defaultdict(int)
-            for key, amount in pending.copy().items():
-                group = group_of(key)
+            samples = pending.copy()
+            for (key, amount), group in zip(samples.items(), groups_of(samples), strict=True):
                 total.groups[group][name] += amount
                 current.groups[group][name] += amount
                 if tally is self.misses:
