@@ -181,3 +181,18 @@ def test_a_returner_resurrects_nothing_however_long_it_was_away(away_ms: int) ->
     assert world.agree()
     assert [world.get("c", i) for i in range(12)] == [None] * 4 + ["new"] * 4 + ["old"] * 4
     world.check()
+
+
+def test_a_stream_of_deletes_is_collected_in_few_sweeps() -> None:
+    tuning = replace(FAST, min_dead_age_ms=20_000)
+    world = World("a", tuning=tuning)
+    for key in range(40):
+        world.delete("a", key)
+        world.run(50)
+    world.run(tuning.min_dead_age_ms - 2_010)
+    sizes = set()
+    for _ in range(220):
+        sizes.add(len(world["a"].map.tombstones))
+        world.run(10)
+    assert {0, 40} <= sizes
+    assert len(sizes) <= 13
