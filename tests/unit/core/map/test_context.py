@@ -451,3 +451,18 @@ def test_of_processes_that_are_gone_nothing_more_is_said() -> None:
     assert reported
     assert max(reported) <= 2
     world.check()
+
+
+def test_a_context_that_has_crossed_a_write_gets_no_answer_but_the_next_one_does() -> None:
+    world = World("a", tuning=replace(LONG, context_ms=10_000), region="eu")
+    world.add("b", region="us")
+    world.link_all()
+    world.run(200)
+    world["a"].members.known[world["b"].origin].round_trip_ms = 80
+    world.put("a", "k", 1)
+    assert world.pump("a", "b")
+    members = world["b"].members.rows(0, world["b"].members.known.values())
+    before = world["a"].report.stats()["contexts_sent"]
+    for later_ms, answers in (30, 0), (100, 1):
+        world.inject("b", "a", ContextMessage([], world.wall_ms("b") + later_ms, (0, 0), members, 5))
+        assert world["a"].report.stats()["contexts_sent"] == before + answers
