@@ -78,5 +78,10 @@ def restricted(message: Message, home: str) -> Message:
     return cast("Message", cast("Any", message)._replace(entries=allowed))
 
 
+def has_regional(keys: list[Key]) -> bool:
+    """Whether a message with these keys depends on the region of its receiver."""
+    return tuple in map(type, keys) and any(home_of(key) is not None for key in keys)
+
+
 def _has_foreign(keys: list[Key], home: str) -> bool:
     return tuple in map(type, keys) and any(is_foreign(key, home) for key in keys)
