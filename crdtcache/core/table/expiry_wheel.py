@@ -56,12 +56,11 @@ class Expiring(ABC):
     def next_ms(self) -> int | None:
         """The wall time at which `Table.due` may next return a key, at most 64 ms early or late."""
         near, far = self.first_slots()
-        times = []
-        if near is not None:
-            times.append((near + 1) << _NEAR)
-        if far is not None:
-            times.append((far - 1) << _FAR)
-        return min(times) if times else None
+        far_ms = None if far is None else (far - 1) << _FAR
+        if near is None:
+            return far_ms
+        near_ms = (near + 1) << _NEAR
+        return near_ms if far_ms is None else min(near_ms, far_ms)
 
 
 class Wheel(Expiring):
