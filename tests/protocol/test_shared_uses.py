@@ -166,3 +166,14 @@ def test_a_value_that_is_read_right_after_its_write_and_its_eviction_is_given_ba
     assert worker.follower.table.promote("session")
     world.run(2 * world.tuning.keepalive_ms, 50)
     assert has_session(world, "a")
+
+
+def test_the_cheap_check_skips_exactly_the_reads_that_would_write_nothing():
+    world = full_pair()
+    world.put("a", "session", SESSION)
+    outcomes = set()
+    for _ in range(15):
+        is_skipped = world["a"].operations.share_cheaply("session", SHARE_MS, world.wall_ms("a"))
+        outcomes.add((is_skipped, share(world, "a", SHARE_MS)))
+        pages(world, "b", 1)
+    assert outcomes == {(True, False), (False, True)}

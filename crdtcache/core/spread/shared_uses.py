@@ -47,15 +47,23 @@ class SharedUses:
         if entry[STATE] != LIVE:  # a follower has read its own copy, and is about to send it back (N10)
             _add_bounded(self._postponed, key)
             return
+        if self._is_due(key, entry, unless_within_ms, reading.wall_ms):
+            self._map.log_use(key, entry, reading)
+            self._remember(key, reading.wall_ms)
+
+    def is_needless(self, key: Key, unless_within_ms: int, now_ms: int) -> bool:
+        """A cheap check that `share` would do nothing."""
+        entry = self._map.table.entries.get(key)
+        return entry is None or (entry[STATE] == LIVE and not self._is_due(key, entry, unless_within_ms, now_ms))
+
+    def _is_due(self, key: Key, entry: Entry, unless_within_ms: int, now_ms: int) -> bool:
         touched_ms = stamp_ms(entry[TOUCH]) if entry[TOUCH] > entry[STAMP] else 0
         last_ms = max(touched_ms, self._shared_ms.get(key, 0))
         if 4 * (self._map.journal.evicted - self._evicted) > self._map.table.budget.live:
             self._evicted = self._map.journal.evicted
-            self._turned_ms = reading.wall_ms
-        is_due = abs(reading.wall_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
-        if is_due and self._members.up():
-            self._map.log_use(key, entry, reading)
-            self._remember(key, reading.wall_ms)
+            self._turned_ms = now_ms
+        is_due = abs(now_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
+        return is_due and bool(self._members.up())
 
     def note_refill(self, key: Key, reading: Reading) -> None:
         """Share the use that has waited for the value of `key`, if there is one."""
