@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
+from crdtcache.network import tcp_sockets
 from crdtcache.testing import Simulation, sleep
 
 pytestmark = pytest.mark.slow
@@ -97,3 +99,18 @@ def test_a_member_that_was_skipped_in_a_partition_is_awaited_after_it(sharing, c
         sim.settle()
         assert sorted(each.result for each in tries) == [False, True]
         assert all(sim.call(confirm_a_write, at=host) for host in sim.hosts)
+
+
+def test_the_simulated_network_bears_a_close_that_overtakes_the_answer_to_a_connect():
+    def listen_briefly(_node):
+        with tcp_sockets._bind_one("0.0.0.0", 9_000):
+            sleep(1.4)
+
+    async def read(ip):
+        async with await tcp_sockets._connected(ip, 9_000) as stream:
+            return await stream.receive_some()
+
+    with Simulation(itself, 2) as sim:
+        sim.fault("delay", "node-1", 1.2, by=1)
+        sim.request(listen_briefly, at="node-1")
+        assert sim.call(lambda _: trio.run(read, sim._hosts[0].machine.ip), at="node-2") == b""

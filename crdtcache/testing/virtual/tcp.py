@@ -180,6 +180,8 @@ class _Port:
 
     def established(self, connection: TcpConnection) -> None:
         assert self.dialling is not None
+        if connection in self._wires:
+            return
         if self.is_refused:
             self._tcp.network.close(connection, self)
             self.dialling.deliver(bytes([errno.ECONNREFUSED]), is_last=True)
@@ -193,6 +195,8 @@ class _Port:
         self.dialling.deliver(bytes([errno.ETIMEDOUT]), is_last=True)
 
     def arrived(self, connection: TcpConnection, frame: bytes, sent: int) -> None:  # noqa: ARG002
+        if connection not in self._wires:  # the frame has overtaken the SYN-ACK, as when a delay has just ended
+            self.established(connection)
         self._wires[connection].deliver(frame)
 
     def hello_arrived(self, connection: TcpConnection, hello: object) -> None:
