@@ -177,3 +177,15 @@ def test_the_cheap_check_skips_exactly_the_reads_that_would_write_nothing():
         outcomes.add((is_skipped, share(world, "a", SHARE_MS)))
         pages(world, "b", 1)
     assert outcomes == {(True, False), (False, True)}
+
+
+def test_a_value_that_a_worker_gives_back_is_found_by_a_member_that_has_missed_it():
+    world, _worker = only_in_a_worker()
+    assert world["b"].operations.fetch_value("session", world.reading("b"))
+    world.carry()
+    assert not has_session(world, "b")
+    world.run(2 * world.tuning.keepalive_ms, 50)
+    assert has_session(world, "a")
+    assert world["b"].operations.fetch_value("session", world.reading("b"))
+    world.carry()
+    assert world.get("b", "session") == SESSION

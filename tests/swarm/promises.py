@@ -14,6 +14,7 @@ _DETOUR_S = 6.0  # the same, while a third host that may relay the write is in t
 _SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
 _REPORT_S = 1.2  # a worker reports its hits once a second
+_DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
 _STAMP_S = 0.005  # writes within this time may be ordered either way
 _TICK_S = 0.25
 
@@ -85,7 +86,8 @@ class Promises:
         troubles = self.troubles(use.began, read.ended)
         if any(trouble.kind in KILLS for trouble in troubles):
             return False
-        if any(_is_remembered_miss(call, read) for call in calls):
+        denial_s = _DENIAL_S if self.set_up.one_copy_per_host == "process" else 60
+        if any(_is_remembered_miss(call, read, denial_s) for call in calls):
             return False
         if self.set_up.disk and self.set_up.workers == 1:
             return True
@@ -121,10 +123,10 @@ class Promises:
         ]
 
 
-def _is_remembered_miss(call: Call, read: Call) -> bool:
-    """A replica that has found a value on no other one does not ask again for a minute. That miss is judged itself."""
+def _is_remembered_miss(call: Call, read: Call, denial_s: float) -> bool:
+    """A replica that has found a value on no other one does not ask again for a while. That miss is judged itself."""
     is_same = (call.host, call.name, call.key) == (read.host, read.name, read.key)
-    return is_same and call.result is None and read.began - 60 < call.ended < read.began
+    return is_same and call.result is None and read.began - denial_s < call.ended < read.began
 
 
 class _Spread:
