@@ -17,7 +17,6 @@ _NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _OVERFLOW: Final = "ERR increment or decrement would overflow"
 _MOST: Final = (1 << 63) - 1
 _DECIMAL: Final = re.compile(rb"[+-]?(\d{1,3000}(\.\d{0,3000})?|\.\d{1,3000})(e[+-]?\d{1,3})?", re.IGNORECASE)
-_ELECTION_S: Final = 2.0  # how long a SET NX waits for another one of its key; a confirmation never takes longer
 _LAST = (1, -1, 1)
 _PAIRS = (1, -1, 2)
 
@@ -155,12 +154,7 @@ def _waits_for_election(client: Client, args: list[bytes]) -> bool:
     decided = elections[key]
 
     async def again() -> list[bytes]:
-        with trio.move_on_after(_ELECTION_S):
-            await decided.wait()
-        # The other SET NX normally removes its entry from `elections`. If the port failed before that command's task
-        # began, the entry would block the key for ever, so remove it here.
-        if elections.get(key) is decided:
-            del elections[key]
+        await decided.wait()  # the election has a time limit
         return args
 
     client.wait(again)

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache import ConfigError, Node
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.server.redis.listener import RedisPort
 from crdtcache.testing import LocalCluster
 from tests.system.server.support import Peer, door, port_of
 from tests.waiting import eventually
@@ -69,13 +71,24 @@ def test_other_clients_go_on_while_one_waits_for_a_stalled_node():
         assert [waiter.read() for _ in range(3)] == [b"OK", 2, 3]  # as in a split, this side has its winner
 
 
-def test_a_loser_at_the_same_node_hears_after_the_winner():
+def test_a_loser_at_the_same_node_hears_after_the_winner(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "election_s", 3)  # the order must not depend on the usual length of an election
     with two_nodes() as (cluster, winner, _), Peer(port_of(cluster[0])) as loser, cluster[1]._assembly.state.lock:
         winner.send([b"SET", b"a", b"1", b"NX"])
         eventually(lambda: loser.ask("GET", "a") == b"1")
         assert loser.ask("SET", "a", 2, "NX") is None
         winner.socket.setblocking(False)
         assert winner.read() == b"OK"
+
+
+def test_a_failure_of_the_port_before_an_election_does_not_block_its_key(monkeypatch):
+    with door(resp=CONFIRMING) as (_, port):
+        with monkeypatch.context() as patch, Peer(port) as client:
+            patch.setattr(RedisPort, "_answer", lambda *_: 1 / 0)
+            client.send([b"SET", b"a", b"1", b"NX"])
+            assert client.socket.recv(1) == b""
+        with Peer(port) as client:
+            assert client.ask("SET", "a", 2, "NX") == b"OK"
 
 
 def test_a_client_may_leave_while_it_waits():
