@@ -67,6 +67,9 @@ class Site:
             cluster.cut(cluster[1])
             eventually(lambda: cluster[1].name in Internals(self.worker).unreachable())
             monkeypatch.setattr(TIMEOUTS, "confirm_s", 0.2)
+        elif state == "overflow store":
+            # A backup copies the values that are still on their way to the store.
+            eventually(lambda: not any(self.nodes[0]._assembly.roles.store.waiting()))
         elif state == "failing disk":
             monkeypatch.setattr(Database, "save", fail)
             self.nodes[0]["unsaved"] = 1
