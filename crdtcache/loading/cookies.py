@@ -6,7 +6,7 @@ The response that an HTTP client has received is no such result: its cookies are
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final
 
@@ -16,7 +16,7 @@ SETS_COOKIE: Final = "its response sets a cookie, which all callers would get; s
 
 
 def sets_cookie(result: object) -> bool:
-    """Whether `result` is a response of a web framework that sets a cookie."""
+    """Whether `result` is a response of a web framework that sets a cookie, or a tuple, list or dict with one."""
     kind: type = type(result)
     check = _check_for(kind)
     return check is not None and check(result)
@@ -30,12 +30,24 @@ def _in_jar_or_headers(response: Any) -> bool:
     return bool(response.cookies) or _in_headers(response)
 
 
+def _in_items(items: Collection[object]) -> bool:
+    """Only the items themselves are looked at, so that a list of rows costs one check for each type."""
+    responses = set(filter(_is_response, set(map(type, items))))
+    return bool(responses) and any(sets_cookie(item) for item in items if type(item) in responses)
+
+
+def _in_dict(result: dict[object, object]) -> bool:
+    return _in_items(result.values())
+
+
 def _in_tuple(result: tuple[Any, ...]) -> bool:
+    return _in_items(result) or _in_headers_of_view(result)
+
+
+def _in_headers_of_view(result: tuple[Any, ...]) -> bool:
     """A view of Flask may return its response or body with a status, headers, or both."""
     if "flask" not in sys.modules or len(result) not in (2, 3) or isinstance(result[0], int | tuple):
         return False
-    if sets_cookie(result[0]):
-        return True
     return any(isinstance(name, str) and name.lower() == "set-cookie" for name in _header_names(result[-1]))
 
 
@@ -52,9 +64,16 @@ _CHECKS: Final[dict[str, Callable[[Any], bool]]] = {
     "werkzeug.sansio.response:Response": _in_headers,
     "django.http.response:HttpResponseBase": _in_jar_or_headers,
     "builtins:tuple": _in_tuple,
+    "builtins:list": _in_items,
+    "builtins:dict": _in_dict,
 }
 
 
 @lru_cache(maxsize=256)
 def _check_for(kind: type) -> Callable[[Any], bool] | None:
     return next((_CHECKS[name] for name in map(name_of, kind.__mro__) if name in _CHECKS), None)
+
+
+@lru_cache(maxsize=256)
+def _is_response(kind: type) -> bool:
+    return _check_for(kind) in (_in_headers, _in_jar_or_headers)

@@ -34,6 +34,9 @@ RESPONSES = {
     "flask": of_flask,
     "django": of_django,
     "with status": lambda cookie: (of_flask(cookie), 201),
+    "in a tuple": lambda cookie: (1, 2, 3, of_starlette(cookie)),
+    "in a list": lambda cookie: [of_starlette(""), of_starlette(cookie)],
+    "in a dict": lambda cookie: {"rows": [], "page": of_django(cookie)},
     "with headers": lambda cookie: ("welcome", 200, {"Set-Cookie" if cookie else "Vary": cookie}),
     "with pairs": lambda cookie: ("welcome", [("set-cookie" if cookie else "vary", cookie)]),
 }
