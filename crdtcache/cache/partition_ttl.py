@@ -26,6 +26,7 @@ T = TypeVar("T", bound="Seconds | Default | None")
 
 _TRUSTED_MS: Final = 100  # lookups rely for this long on the finding that all members are reachable
 _MOST_NAMED: Final = 3
+_AFTER_CLOSE: Final = Cuts(unreachable=("the cluster that this node has left",))
 
 
 def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
@@ -61,6 +62,8 @@ class PartitionTtl:
 
     def _cuts(self) -> Cuts:
         state = self._state
+        if state.use_after_close.is_watching:
+            return _AFTER_CLOSE
         now_ms = state.wall_ms()
         is_trusted = 0 <= now_ms - self._known_ms < _TRUSTED_MS and not self._known.unreachable
         if not (is_trusted or state.interrupts()):

@@ -136,3 +136,12 @@ def test_a_member_that_is_heard_through_another_does_not_count():
 def test_a_wrong_option_is_refused(options):
     with pytest.raises(ConfigError, match="partition_ttl"):
         Node(listen=None).namespace("role", ttl=60, **options)
+
+
+def test_a_node_that_has_left_its_peers_is_cut_off(cluster):
+    eu, us = map(roles_of, cluster)
+    eu["ada"] = "admin"
+    cluster.advance(3)
+    cluster[1].close()
+    eu.delete("ada")
+    assert (us.get("ada"), cluster[1].get("role:ada")) == (None, "admin")
