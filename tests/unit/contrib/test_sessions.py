@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from crdtcache import ArgumentTypeError, ConfigError, Node, WouldBlock
+from crdtcache import ArgumentTypeError, ConfigError, NoAnswer, Node, WouldBlock
 from crdtcache.contrib.sessions import SessionEnded, Sessions
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
@@ -122,6 +122,25 @@ def test_any_cookie_that_is_no_token_has_no_session(cookie):
     with pytest.raises(SessionEnded):
         sessions.save(cookie, {"user": 42})
     sessions.log_out(cookie)
+    assert sessions.get(token) == {"user": 42}
+
+
+def test_a_node_that_has_left_its_peers_neither_accepts_nor_ends_a_session():
+    with MemoryCluster(2) as cluster:
+        closed, running = map(Sessions, cluster)
+        token = closed.log_in(42)
+        cluster[0].close()
+        running.log_out(token)
+        calls = {"get": [token], "save": [token, {}], "log_in": [7], "log_out": [token], "log_out_everywhere": [42]}
+        for name, arguments in calls.items():
+            with pytest.raises(NoAnswer, match="this node is closed"):
+                getattr(closed, name)(*arguments)
+
+
+def test_a_closed_node_that_never_had_peers_keeps_its_sessions():
+    with Node(listen=None, control=False) as node:
+        sessions = Sessions(node)
+        token = sessions.log_in(42)
     assert sessions.get(token) == {"user": 42}
 
 
