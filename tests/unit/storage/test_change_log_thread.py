@@ -38,6 +38,16 @@ def test_the_next_process_goes_on_from_the_file(tmp_path):
         assert second.conditions == []
 
 
+def test_the_caller_of_a_commit_is_woken_once_that_is_done(tmp_path):
+    with Process(tmp_path) as process:
+        seen_at_wake_ups = []
+        with process.lock:  # the save cannot begin before the hook is in place
+            process.put(x=1)
+            is_done = process.saver.commit()
+            process.saver.on_saved = lambda: seen_at_wake_ups.append(is_done())
+        eventually(lambda: True in seen_at_wake_ups)
+
+
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_tombstone_that_made_room_beats_an_older_write_after_restarts(tmp_path, monkeypatch, anew):
     monkeypatch.setattr("crdtcache.core.persistence.watermark", lambda *_: 0)  # a member is cut off
