@@ -93,8 +93,8 @@ class Window:
                 self.size = min(self.size, _GROWTH * self._first)
         self._excess = self._excess + size if self.full else 0
         self._sent += size
-        # Each MARK wakes both sides once more, so a link whose last one is back sends the next one later.
-        is_calm = self._marked == self._arrived
+        # Each MARK wakes both sides once more, so a link that uses at most half of its window sends fewer.
+        is_calm = 2 * (self._sent - self._arrived) <= self.size
         step = min(self.size, self._first) // _GROWTH if is_calm else self._step
         if self._marked and not (self.full or self._sent - self._marked >= step):
             return None

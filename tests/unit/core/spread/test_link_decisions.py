@@ -24,6 +24,12 @@ def test_a_mark_counts_only_the_bytes_that_have_not_arrived():
     assert window.sent(1_000, 100 * MS).flying == 4_000
 
 
+def test_marks_become_frequent_only_beyond_half_of_the_window():
+    window = Window(16_000)
+    marked = [sent for sent in range(1_000, 13_000, 1_000) if window.sent(1_000, 0) is not None]
+    assert marked == [1_000, 5_000, 9_000, 10_000, 11_000, 12_000]
+
+
 @pytest.mark.parametrize(("took_ms", "drains"), [(150, False), (300, True)])
 def test_an_epoch_drains_a_queue_only_if_it_is_still_there(took_ms, drains):
     window = Window(16_000)
