@@ -120,8 +120,8 @@ class Timeouts:
     hung_disk_s: float = 20.0
     """A save without progress for this long is reported as a disk failure."""
 
-    values_save_s: float = 1.0
-    """The interval between saves of evicted values to the disk."""
+    values_save_s: float = 3.0
+    """The interval between saves of evicted values to their file. Until then, the change log has them."""
 
     values_retry_s: float = 5.0
     """The pause after such a save has failed."""
