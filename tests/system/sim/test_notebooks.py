@@ -23,6 +23,12 @@ def shown(notebook):
     return [(cell.source, [sorted(out.get("data", [out.output_type])) for out in cell.outputs]) for cell in cells]
 
 
+def errors(notebook):
+    """What the cells have written to stderr."""
+    outputs = [out for cell in notebook.cells for out in cell.get("outputs", ())]
+    return [out.text for out in outputs if out.get("name") == "stderr"]
+
+
 @pytest.fixture(scope="module")
 def runs():
     """All notebooks run anew, two at a time."""
@@ -46,6 +52,7 @@ def test_a_notebook_runs_and_was_committed_with_its_pictures(path, runs):
     assert path.stat().st_size < 500_000
     assert str(TOP) not in path.read_text()
     again = runs[path].result()
+    assert errors(again) == []
     assert shown(committed) == shown(again), AGAIN
     assert len(pictures(committed)) == len(pictures(again)) >= 1
     assert all(picture.startswith("<svg") and "<rect" in picture for picture in pictures(committed))
