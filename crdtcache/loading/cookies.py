@@ -37,7 +37,7 @@ def _in_items(items: Collection[object]) -> bool:
 
 
 def _in_dict(result: dict[object, object]) -> bool:
-    return _in_items(result.values())
+    return _in_items(dict.values(result))  # a subclass may hide the method behind one of its keys
 
 
 def _in_tuple(result: tuple[Any, ...]) -> bool:

@@ -83,3 +83,12 @@ def test_only_an_explicit_set_stores_it():
     node.cached_many(key="batch:{}")(lambda ids: {each: of_starlette("ada") for each in ids})([1])
     node["set"] = of_starlette("ada")
     assert list(node) == ["set"]
+
+
+def test_a_dict_whose_keys_are_attributes_is_still_a_result():
+    class Record(dict):
+        def __init__(self, **fields):
+            super().__init__(fields)
+            self.__dict__ = self
+
+    assert Node().get_or_set("chart", lambda: Record(values=[1, 2])) == {"values": [1, 2]}
