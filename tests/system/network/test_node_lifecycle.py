@@ -27,6 +27,7 @@ from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.stalls import stall
+from tests.switching import usual_switch_interval
 from tests.unit.network.test_handshake import HELLO
 from tests.waiting import aeventually, eventually
 
@@ -1182,14 +1183,14 @@ def test_a_cached_function_is_shared_and_invalidated_everywhere():
 
 
 def test_busy_threads_take_shorter_turns_while_it_runs_if_that_is_wanted():
-    before = sys.getswitchinterval()
+    before = usual_switch_interval()
     with Node(listen=LOCAL, switch_interval="1ms") as first, Node(listen=LOCAL, switch_interval="2ms"):
-        assert sys.getswitchinterval() == 0.001
+        assert usual_switch_interval() == 0.001
         first.close()
-        assert sys.getswitchinterval() == 0.002
-    assert sys.getswitchinterval() == before
+        assert usual_switch_interval() == 0.002
+    assert usual_switch_interval() == before
     with Node(listen=LOCAL):
-        assert sys.getswitchinterval() == before
+        assert usual_switch_interval() == before
 
 
 def test_two_of_one_name_say_so_until_one_is_gone():

@@ -13,6 +13,7 @@ from crdtcache import Node
 from crdtcache.native import extension
 from crdtcache.process import switch_interval
 from crdtcache.process.switch_interval import briefly, end_hurry, hurry
+from tests.switching import usual_switch_interval
 from tests.system.followers.support import address_of
 from tests.waiting import LIMIT_S, eventually
 
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.skipif(extension is None, reason="only the extension sh
 def usual():
     before = switch_interval._usual_s()
     sys.setswitchinterval(0.004_321_5)
-    yield sys.getswitchinterval()
+    yield usual_switch_interval()
     sys.setswitchinterval(before)
 
 
@@ -98,10 +99,10 @@ def test_it_is_back_when_nodes_close_in_the_middle_of_their_writes(usual):
 
 
 def test_closing_keeps_an_interval_that_the_application_has_set_meanwhile():
-    before = sys.getswitchinterval()
+    before = usual_switch_interval()
     try:
         with Node(listen=None, control=False, switch_interval="1ms"):
             sys.setswitchinterval(0.02)
-        assert sys.getswitchinterval() == pytest.approx(0.02, abs=1e-5)
+        assert usual_switch_interval() == pytest.approx(0.02, abs=1e-5)
     finally:
         sys.setswitchinterval(before)

@@ -1,0 +1,14 @@
+"""Reads the thread switch interval beside running nodes, which shorten it while they move frames."""
+
+from __future__ import annotations
+
+import sys
+
+from tests.waiting import eventually
+
+_LONGEST_MARK_S = 0.000_105
+
+
+def usual_switch_interval() -> float:
+    """The interval between two turns of a node. AssertionError if it stays short."""
+    return eventually(lambda: (seconds := sys.getswitchinterval()) > _LONGEST_MARK_S and seconds)
