@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -12,10 +13,12 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.repair import handover
+from crdtcache.runtime.roles import Roles
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, following, led, upstream_of
 from tests.unit.network.test_certificates import Authority
-from tests.waiting import eventually
+from tests.waiting import LIMIT_S, eventually
 
 ANY = "127.0.0.1:0"
 needs_signals = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork and no SIGSTOP here")
@@ -212,7 +215,10 @@ def entries(count):
     return {f"key {number}": number for number in range(count)}
 
 
-def test_a_small_node_follows_a_large_one_until_that_leaves():
+@pytest.mark.parametrize("stall_s", [0, handover._SUCCESSOR_NS / 1e9 + 1], ids=["prompt", "stalled"])
+def test_a_small_node_follows_a_large_one_until_that_leaves(stall_s, monkeypatch):
+    take_over = Roles._take_over
+    monkeypatch.setattr(Roles, "_take_over", lambda *arguments: time.sleep(stall_s) or take_over(*arguments))
     with Node(listen=ANY) as large, Node([address_of(large)], listen=ANY, max_bytes="200KB") as small:
         assert small.wait_ready(20)
         events = []
@@ -226,7 +232,7 @@ def test_a_small_node_follows_a_large_one_until_that_leaves():
         assert large.stats()["forgotten"] == 0
         large.clear()
         large["kept"] = 1
-        large.close()
+        large.close(LIMIT_S)
         eventually(lambda: not small.status()["partial"] and small.status()["address"] and small.running)
         assert small.fetch("kept") == 1
         with Node([address_of(small)], listen=ANY, max_bytes="200KB") as member:
