@@ -15,6 +15,7 @@ from crdtcache.cache import node_lock
 from crdtcache.native import compiled, extension
 from crdtcache.network.frame_mover import FrameMover
 from crdtcache.node import assembly_of
+from tests.switching import usual_switch_interval
 from tests.system.followers.support import address_of, following
 from tests.waiting import LIMIT_S, aeventually, eventually
 
@@ -115,14 +116,21 @@ def test_a_lookup_steps_aside_until_the_thread_has_made_its_turn(nodes, monkeypa
 
 
 @both_roles
-def test_the_main_thread_applies_no_frame_and_gives_up_on_a_slow_thread(nodes):
+def test_the_main_thread_applies_no_frame_and_steps_aside_for_a_slow_thread_in_turns(nodes, monkeypatch):
     writer, reader, stall = nodes
+    began_s = node_lock.now() + 2 * LIMIT_S  # after any pause that a lookup has begun
+    clock_s, waits = [began_s], []
     writer["kept"] = 1
     eventually(lambda: reader.get("kept"))
     with stall(writer):
+        monkeypatch.setattr(node_lock, "now", lambda: clock_s[0])
+        monkeypatch.setattr(node_lock, "briefly", lambda *_: waits.append(clock_s[0]))  # the wait times out
         writer["kept"] = 2
-        eventually(lambda: reader.get("kept") and not reader._state.lock.mailbox)
-        assert reader.get("kept") == 1
+        for _ in range(2):
+            eventually(lambda: reader.get("kept") == 1 and clock_s[0] in waits)
+            assert {reader.get("kept") for _ in range(5_000)} == {1}
+            clock_s[0] += node_lock._ASIDE_S
+        assert waits == [began_s, began_s + node_lock._ASIDE_S]
     eventually(lambda: reader.get("kept") == 2)
 
 
@@ -166,7 +174,7 @@ def strike(reader, at, handler):
 @both_roles
 def test_a_signal_handler_in_a_lookup_finds_the_lock_free_and_its_exception_loses_no_write(nodes):
     writer, reader, stall = nodes
-    interval = sys.getswitchinterval()
+    interval = usual_switch_interval()
     was_locked = []
 
     def handler():
