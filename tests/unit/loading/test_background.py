@@ -9,6 +9,7 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.loading import caller_state
+from crdtcache.loading.miss import Call
 from tests.node_clock import FakeClock
 from tests.waiting import LIMIT_S, eventually
 
@@ -69,6 +70,24 @@ def test_with_the_background_no_search_is_made(node, clock, monkeypatch, caplog,
     assert load() == "caller"
     eventually(lambda: load.peek() == "background")
     assert not caplog.text
+
+
+@pytest.mark.parametrize("options", [{"ttl": 10, "refresh_ahead": 0.8}, {"ttl": 5, "stale_ttl": 60}])
+def test_a_renewal_ends_quietly_if_the_value_of_another_node_has_just_come(node, clock, monkeypatch, caplog, options):
+    load = node.cached(key="k", background=True, **options)(place)
+    load()
+    clock.tick(9)
+    lead, threads = Call._lead, []
+
+    def lead_too_late(*arguments):
+        node.set("k", "theirs", ttl=600)
+        threads.append(threading.current_thread())
+        return lead(*arguments)
+
+    monkeypatch.setattr(Call, "_lead", lead_too_late)
+    load()
+    eventually(lambda: threads)[0].join(LIMIT_S)
+    assert (load(), caplog.text) == ("theirs", "")
 
 
 @pytest.mark.parametrize("options", [{"refresh_ahead": 0.8}, {"stale_ttl": 60, "soft_timeout": 1}])
