@@ -7,11 +7,15 @@ notified of deletes and new writes, and an outdated value on it does no harm.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.budget import weight
+
+#: How often a fetch is repeated because its value may have been evicted again before the caller got it.
+MOST_REFETCHES: Final = 4
 
 
 def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
