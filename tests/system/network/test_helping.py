@@ -131,6 +131,7 @@ def test_the_main_thread_applies_no_frame_and_steps_aside_for_a_slow_thread_in_t
             assert {reader.get("kept") for _ in range(5_000)} == {1}
             clock_s[0] += node_lock._ASIDE_S
         assert waits == [began_s, began_s + node_lock._ASIDE_S]
+        assert not reader._state.lock._aside.wakes
     eventually(lambda: reader.get("kept") == 2)
 
 
