@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
-from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed
+from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed, Value
 from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire.fields import FrameError, Limits, as_keys, as_list, as_number, as_numbers, as_origin, as_pair
 from crdtcache.core.wire.messages import ItemColumns, Slice
@@ -86,54 +86,89 @@ def encode_column(numbers: array[int]) -> bytes:
 
 
 def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[Key], list[Entry]]:
-    """The keys and the entries, from their columns."""
-    table, makers, stamps, expires, touched, states, packed, values, *loads = as_list(columns)
+    """The keys and the entries, from their columns. A column is None if all entries have its usual content."""
+    origin_table, origin_indices, stamps, expires, touched, states, packed, values, *loads = as_list(columns)
     names = as_keys(keys, limits)
     count = len(names)
-    origins = [as_origin(origin) for origin in as_list(table)]
-    makers = bytes(count) if makers is None else makers
-    if not (len(makers) == len(as_list(values)) == count) or (count and not origins):
+    if len(as_list(values)) != count:
         raise FrameError("columns of different lengths")
+    origins = _origins(origin_table, origin_indices, count)
     values = _unpacked(values, packed)
-    versions = decode_column(stamps, count)
-    ends: Sequence[int] = decode_column(expires, count) if expires is not None else bytes(count)
-    # A fast path for nearly all slices: live entries of plain writes, never touched, and small enough to keep.
-    if touched is states is None and not loads and _short(values, limits.value_bytes):
-        writers = [origins[as_number(maker)] for maker in makers] if any(makers) else origins[:1] * count
-        times = versions.tolist()
-        return names, list(zip(times, writers, times, writers, ends, times, [LIVE] * count, values, strict=True))
-    if states is not None and (states.__class__ is not bytes or len(states) != count):
+    stamps = decode_column(stamps, count).tolist()
+    expires = bytes(count) if expires is None else decode_column(expires, count)
+    as_of = _load_times(loads, stamps)
+    touches, touchers = _touches(touched, stamps, origins)
+    if states is None and _short(values, limits.value_bytes):  # nearly all slices
+        states = [LIVE] * count
+    else:
+        states, values = _contents(states, values, stamps, origins, limits)
+    return names, list(zip(stamps, origins, touches, touchers, expires, as_of, states, values, strict=True))
+
+
+def _origins(table: object, indices: Any, count: int) -> list[int]:
+    """The origin of each entry, by its index into `table`. Without indices, all have the first origin."""
+    origins = [as_origin(origin) for origin in as_list(table)]
+    if indices is None or not origins:
+        column = origins[:1] * count
+    else:
+        column = [origins[as_number(index)] for index in indices]
+    if len(column) != count:
+        raise FrameError("columns of different lengths")
+    return column
+
+
+def _touches(touched: object, stamps: list[int], origins: list[int]) -> tuple[list[int], list[int]]:
+    """The stamp and origin that set the expiry of each entry: those of its write, unless `touched` lists it."""
+    if not touched:
+        return stamps, origins
+    touches = stamps.copy()
+    touchers = origins.copy()
+    for position, touch, toucher in as_list(touched):
+        index = as_number(position, len(stamps) - 1)
+        touches[index] = as_number(touch)
+        touchers[index] = as_origin(toucher)
+    return touches, touchers
+
+
+def _contents(
+    states: object, values: Sequence[Any], stamps: list[int], origins: list[int], limits: Limits
+) -> tuple[list[int], list[Value]]:
+    """The state and the value that this replica stores for each entry."""
+    if states is None:
+        states = bytes([LIVE]) * len(values)
+    if states.__class__ is not bytes or len(states) != len(values):
         raise FrameError("a state column of the wrong length")
-    begins = _load_times(loads, versions)
-    expiry_stamps = (
-        {i: (as_number(touch), as_origin(toucher)) for i, touch, toucher in as_list(touched)} if touched else {}
-    )
-    entries: list[Entry] = []
+    kept_states = list(states)
+    kept_values = list(values)
     for i, value in enumerate(values):
-        stamp, origin = versions[i], origins[as_number(makers[i])]
-        touch, toucher = expiry_stamps.get(i, (stamp, origin)) if expiry_stamps else (stamp, origin)
-        state = states[i] if states is not None else LIVE
+        state = states[i]
         kind = value.__class__
-        if kind is tuple:  # the version that a dead entry removed, or the size and hash of a ghost's value
-            if state not in (DEAD, GHOST):
-                raise FrameError("two numbers as a value")
-            first, second = value
-            value = as_number(first), as_origin(second)
-            if state == DEAD and value >= (stamp, origin):
-                raise FrameError("a removal of what was written after it")
-            if state == GHOST and not first:
-                raise FrameError("a large value of 0 bytes")
+        if kind is tuple:
+            kept_values[i] = _checked_pair(value, state, (stamps[i], origins[i]))
         elif kind not in _VALUES:
             raise FrameError(f"a {kind.__name__} as a value")
         elif state == DEAD or (state == GHOST and kind is not int):
             # Tombstones and ghosts have no value. Only the ghost of an integer keeps it, because a counter's sum
             # includes the number that was set under its key.
-            value = None
+            kept_values[i] = None
         elif kind in _SIZED and len(value) > limits.value_bytes and (state != LOADING or kind is not bytes):
             # The value is larger than this replica keeps. Store a ghost, whose version still replaces older values.
-            state, value = GHOST, announced(value)
-        entries.append((stamp, origin, touch, toucher, ends[i], begins[i], state, value))
-    return names, entries
+            kept_states[i] = GHOST
+            kept_values[i] = announced(value)
+    return kept_states, kept_values
+
+
+def _checked_pair(value: tuple[Any, ...], state: int, version: tuple[int, int]) -> tuple[int, int]:
+    """The version that a tombstone has removed, or the size and hash of a ghost's value."""
+    if state not in (DEAD, GHOST):
+        raise FrameError("two numbers as a value")
+    first, second = value
+    pair = as_number(first), as_origin(second)
+    if state == DEAD and pair >= version:
+        raise FrameError("a removal of what was written after it")
+    if state == GHOST and not first:
+        raise FrameError("a large value of 0 bytes")
+    return pair
 
 
 def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:
@@ -148,7 +183,7 @@ def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:
     return [Packed(value) if mark else value for value, mark in zip(values, marks, strict=True)]
 
 
-def _load_times(spans: list[object], stamps: array[int]) -> Sequence[int]:
+def _load_times(spans: list[object], stamps: list[int]) -> Sequence[int]:
     """When the load of each value began. `spans` has the time from then to the stamp; it is 0 for plain writes."""
     if not spans:
         return stamps
