@@ -12,7 +12,7 @@ from itertools import islice
 from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, GHOST, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.link_state import Link
-from crdtcache.core.map.delta_slices import ITEM_BYTES, is_bulky, without_value
+from crdtcache.core.map.log_stretch import ITEM_BYTES, is_bulky, without_value
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode

@@ -9,7 +9,8 @@ import pytest
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import VALUE
 from crdtcache.core.inbox import _ENOUGH
-from crdtcache.core.map.delta_slices import make_slice, without_value
+from crdtcache.core.map.delta_slices import make_slice
+from crdtcache.core.map.log_stretch import without_value
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Ahead, Fetch, Pull, Push, Slice

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crdtcache.core.entry import GHOST, STATE
-from crdtcache.core.map.delta_slices import without_value
+from crdtcache.core.map.log_stretch import without_value
 from sim.engine.manual import World
 
 KEYS = [f"key {number}" for number in range(10)]

@@ -1,0 +1,178 @@
+"""Turns a stretch of one origin's log into the items of a slice: one current entry for each key that it names."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+
+from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, dead_entry, order_of
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.replication_log import Record
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.core.wire.messages import ItemColumns, span_of
+
+ITEM_BYTES = 48
+"""The size of a slice item besides its key and value: stamps, indices, headers (measured: 14 to 40 bytes)."""
+
+_SMALL = 128  # a value of up to this many bytes always travels with its version
+ABSENT = dead_entry(0, 0)  # stands for the entry of a key that the table lacks
+UNLIMITED = 1 << 64
+
+
+def is_bulky(entry: Entry) -> bool:
+    """Whether the value of `entry` is large enough that sending its version alone saves bandwidth."""
+    return entry[STATE] == LIVE and wire_size(entry[VALUE]) > _SMALL
+
+
+def without_value(entry: Entry) -> Entry:
+    """`entry` as a ghost without size and hash, so that the receiver does not fetch its value."""
+    return (*entry[:STATE], GHOST, None)
+
+
+class Stretch:
+    """The log records of `origin` in `(lo, hi]`, in about `budget` bytes. `collect` fills it, and finds `hi`.
+
+    `overtaken` is given only for a link to another region, where each value is to cross once. It is the stamp up to
+    which the peer has already received the versions (X4).
+    """
+
+    def __init__(self, lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None) -> None:
+        self._map = lwwmap
+        self._origin = origin
+        self._lo = lo
+        self._budget = budget
+        self._overtaken = overtaken
+        self.items = ItemColumns([], [], {})
+        self.clears: list[int] = []  # the stamps of the clears among the records
+        self.hi = lo  # the stamp of the last record
+        self.size = 0  # the estimated bytes of the items
+        self.cut = False  # whether the stretch ends before the end of the log
+        self.since = UNLIMITED  # the stamp of the earliest write; a record may stand for several overwrites of its key
+        # The position of each item that is more than one plain write, such as a key that was overwritten or touched.
+        self._positions: dict[Key, int] = {}
+        self._deferred: set[Key] = set()  # keys whose values are left out until the record of their latest write
+
+    def collect(self, upto: int = UNLIMITED) -> Stretch:
+        """Add records in their order, until the log ends, the budget is spent, or the stamp `upto` is passed."""
+        origin = self._origin
+        entries = self._map.table.entries
+        clear_mark = self._map.context.clear_mark
+        stamps, keys, bases, sinces = self._map.log.records(origin)
+        only_plain_writes = not bases and not sinces
+        for i in range(bisect_right(stamps, self._lo), len(stamps)):
+            stamp = stamps[i]
+            if stamp > upto:
+                self.hi = upto
+                self.cut = True
+                break
+            key = keys[i]
+            since = sinces.get(stamp, stamp)
+            if since < self.since:
+                self.since = since
+            if key is None:
+                fits = self._add_clear(stamp)
+            elif (stamp, origin) <= clear_mark and stamp not in bases:
+                self.size += 1  # this write was cleared, and the slice's clear mark already says so
+                fits = True
+            else:
+                entry = entries.get(key, ABSENT)
+                if key in self._positions:
+                    fits = self._extend_item(key, entry, (stamp, key, bases.get(stamp), since))
+                elif only_plain_writes and entry[STAMP] == stamp and entry[ORIGIN] == origin:
+                    fits = self._add_item(key, entry)
+                else:
+                    fits = self._add_item_with_span(key, entry, (stamp, key, bases.get(stamp), since))
+            if not fits:
+                self.cut = True
+                break
+            self.hi = stamp
+        self._finish_spans()
+        return self
+
+    def _is_empty(self) -> bool:
+        """Whether nothing was added yet. The first record always fits, or the log could never pass a large one."""
+        return not self.items.keys and not self.clears
+
+    def _add_clear(self, stamp: int) -> bool:
+        """Add the record of a clear. Returns whether it fits."""
+        size = self.size + ITEM_BYTES + 2 * wire_size(None)
+        if size > self._budget and not self._is_empty():
+            return False
+        self.size = size
+        self.clears.append(stamp)
+        return True
+
+    def _add_item(self, key: Key, entry: Entry) -> bool:
+        """Add the first record of a key. Returns whether it fits. A large value is only announced."""
+        value_bytes = wire_size(entry[VALUE])
+        if value_bytes > self._map.tuning.inline_bytes:
+            entry = self._map.large.as_sent(key, entry)
+            value_bytes = wire_size(entry[VALUE])
+        key_bytes = len(key) if key.__class__ is str and key.isascii() else wire_size(key)
+        size = self.size + ITEM_BYTES + key_bytes + value_bytes
+        if size > self._budget and not self._is_empty():
+            return False
+        self.size = size
+        self.items.keys.append(key)
+        self.items.entries.append(entry)
+        return True
+
+    def _add_item_with_span(self, key: Key, entry: Entry, record: Record) -> bool:
+        """As `_add_item`, if `entry` may not be what `record` wrote. The item names the stamps that it stands for."""
+        stamp, _, base, since = record
+        if self._overtaken is not None and is_bulky(entry):
+            if entry[ORIGIN] == self._origin and stamp < entry[STAMP] <= self._overtaken:
+                self._deferred.add(key)
+                entry = without_value(entry)
+            elif _crosses_apart(self._map, entry, self._origin, self._lo, record, self._overtaken):
+                entry = without_value(entry)
+        position = len(self.items.keys)
+        if not self._add_item(key, entry):
+            return False
+        self._positions[key] = position
+        self.items.odd[position] = max(since, self._lo + 1), stamp, base
+        return True
+
+    def _extend_item(self, key: Key, entry: Entry, record: Record) -> bool:
+        """Merge a further record of `key` into its item, so that the key is sent once. Returns whether it fits."""
+        stamp, _, base, _ = record
+        position = self._positions[key]
+        if key in self._deferred and stamp >= entry[STAMP]:  # this is the latest write, so its value is sent now
+            if wire_size(entry[VALUE]) > self._map.tuning.inline_bytes:
+                entry = self._map.large.as_sent(key, entry)
+            size = self.size + wire_size(entry[VALUE])
+            if size > self._budget:
+                return False
+            self.size = size
+            self.items.entries[position] = entry
+            self._deferred.remove(key)
+        first = self.items.odd[position][0]
+        self.items.odd[position] = first, stamp, base
+        return True
+
+    def _finish_spans(self) -> None:
+        """Turn removed writes into tombstones, and drop each span that the receiver can derive from its entry."""
+        entries = self.items.entries
+        for position, (first, latest, base) in list(self.items.odd.items()):
+            logged = base if base is not None else (latest, latest, self._origin)
+            if order_of(entries[position]) < logged:
+                # The logged write has since been removed here. Send its tombstone even if the key now has an older
+                # write, which arrived after the removal was forgotten, and would not tell the peer of the removal.
+                as_of, stamp, origin = logged
+                entries[position] = dead_entry(stamp, origin, as_of=as_of)
+            if (first, latest, base) == span_of(entries[position]):
+                del self.items.odd[position]
+
+
+def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: Record, overtaken: int) -> bool:
+    """Whether the value of `entry` can be left out, because another slice carries it.
+
+    That is so if `record` is only a touch (X2), or if another origin has overwritten a write in the backlog (X4).
+
+    The value is left out only if its own write is covered by a frontier here, and so travels in that origin's log. A
+    follower's write after a gap is in no log, and spreads only with the touch that this record stands for (N4).
+    """
+    stamp, _, base, since = record
+    is_touch = base == order_of(entry) and entry[STAMP] < since
+    if entry[ORIGIN] == origin:
+        return is_touch and entry[STAMP] <= lo
+    return (is_touch or stamp <= overtaken) and entry[STAMP] <= lwwmap.context.reach(entry[ORIGIN])
