@@ -19,6 +19,7 @@ RELEASES: Final = {
     "0.4.0": "339e0aa9adb989fe25376047d064f04962b6182e",
     "0.5.0": "17e372e9b357e8565a4823d40891c70a549cf7d6",
     "0.6.0": "90b7a075b0daff29fcacd11689c83df645729c5f",
+    "0.7.0": "d79252abfcc60737e50e84f6c888375be9f67814",
 }
 """The commit of each release that newer nodes must work with."""
 
