@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
 from crdtcache.testing.simulation import frameworks, services
-from crdtcache.testing.simulation.faults import OF_LINKS, Faults, check_kind
+from crdtcache.testing.simulation.faults import OF_LINKS, Faults, Order, check_kind
 from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
 from crdtcache.testing.simulation.services import Handler, Service
 from crdtcache.testing.simulation.shown import Shown
@@ -219,23 +219,44 @@ class Simulation:
 
     # ---- faults ---------------------------------------------------------------------------------------------------
 
-    def fault(self, kind: str, place: str, lasts: Seconds, *, by: Seconds = 0.0) -> None:
+    def fault(
+        self,
+        kind: str,
+        place: str,
+        lasts: Seconds,
+        *,
+        by: Seconds = 0.0,
+        towards: str | None = None,
+        process: int | str | None = None,
+        loses_disk: bool = False,
+    ) -> None:
         """Begin a fault of a host, a region or "all", and return at once. Faults may overlap.
 
         - "cut": no packet passes between the place and the other hosts, and nobody is told.
         - "delay": these packets take `by` longer.
+        - "flap": these connections are reset at intervals of `by`, and lose what is in flight.
+        - "choke": only small packets pass, as with a wrong MTU. So a connection opens, and then hangs.
         - "crash": all processes are killed. New ones start at the end, with the same disk.
+        - "power": the same, but the host is silent meanwhile, so nobody is told. Its files stay whole.
         - "kill": one random process of each host is killed, a worker or the replica.
         - "pause": all processes stand still.
+        - "stall": one random process of each host stands still.
         - "skew": the wall clock is set forward by `by`, or back by a negative number, and right at the end.
         - "deploy": each host in turn stops gracefully, is down for `lasts`, and starts again with the same disk.
+
+        `towards`: a fault of the network strikes only the links to this host or region.
+        `process`: the victim of a kill or a stall, as the index of a worker or "replica".
+        `loses_disk`: the host starts again with an empty disk.
         """
         hosts = self._hosts_at(place)
+        others = [] if towards is None else self._hosts_at(towards)
+        if process not in (None, "replica", *range(self._workers)):
+            raise ConfigError(f'process={process!r}: "replica", or a number from 0 to {self._workers - 1}')
         lasts_s = seconds(lasts, "lasts")
         by_s = by if isinstance(by, int | float) else seconds(by, "by")
         if not math.isfinite(lasts_s + by_s):
             raise ConfigError(f"a {kind} needs a finite length and amount")
-        self._faults.begin(next(self._numbers), kind, hosts, lasts_s, by_s)
+        self._faults.begin(Order(next(self._numbers), kind, hosts, lasts_s, by_s, others, process, loses_disk))
 
     def settle(self) -> None:
         """Begin no more random faults, and wait until all faults and requests are over and the nodes agree.

@@ -5,8 +5,9 @@ from __future__ import annotations
 import itertools
 import random
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -14,19 +15,52 @@ from crdtcache.errors import ConfigError
 from crdtcache.testing.engine.faults import Pairs, between
 from crdtcache.testing.simulation.hosts import Host
 from crdtcache.testing.simulation.steps import Fault, Request
-from crdtcache.testing.virtual.scheduler import Task, current, wake_all
+from crdtcache.testing.virtual.placement import lose_disk
+from crdtcache.testing.virtual.scheduler import Process, Task, current, wake_all
 from crdtcache.testing.virtual.system import System
 
 FAULTS: Final = ("cut", "delay", "crash", "kill", "pause", "skew", "deploy")
-OF_LINKS: Final = ("cut", "delay")
-_WITH_AMOUNT: Final = ("delay", "skew")
+"""The kinds that `chaos` draws by default."""
+
+_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power")
+OF_LINKS: Final = ("cut", "delay", "flap", "choke")
+_OF_ONE_PROCESS: Final = ("kill", "stall")
+_RESTARTS: Final = ("crash", "power", "deploy")
+_WITH_AMOUNT: Final = ("delay", "skew", "flap")
 _WEIGHTS: Final = {"cut": 3}  # partitions find the most
 
 
 def check_kind(kind: str) -> None:
     """Raise `ConfigError` unless `kind` is a fault."""
-    if kind not in FAULTS:
-        raise ConfigError(f"there is no fault {kind!r}: choose from {', '.join(FAULTS)}")
+    if kind not in _KINDS:
+        raise ConfigError(f"there is no fault {kind!r}: choose from {', '.join(_KINDS)}")
+
+
+@dataclass(frozen=True)
+class Order:
+    """A fault that is to be made. `Simulation.fault` explains the fields. Raises `ConfigError` if they do not fit."""
+
+    number: int
+    kind: str
+    hosts: Sequence[Host]
+    lasts_s: float
+    by_s: float = 0.0
+    towards: Sequence[Host] = ()
+    process: int | str | None = None
+    loses_disk: bool = False
+
+    def __post_init__(self) -> None:
+        check_kind(self.kind)
+        amount_s = abs(self.by_s) if self.kind == "skew" else self.by_s
+        if self.kind in _WITH_AMOUNT and amount_s <= 0:
+            raise ConfigError(f"a {self.kind} needs its amount in seconds, such as by=0.5")
+        for option, is_given, kinds in (
+            ("towards", bool(self.towards), OF_LINKS),
+            ("process", self.process is not None, _OF_ONE_PROCESS),
+            ("loses_disk", self.loses_disk, _RESTARTS),
+        ):
+            if is_given and self.kind not in kinds:
+                raise ConfigError(f"a {self.kind} has no {option}=, which is for {', '.join(kinds)}")
 
 
 class Faults:
@@ -52,59 +86,91 @@ class Faults:
         self._observers = observers
         self._delays_ms: Counter[tuple[int, int]] = Counter()
 
-    def begin(self, number: int, kind: str, hosts: Sequence[Host], lasts_s: float, by_s: float) -> None:
-        """Begin a fault at once. Raises `ConfigError` for one that would do nothing."""
-        check_kind(kind)
-        if kind in OF_LINKS and len(hosts) == len(self._hosts):
-            raise ConfigError(f"a {kind} lies between a place and the other hosts, and there are no others")
-        if kind in _WITH_AMOUNT and (not by_s or (kind == "delay" and by_s < 0)):
-            raise ConfigError(f"a {kind} needs its amount in seconds, such as by=0.5")
-        if number in self._without:
+    def begin(self, order: Order) -> None:
+        """Begin a fault at once, from any simulated thread. Raises `ConfigError` for one that would do nothing."""
+        others = [host.machine.index for host in order.towards or self._hosts if host not in order.hosts]
+        if order.kind in OF_LINKS and not others:
+            raise ConfigError(f"a {order.kind} lies between a place and the other hosts, and there are no others")
+        if order.number in self._without:
             return
         self.open += 1
-        if kind == "deploy":
-            rest = partial(self._deploy, number, hosts, lasts_s)
+        if order.kind == "deploy":
+            rest = partial(self._deploy, order)
         else:
             undo = ExitStack()
-            others = [host.machine.index for host in self._hosts if host not in hosts]
-            for host in hosts:
-                fault = undo.enter_context(self._recorded(number, host, kind, by_s))
-                self._apply(fault, host, between([host.machine.index], others), undo)
-            rest = partial(self._undo_after, lasts_s, undo)
-        self._scheduler.spawn(self._scheduler.test.process, f"the {kind}", rest)
+            for host in order.hosts:
+                fault = undo.enter_context(self._recorded(order, host))
+                self._strike_links(fault, between([host.machine.index], others), undo)
+                self._strike_host(fault, host, undo)
+                if order.kind in _OF_ONE_PROCESS:
+                    self._strike_process(fault, host, host.processes(order.process), undo)
+            rest = partial(self._undo_after, order.lasts_s, undo)
+        self._scheduler.spawn(self._scheduler.test.process, f"the {order.kind}", rest)
 
     @contextmanager
-    def _recorded(self, number: int, host: Host, kind: str, by_s: float) -> Iterator[Fault]:
-        fault = Fault(number, host.name, kind, by_s if kind in _WITH_AMOUNT else 0.0, self._scheduler.now)
+    def _recorded(self, order: Order, host: Host) -> Iterator[Fault]:
+        by_s = order.by_s if order.kind in _WITH_AMOUNT else 0.0
+        fault = Fault(order.number, host.name, order.kind, by_s, self._scheduler.now, loses_disk=order.loses_disk)
+        fault.towards = tuple(other.name for other in order.towards)
         self._steps.append(fault)
         yield fault
         fault.ended = self._scheduler.now
 
-    def _apply(self, fault: Fault, host: Host, links: Pairs, undo: ExitStack) -> None:
-        by_ms = round(1_000 * fault.by)
+    def _strike_links(self, fault: Fault, links: Pairs, undo: ExitStack) -> None:
+        network = self._network
+
+        def on_each(begin: Callable[[int, int], None], end: Callable[[int, int], None]) -> None:
+            for link in links:
+                begin(*link)
+                undo.callback(end, *link)
+
         match fault.kind:
             case "cut":
-                for link in links:
-                    self._network.cut(*link)
-                    undo.callback(self._network.heal, *link)
+                on_each(network.cut, network.heal)
+            case "choke":
+                on_each(network.choke, network.unchoke)
+            case "power":
+                on_each(network.cut, network.heal)
+                on_each(network.swallow, network.reset)
             case "delay":
+                by_ms = round(1_000 * fault.by)
                 self._delay(links, by_ms)
                 undo.callback(self._delay, links, -by_ms)
-            case "crash":
+            case "flap":
+                self._scheduler.spawn(self._scheduler.test.process, "the resets", partial(self._flap, fault, links))
+
+    def _strike_host(self, fault: Fault, host: Host, undo: ExitStack) -> None:
+        match fault.kind:
+            case "crash" | "power":
                 host.crash()
+                if fault.loses_disk:
+                    lose_disk(host.machine)
                 undo.callback(host.resume)
-            case "kill":
-                if living := [each for each in host.machine.processes if each.kind != "supervisor"]:
-                    victim = random.Random(f"{self._scheduler.seed} kill {fault.number}").choice(living)
-                    fault.victim = victim.kind
-                    victim.kill()
-                    undo.callback(host.replace, victim)
             case "pause":
                 host.machine.pauses += 1
                 undo.callback(self._scheduler.unpause, host.machine)
             case "skew":
+                by_ms = round(1_000 * fault.by)
                 self._skew(host, by_ms)
                 undo.callback(self._skew, host, -by_ms)
+
+    def _strike_process(self, fault: Fault, host: Host, candidates: Sequence[Process], undo: ExitStack) -> None:
+        if not candidates:
+            return
+        victim = random.Random(f"{self._scheduler.seed} {fault.kind} {fault.number}").choice(candidates)
+        fault.victim = victim.kind
+        if fault.kind == "kill":
+            victim.kill()
+            undo.callback(host.replace, victim)
+        else:
+            victim.stalls += 1
+            undo.callback(self._scheduler.unstall, victim)
+
+    def _flap(self, fault: Fault, links: Pairs) -> None:
+        while fault.ended is None:
+            for link in links:
+                self._network.reset(*link)
+            current().sleep(fault.by)
 
     def _delay(self, links: Pairs, by_ms: int) -> None:
         for link in links:
@@ -119,11 +185,13 @@ class Faults:
         undo.close()
         self._end()
 
-    def _deploy(self, number: int, hosts: Sequence[Host], down_s: float) -> None:
-        for host in hosts:
-            with self._recorded(number, host, "deploy", 0.0):
+    def _deploy(self, order: Order) -> None:
+        for host in order.hosts:
+            with self._recorded(order, host):
                 host.stop()
-                current().sleep(down_s)
+                if order.loses_disk:
+                    lose_disk(host.machine)
+                current().sleep(order.lasts_s)
                 host.resume()
                 host.await_ready()
         self._end()
@@ -147,7 +215,8 @@ class Faults:
             by_s = 0.02 * 50 ** draw.random()
             if kind == "skew":
                 by_s = draw.choice((-1, 1)) * 0.1 * 1_000 ** draw.random()
-            self.begin(number, kind, hosts, lasts_s / (2 * len(hosts)) if kind == "deploy" else lasts_s, by_s)
+            each_s = lasts_s / (2 * len(hosts)) if kind == "deploy" else lasts_s
+            self.begin(Order(number, kind, hosts, each_s, by_s))
             task.sleep(lasts_s)
 
     def _draw_place(self, kind: str, draw: random.Random) -> Sequence[Host]:

@@ -120,6 +120,15 @@ class Host:
         """Wait for that, or until the service is down again."""
         current().wait_for(lambda: self.is_ready or self._outages, READY_S, self._observers)
 
+    def processes(self, which: int | str | None) -> list[Process]:
+        """The living processes of the service: all, the worker with this index, or the one that has the "replica"."""
+        living = [each for each in self.machine.processes if each.kind != "supervisor"]
+        if which is None:
+            return living
+        if isinstance(which, int):
+            return [each for each in living if each is self.workers[which].process]
+        return [each for each in living if any(node.roles.replica is not None for node in nodes_of(each))]
+
     def crash(self) -> None:
         """Kill all processes. The service is down until `resume`."""
         self._outages += 1

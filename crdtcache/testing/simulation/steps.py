@@ -29,15 +29,25 @@ class Fault:
     by: float
     began: float
     ended: float | None = None
-    #: The kind of process that a "kill" has struck: "worker" or "replica".
+    #: The kind of process that a "kill" or a "stall" has struck: "worker" or "replica".
     victim: str = ""
+    #: The hosts at the other ends, if it has struck only some links.
+    towards: tuple[str, ...] = ()
+    loses_disk: bool = False
 
     def __str__(self) -> str:
+        words = [self.kind]
         if self.victim:
-            return f"kill of a {self.victim}"
-        amount = f" by {self.by:+.2f} s" if self.by else ""
-        length = "" if self.ended is None else f" for {self.ended - self.began:.2f} s"
-        return f"{self.kind}{amount}{length}"
+            words.append(f"of a {self.victim}")
+        if self.towards:
+            words.append(f"towards {', '.join(self.towards)}")
+        if self.by:
+            words.append(f"by {self.by:+.2f} s")
+        if self.ended is not None and self.kind != "kill":
+            words.append(f"for {self.ended - self.began:.2f} s")
+        if self.loses_disk:
+            words.append("with the loss of its disk")
+        return " ".join(words)
 
 
 @dataclass

@@ -6,8 +6,10 @@ A node joins if it has `peers`, or comes from `Node.from_env`, `Node.from_url` o
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -56,6 +58,13 @@ def _no_nodes() -> list[Assembly]:
 def nodes_of(process: Process) -> list[Assembly]:
     """The nodes of `process` that belong to a cluster."""
     return process.own(_no_nodes)
+
+
+def lose_disk(machine: Machine) -> None:
+    """Take all folders of `path=` from a machine. They are moved, because dead processes still have their files."""
+    lost = Path(tempfile.mkdtemp(prefix="lost-", dir=machine.folder))
+    for folder in list(machine.folder.glob("disk-*")):
+        folder.rename(lost / folder.name)
 
 
 class Placement:

@@ -59,7 +59,9 @@ class Machine:
     clock: MachineClock
     processes: list[Process] = field(default_factory=list)  # the living ones
     pauses: int = 0
-    held_back: list[Task] = field(default_factory=list)  # the tasks that were woken during a pause
+    held_back: list[Task] = field(default_factory=list)  # the tasks that were woken during a pause or a stall
+    turns: int = 0  # how often one of its tasks has run until a wait
+    ambushes: dict[Task, int] = field(default_factory=dict)  # the tasks in `await_turns`, each with its turn
 
 
 class Process:
@@ -73,6 +75,7 @@ class Process:
         self.pid = next(scheduler.pids.setdefault(machine, itertools.count(100)))
         self.name = f"{machine.name}-{kind}-{self.pid}"
         self.is_dead = False
+        self.stalls = 0
         #: What the kernel does at its end, such as closing its sockets.
         self.at_death: list[Callable[[], object]] = []
         self._own: dict[object, Any] = {}
@@ -143,6 +146,17 @@ class Task:
     def sleep(self, seconds: float) -> None:
         """Let virtual time pass."""
         self.wait_for(bool, seconds)
+
+    def await_turns(self, machine: Machine, turns: int, seconds: float) -> None:
+        """Let the tasks of `machine` run `turns` times, and go on before any other task does.
+
+        Computing takes no virtual time, so no sleep can end between two steps of a call. This wait can.
+        """
+        last = machine.ambushes[self] = machine.turns + turns
+        try:
+            self.wait_for(lambda: machine.turns >= last, seconds)
+        finally:
+            del machine.ambushes[self]
 
 
 class _Here(threading.local):
@@ -307,6 +321,7 @@ class Scheduler:
             self.after_step(last.process)
             here.task = None
             self.steps += 1
+            self._count_turn(last.process.machine)
             # Collect at fixed steps only, or finalizers would run at other moments in each run.
             if self.steps % _STEPS_PER_COLLECTION == 0:
                 gc.collect(0)
@@ -317,13 +332,20 @@ class Scheduler:
             self._running = self.test
         return self._running
 
+    def _count_turn(self, machine: Machine) -> None:
+        machine.turns += 1
+        for task, turn in machine.ambushes.items():
+            if turn == machine.turns and task.is_waiting:
+                task.is_waiting = False
+                self.runnable.appendleft(task)
+
     def _await_runnable(self) -> Task:
         while True:
             while self.runnable:
                 task = self.runnable.popleft()
                 if task.process.is_dead:
                     continue
-                if not task.process.machine.pauses:
+                if not (task.process.machine.pauses or task.process.stalls):
                     return task
                 task.process.machine.held_back.append(task)
             self.descriptors.notify()
@@ -368,6 +390,14 @@ class Scheduler:
     def unpause(self, machine: Machine) -> None:
         """End one pause of `machine`."""
         machine.pauses -= 1
+        self._release(machine)
+
+    def unstall(self, process: Process) -> None:
+        """End one stall of `process`."""
+        process.stalls -= 1
+        self._release(process.machine)
+
+    def _release(self, machine: Machine) -> None:
         self.runnable.extend(machine.held_back)
         machine.held_back.clear()
 

@@ -1,0 +1,116 @@
+"""The faults that strike one link, one process, a disk, or the middle of a call."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from crdtcache import ConfigError
+from crdtcache.testing import Simulation, sleep
+from crdtcache.testing.virtual.scheduler import current
+
+pytestmark = pytest.mark.slow
+
+
+def itself(node):
+    return node
+
+
+def linked(node):
+    return sorted(peer.name.partition("-worker")[0] for peer in node.peers if peer.connected)
+
+
+def test_a_cut_towards_one_host_spares_the_other_links():
+    with Simulation(itself) as sim:
+        sim.fault("cut", "node-1", 20, towards="node-2")
+        sleep(10)
+        assert sim.call(linked, at="node-1") == ["node-3"]
+        assert "cut towards node-2" in str(sim)
+
+
+def test_a_choked_link_carries_only_small_writes():
+    page = random.Random(0).randbytes(3_000)
+    with Simulation(itself, 2) as sim:
+        sim.fault("choke", "node-1", 10)
+        sim.call("set", "small", 1, at="node-1")
+        sleep(0.5)
+        sim.call("set", "large", page, at="node-1")
+        sleep(8)
+        assert sim.call("get_many", ["small", "large"], at="node-2") == {"small": 1}
+        sim.settle()
+        assert sim.call("get", "large", at="node-2") == page
+
+
+def test_a_flapping_link_breaks_again_and_again():
+    with Simulation(itself, 2, regions=["eu", "us"]) as sim:
+        sim.fault("flap", "eu", 9, by=3)
+        for _ in range(3):
+            sleep(0.01)
+            assert sim.call(linked, at="us") == []
+            sleep(2.98)
+            assert sim.call(linked, at="us") == ["eu-1"]
+            sleep(0.01)
+
+
+@pytest.mark.parametrize(("kind", "believed"), [("crash", []), ("power", ["node-1"])])
+def test_nobody_is_told_of_a_power_cut(kind, believed):
+    with Simulation(itself, 2) as sim:
+        sim.fault(kind, "node-1", 2)
+        sleep(0.5)
+        assert sim.call(linked, at="node-2") == believed
+        sim.settle()
+
+
+@pytest.mark.parametrize(("process", "answered"), [(0, [False, True]), (1, [True, False]), ("replica", [False, False])])
+def test_a_stall_stops_one_process(process, answered):
+    with Simulation(itself, 1, workers=2, one_copy_per_host="process") as sim:
+        sim.fault("stall", "node-1", 0.1, process=process)
+        reads = [sim.request("fetch", "key", worker=worker) for worker in (0, 1)]
+        sleep(0.02)
+        assert [read.answered for read in reads] == answered
+        sim.settle()
+        assert all(read.answered for read in reads)
+
+
+@pytest.mark.parametrize("kind", ["crash", "power", "deploy"])
+def test_a_host_may_lose_its_disk(kind):
+    with Simulation(itself, 1, path="cache") as sim:
+        sim.call("set", "order", "paid")
+        sleep(2)
+        for loses_disk, found in (False, "paid"), (True, None):
+            sim.fault(kind, "node-1", 1, loses_disk=loses_disk)
+            sim.settle()
+            assert sim.call("get", "order") == found
+
+
+def test_a_fault_can_fall_into_a_call_that_takes_no_time():
+    entered = []
+
+    def read(node):
+        entered.append(True)
+        return node.fetch("key")
+
+    with Simulation(itself, 1, one_copy_per_host="process") as sim:
+        request = sim.request(read)
+        current().await_turns(sim._hosts[0].machine, 1, 1)
+        sim.fault("crash", "node-1", 1)
+        assert entered
+        assert not request.answered
+        assert request.ended == request.began
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "message"),
+    [
+        ("crash", {"towards": "node-2"}, "has no towards="),
+        ("cut", {"towards": "node-1"}, "no others"),
+        ("pause", {"process": 0}, "has no process="),
+        ("stall", {"process": 1}, "a number from 0 to 0"),
+        ("kill", {"loses_disk": True}, "has no loses_disk="),
+        ("flap", {}, "needs its amount"),
+    ],
+)
+def test_an_option_that_does_not_fit_its_fault_is_refused(kind, options, message):
+    with Simulation(itself, 2) as sim, pytest.raises(ConfigError, match=message):
+        sim.fault(kind, "node-1", 1, **options)
