@@ -12,7 +12,9 @@ from crdtcache.cli.asking import Ask, asker, key_of, name_similar, parsed_json, 
 from crdtcache.cli.output import beginning_line, group_line, text_of, write_lines
 from crdtcache.errors import ConfigError
 from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.tokens import CUT, without_tokens
+from crdtcache.process.wait import wait_until
 
 _SCAN_S = 600.0  # the longest wait for a node that goes through all its keys, or saves them
 
@@ -103,9 +105,10 @@ def run_clear(options: argparse.Namespace, ask: Ask) -> int:
 
 
 def run_forget(options: argparse.Namespace, ask: Ask) -> int:
-    """Declare a member gone, so that `partition_ttl` and the collection of tombstones no longer wait for it."""
+    """Declare a member gone, so that no start, `partition_ttl` or collection of tombstones waits for it."""
     answer = ask(do="forget", name=options.member)
     print_answer(options, answer, f"declared gone: {', '.join(answer['forgotten'])}")
+    wait_until(lambda: ask(do="status")["ready"], TIMEOUTS.confirm_s)  # the node may have waited for that member
     return 1 if confirm(ask).problems else 0
 
 

@@ -68,13 +68,15 @@ def search_of(replica: Replica, now_ns: int) -> list[Condition]:
     if joining.searched_ms(now_ns) < _ALL_SILENT * replica.tuning.silent_ms:
         return []
     awaited = joining.silent_seeds()
+    cure = "run `crdtcache forget` with that address"
     if joining.lacks_addresses():
+        cure = "restart with CRDTCACHE_JOIN_TIMEOUT=1s"
         awaited.insert(0, "the lookup of peers=")
     if not awaited:
         return []
     text = (
-        f"not ready: waiting up to {replica.tuning.join_ms / 1_000:g} s for an answer from {_some(awaited)}. Check the "
-        "firewall and DNS. If no node runs there, restart with CRDTCACHE_JOIN_TIMEOUT=1s to begin without its entries"
+        f"not ready: waiting up to {joining.wait_ms() / 1_000:g} s for an answer from {_some(awaited)}. Check the "
+        f"firewall and DNS. If no node runs there, {cure} to begin without its entries"
     )
     return [Condition("joining", "", text)]
 

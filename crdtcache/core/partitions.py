@@ -47,7 +47,6 @@ class Partitions:
         self._absent: dict[int, Callable[[Reading], bool] | None] = {}
         self._began_ms: int | None = None
         self._periods: tuple[tuple[int, int], ...] = ()
-        self._forgotten_seeds: dict[str, None] = {}
 
     def review(self, own_address: str, reading: Reading) -> Cuts:
         """Note whether a partition has begun or ended. `own_address` is the one that this replica advertises."""
@@ -66,8 +65,7 @@ class Partitions:
     def forget(self, name: str, reading: Reading) -> list[str]:
         """Declare that the members with this name, address or IP address have ended, and return their names.
 
-        All members learn of it. The address of a seed that has never answered is ignored only by this replica.
-        Nothing happens if such a member is connected.
+        All members learn of it. Nothing happens if such a member is connected.
         """
         named = [each for each in self._members.known.values() if _is_named(each, name)]
         if any(member.link is not None for member in named):
@@ -75,11 +73,11 @@ class Partitions:
         named = list(filter(self._members.may_return, named)) or named
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
-        if not named:
-            seeds = [address for address in self._book.seeds() if _is_at(address, name)]
-            self._forgotten_seeds.update(dict.fromkeys(seeds))
-            return seeds
-        return list(dict.fromkeys(member.row.name for member in named))
+        places = [name, *(member.row.advertise for member in named)]
+        seeds = [address for address in self._book.seeds() if any(_is_at(address, place) for place in places)]
+        self._state.detector.declare_gone(seeds, reading.mono_ns)
+        names = list(dict.fromkeys(member.row.name for member in named))
+        return names or [address for address in seeds if address in self._book.gone]
 
     def _absent_members(self, own_address: str, reading: Reading) -> list[Member]:
         members = self._members
@@ -150,7 +148,7 @@ class Partitions:
         found = []
         for address in self._book.seeds():
             seed = self._book.addresses[address]
-            if seed.origin or address in self._forgotten_seeds:
+            if seed.origin or address in self._book.gone:
                 continue
             is_unused_port = seed.vacant and is_localhost(address)
             if is_alone or (seed.failures and seed.seed_since_ns > since_ns and not is_unused_port):

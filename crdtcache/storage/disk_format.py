@@ -173,8 +173,10 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 def encode_accounted(accounted: Accounted) -> bytes:
     """Encode the replica's context, with its clear and prune marks, for row 0 of the file."""
     marks = accounted.stamp, accounted.clear_mark, accounted.prune_mark
-    items = *marks, accounted.rows, accounted.dots, accounted.isolated
-    data: bytes = msgpack.packb((*items, accounted.since) if accounted.since else items)
+    items = [*marks, accounted.rows, accounted.dots, accounted.isolated]
+    if accounted.since or accounted.hosts:
+        items += [accounted.since, accounted.hosts]
+    data: bytes = msgpack.packb(items)
     return data
 
 
@@ -189,6 +191,7 @@ def decode_accounted(data: bytes) -> Accounted:
         dots=list(dots),
         isolated=more[:1] == [True],
         since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,
+        hosts=more[2] if len(more) > 2 and more[2].__class__ is int else 0,
     )
 
 

@@ -29,6 +29,7 @@ class Accounted(NamedTuple):
     dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
     isolated: bool = False  # no other node has ever heard of an entry of this replica
     since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
+    hosts: int = 0  # how many hosts were up when the replica was last ready (R3); 0 if it never was
 
 
 class Checkpoint(NamedTuple):
@@ -38,12 +39,12 @@ class Checkpoint(NamedTuple):
     accounted: Accounted
 
 
-def take(lwwmap: LWWMap) -> Checkpoint:
+def take(lwwmap: LWWMap, hosts: int = 0) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
     known = context.prune_mark, context.rows(), context.dots()
-    accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since)
+    accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since, hosts)
     return Checkpoint(changed, accounted)
 
 

@@ -56,6 +56,8 @@ class Directory:
         member = self.members.meet(row._replace(down_ms=0) if row.down_ms else row)
         member.down_ns = down_ns
         self.members.note_generation(row)
+        if not row.down_ms:
+            self.book.gone.pop(row.advertise, None)
         due_ns = now_ns + (0 if self.members.origin < row.origin else self._tuning.silent_ms * MS)
         entry = self.book.addresses.get(row.advertise)
         if entry is None and row.advertise:
@@ -91,6 +93,7 @@ class Directory:
         self.members.heard(member, hello.clock_ms, now_ns, first)
         for address in (dialed, hello.advertise):
             if address:
+                self.book.gone.pop(address, None)
                 entry = self.book.addresses.setdefault(address, Contact(now_ns))
                 if entry.origin != hello.origin:
                     entry.origin, entry.failures = hello.origin, 0

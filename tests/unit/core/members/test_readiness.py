@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import combinations
+
 import pytest
 
 from crdtcache.cluster.replica_conditions import search_of
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
+from crdtcache.storage.disk_format import decode_accounted, encode_accounted
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 
@@ -100,6 +103,72 @@ def test_only_an_answer_ends_the_wait_before_the_join_timeout(seed):
     if seed != "idle":
         [condition] = search_of(replica, world.reading("a").mono_ns)
         assert ("10.0.0.2:2738" if seed == "silent" else "the lookup of peers=") in condition.text
-        assert "CRDTCACHE_JOIN_TIMEOUT" in condition.text
+        assert ("crdtcache forget" if seed == "silent" else "CRDTCACHE_JOIN_TIMEOUT") in condition.text
     world.run(61_000, 500)
     assert replica.joining.ready
+
+
+DEAD = "10.0.0.9:2738"
+
+
+def boot(names, disk=None, seeds=(DEAD,)):
+    """Linked hosts that would wait a day for a silent seed. The first one restores `disk`."""
+    world = World(names, tuning=Tuning(join_ms=86_400_000))
+    if disk is not None:
+        world[names[0]].persistence.account(decode_accounted(disk), whole=True)
+    for name in names:
+        world[name].profile.advertise = f"{name}:2738"
+        world[name].joining.begin()
+        world[name].links.learn_seeds(list(seeds), world.reading(name))
+    for one, other in combinations(names, 2):
+        world.link(one, other)
+    world.run(1_000, 100)
+    return world
+
+
+def disk_of(replica):
+    return encode_accounted(replica.persistence.checkpoint().accounted)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_ready"), [("abc", "ab", True), ("ab", "a", True), ("a", "a", True), ("abc", "a", False)]
+)
+def test_half_of_the_former_hosts_do_without_a_dead_seed(before, after, is_ready):
+    former = boot(before, seeds=())["a"]
+    assert former.persistence.unsaved((0, 0)), "also an idle cluster must save its size"
+    interrupted = boot("a", disk_of(former))["a"]
+    world = boot(after, disk_of(interrupted))
+    world.run(IN_VAIN_MS - 3_000, 500)
+    assert not world["a"].joining.ready
+    world.run(5_000, 500)
+    assert {world[name].joining.ready for name in after} == {is_ready}
+
+
+def test_newcomers_behind_a_firewall_also_wait_after_a_restart():
+    world = boot("ab", disk_of(boot("ab")["a"]))
+    world.run(3 * IN_VAIN_MS, 500)
+    assert not world["a"].joining.ready
+
+
+def test_forgetting_a_seed_ends_the_wait_of_all_members():
+    world = boot("abc")
+    assert world["b"].joining.silent_seeds() == [DEAD]
+    assert world["a"].partitions.forget("10.0.0.9", world.reading("a")) == [DEAD]
+    world.run(1_000, 100)
+    assert all(world[name].joining.ready for name in "abc")
+    assert world["b"].joining.silent_seeds() == []
+
+
+def test_a_later_member_learns_of_a_forgotten_seed_until_that_returns():
+    world = World("abc")
+    world["c"].profile.advertise = DEAD
+    for name in "ab":
+        world[name].links.learn_seeds([DEAD], world.reading(name))
+    world["a"].partitions.forget(DEAD, world.reading("a"))
+    world.link("a", "b")
+    world.run(500, 100)
+    assert world["b"].joining.silent_seeds() == []
+    world.link("c", "a")
+    world.link("c", "b")
+    world.run(500, 100)
+    assert not any(world[name].links.directory.book.gone for name in "ab")
