@@ -52,6 +52,8 @@ from crdtcache.core.wire.messages import (
     TooOld,
     Turn,
     Want,
+    Warm,
+    WarmReply,
 )
 from sim.engine.manual import WALL_MS
 
@@ -181,6 +183,8 @@ messages = st.one_of(
     st.builds(HasFollowers, st.booleans()),
     st.builds(InUse, st.lists(keys, max_size=3)),
     st.builds(Drain, st.lists(keys, max_size=3, unique=True), *[st.lists(words64, max_size=3).map(tuple)] * 2),
+    st.builds(Warm, words64, st.lists(st.tuples(keys, stamps, origins), max_size=3), words64),
+    st.builds(WarmReply, words64, st.binary(max_size=20), st.booleans()),
     st.builds(Fence, words64),
     st.builds(GoneSeeds, _regions),
     st.builds(DrainReply, st.lists(keys, max_size=3, unique=True), words64, st.booleans()),

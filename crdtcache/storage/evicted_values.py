@@ -95,6 +95,7 @@ class EvictedValues:
         self._open = False
         self._wanted, self._within_ms = {}, {}
         self._replica.persistence.keep_evicted(None)
+        self._replica.warm_up.attach(None)
 
     def _silence(self) -> Silence | None:
         """Since when no value at all can be read, so that lookups need not queue. None if reads are worth a try."""
@@ -137,6 +138,7 @@ class EvictedValues:
         self._open = False
         with self._lock:
             self._replica.persistence.keep_evicted(None)
+            self._replica.warm_up.attach(None)
             lost = [*self._writing, *self._evicted.take()]
             self._replica.persistence.drop_ghosts(lost, self._clock.reading())
         self._writing = {}

@@ -4,7 +4,7 @@ import pytest
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, live_entry
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import KINDS, Ahead, Answer, Item, List, Offer, Part, Push, Slice
+from crdtcache.core.wire.messages import KINDS, Ahead, Answer, Item, List, Offer, Part, Push, Slice, WarmReply
 from crdtcache.core.wire.regional import regional_key
 from sim.engine.manual import World
 
@@ -30,7 +30,7 @@ def test_a_message_has_a_regional_value_only_for_its_home(message):
 def test_these_are_all_messages_that_can_carry_a_value():
     hints = {kind: [hint.__forward_arg__ for hint in kind.__annotations__.values()] for kind in KINDS}
     able = {kind for kind in KINDS if any(word in hint for hint in hints[kind] for word in ("Entry", "Item", "bytes"))}
-    assert able == set(map(type, CARRIERS))
+    assert able == {*map(type, CARRIERS), WarmReply}  # `test_warm_up` shows that this one stays in its region
 
 
 def test_a_member_that_announces_no_home_gets_no_value_and_is_named(monkeypatch):

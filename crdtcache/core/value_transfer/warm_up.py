@@ -1,0 +1,177 @@
+"""V7: a new replica with a disk copies the evicted values of its region, so that they survive a deploy onto new disks.
+
+    new replica -> member   WARM(1)              asks whether the member has a disk
+    new replica -> member   WARM(n, versions)    ghosts whose values its own disk lacks, the latest first
+    member -> new replica   WARM_REPLY(n) ...    their values, in chunks, when the link has nothing else to send
+    new replica -> member   WARM(0)              the end, for which a member that closes waits
+
+This module chooses the members and carries the messages. `crdtcache.storage.warm_up` reads and writes the values.
+
+Decision: the receiver names the versions, and no entry travels. So a late copy cannot undo a delete (D4), and the copy
+goes on at another member when one leaves. Refused: FETCH for each value, which moves it through both memories.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from crdtcache.core.clock import MS, NEVER
+from crdtcache.core.entry import GHOST, Key
+from crdtcache.core.link_state import Link
+from crdtcache.core.members.control_link import PeerFault
+from crdtcache.core.members.readiness import Joining
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.messages import Warm, WarmReply
+
+REPLY_BYTES: Final = 1_000_000
+"""A reply ends with the value that exceeds this size. So little is in the way of a write that follows it."""
+
+READINESS_MS: Final = 30_000
+"""The longest time for which the copy to a new disk delays readiness."""
+
+_PATIENCE_NS: Final = 30_000 * MS  # each side gives up on the other one after so long without a message of the copy
+_MOST_SOURCES: Final = 3  # each member gets all writes, so further disks would add little
+_END: Final = Warm(0, [], 0)
+
+
+@dataclass(slots=True)
+class Reply:
+    """The reply to one request, as far as it has come. A complete one without `data` says that there is no disk."""
+
+    link: int
+    number: int
+    heard_ns: int
+    data: bytearray = field(default_factory=bytearray)
+    is_complete: bool = False
+
+
+class WarmUp:
+    """Both sides of the copy, for one replica. Its disk calls `attach`, and then does the work."""
+
+    def __init__(self, state: ReplicaState, joining: Joining) -> None:
+        #: Whether a member with a disk stayed in the region when this replica left, and lacked no value of this one.
+        self.has_heir = False
+        self._state = state
+        self._joining = joining
+        self._number = 0
+        self._requests: dict[int, Warm] = {}  # by link, the requests that the disk has yet to answer
+        self.attach(None)
+
+    def attach(self, wake: Callable[[], object] | None, *, is_new: bool = False) -> None:
+        """The disk was opened, and `wake` tells it of work; or it was closed. `is_new`: it has no values yet."""
+        self._wake = wake
+        self._ready_ns = NEVER if is_new else 0
+        self._sources_left = _MOST_SOURCES if wake is not None else 0
+        self._asked: dict[int, None] = {}  # the origins of the members that have nothing more to give
+        self._reply: Reply | None = None
+        for link, request in self.requests():
+            self.answer(link, request, b"")
+
+    def take(self, link: Link, message: Warm | WarmReply, now_ns: int) -> None:
+        """Process a message of the copy."""
+        if isinstance(message, Warm):
+            self._take_request(link, message, now_ns)
+        else:
+            self._take_chunk(link, message, now_ns)
+
+    def _is_neighbour_with_disk(self, link: Link) -> bool:
+        return link.hello.warms and link.hello.spills and link.hello.region == self._state.region
+
+    # ---- the new replica ------------------------------------------------------------------------------------------
+
+    def source(self) -> Link | None:
+        """The member to copy from now. There is none before the bootstrap has brought all keys."""
+        return self._oldest_source() if self._joining.ready and not self._state.bootstrapping else None
+
+    def _oldest_source(self) -> Link | None:
+        """The oldest member has the most values, and is the next to be replaced."""
+        if not self._sources_left:
+            return None
+        able = [link for link in self._state.links.values() if self._may_give(link)]
+        return min(able, key=lambda link: link.hello.generation, default=None)
+
+    def _may_give(self, link: Link) -> bool:
+        if link.hello.origin in self._asked or not link.is_ready:
+            return False
+        return self._is_neighbour_with_disk(link) and link.hello.generation < self._state.detector.own.generation
+
+    def delays_readiness(self, now_ns: int) -> bool:
+        """Whether a bootstrapped replica should wait for the copy, because a deploy ends a member once it is ready."""
+        self._ready_ns = min(self._ready_ns, now_ns + READINESS_MS * MS)
+        if self._wake is None or self._oldest_source() is None:
+            return False
+        self._wake()
+        return now_ns < self._ready_ns and self._state.map.table.budget.sizes[GHOST] > 0
+
+    def ask(self, link: Link, versions: list[tuple[Key, int, int]], now_ns: int) -> Reply:
+        """Request the values of `versions`. The result fills as their chunks arrive."""
+        self._number += 1
+        self._reply = Reply(link.number, self._number, now_ns)
+        self._state.send(link, Warm(self._number, versions, self._state.map.large.largest))
+        return self._reply
+
+    def is_coming(self, reply: Reply, now_ns: int) -> bool:
+        """Whether it makes sense to wait for more of `reply`."""
+        if reply.is_complete or reply.link not in self._state.links:
+            return False
+        return now_ns - reply.heard_ns < _PATIENCE_NS
+
+    def end(self, link: Link, *, was_served: bool) -> None:
+        """End the copy from one member. If its link has broken, the member is asked again on its next one."""
+        self._reply = None
+        if link.number in self._state.links:
+            self._state.send(link, _END)
+            self._asked[link.hello.origin] = None
+        if was_served:
+            self._sources_left -= 1
+
+    def _take_chunk(self, link: Link, chunk: WarmReply, now_ns: int) -> None:
+        reply = self._reply
+        if reply is None or reply.is_complete or (reply.link, reply.number) != (link.number, chunk.number):
+            return
+        if len(reply.data) > 2 * REPLY_BYTES + self._state.map.large.largest:
+            raise PeerFault("it sends more evicted values than were requested")
+        reply.data += chunk.data
+        reply.heard_ns = now_ns
+        reply.is_complete = chunk.is_last
+        if chunk.is_last and self._wake is not None:
+            self._wake()
+
+    # ---- the member -----------------------------------------------------------------------------------------------
+
+    def _take_request(self, link: Link, request: Warm, now_ns: int) -> None:
+        link.values.copies_until_ns = 0
+        if request.number == _END.number:
+            return
+        if self._wake is None or link.hello.home != self._state.region:  # H1: no value leaves the region this way
+            self.answer(link, request, b"")
+            return
+        link.values.copies_until_ns = now_ns + _PATIENCE_NS
+        self._requests[link.number] = request
+        self._wake()
+
+    def requests(self) -> list[tuple[Link, Warm]]:
+        """The requests that wait for an `answer`."""
+        links = self._state.links
+        self._requests = {number: request for number, request in self._requests.items() if number in links}
+        return [(links[number], request) for number, request in self._requests.items()]
+
+    def answer(self, link: Link, request: Warm, data: bytes) -> None:
+        """Queue the reply to `request`. It replaces what is left of an earlier one, for which nobody waits."""
+        if self._requests.get(link.number) is request:
+            del self._requests[link.number]
+        size = self._state.tuning.frame_bytes - 64
+        link.values.copies.clear()
+        for start in range(0, max(1, len(data)), size):
+            end = start + size
+            link.values.copies.append(WarmReply(request.number, data[start:end], is_last=end >= len(data)))
+        self._state.ready[link.number] = None
+
+    def leave(self, now_ns: int) -> bool:
+        """Note that this replica is closing. Returns whether the members that stay have ended their copies."""
+        staying = [link for link in self._state.links.values() if not link.peer.leaves]
+        is_copying = any(now_ns < link.values.copies_until_ns for link in staying)
+        self.has_heir = not is_copying and any(map(self._is_neighbour_with_disk, staying))
+        return not is_copying
