@@ -59,11 +59,14 @@ class Timeouts:
 
     # ---- loads and events --------------------------------------------------------------------------------------------
 
-    flight_s: float = 5.0
-    """After this time, one caller that waits for a load of this process runs the function itself."""
+    flight_s: float = 45.0
+    """The least time after which a load counts as hung. A waiter can still answer within a proxy's usual minute."""
+
+    load_heartbeat_s: float = 1.0
+    """How often the announcement of a running load is repeated."""
 
     remote_load_s: float = 10.0
-    """How long a caller waits for the load of another node."""
+    """How long a miss waits for a value that it has requested from the disk or another node."""
 
     first_backoff_ms: int = 1_000
     """The pause after the first failure of a source. Each further failure doubles it."""

@@ -663,6 +663,7 @@ def test_a_thread_that_holds_a_lock_does_not_wait_for_ever_for_a_function_that_n
 
 
 def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.cluster_single_flight.SourceStats.longest_wait_s", 60)
     monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     runs = []
 

@@ -21,6 +21,7 @@ from crdtcache.cache import fast_path
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
 from crdtcache.core.map.load_order import beginning
+from crdtcache.loading.cluster_single_flight import SourceStats
 from crdtcache.node import assembly_of
 from crdtcache.process import fork_hooks
 from crdtcache.runtime import backends
@@ -38,6 +39,15 @@ VALUES = ["text", "", "12", "-3", "é€", b"raw", 7, 2**63, 2**70, 1.5, None, T
 VALUES += [{"id": 70_000, "tags": ["a", "b"]}, [], [1, (2, 3)], {1, 2}, Decimal(3), ["x" * 900], "x" * 9_000, object()]
 VALUES += ["€" * 8_192, "😀" * 8_193]
 TTLS = [None, 1, 3, 60, 0.5, 2.0, 1.1, "2s", timedelta(seconds=1), 0, -1, True, "soon", float("nan"), 2**62, 2**80]
+
+
+class AlwaysQuick(SourceStats):
+    def __init__(self):
+        super().__init__(one_source=True)
+        self.took_s = 0
+
+    def note(self, took_s):
+        pass
 
 
 class Codec(MsgpackCodec):
@@ -71,7 +81,7 @@ class Twin:
             for options in ({}, {"ttl": "2s", "stale_ttl": 1}, {"ttl": None, "version": 2}, {"ttl": 1, "version": 3})
         ]
         for function in self.functions:
-            function._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=function._loader.pace.outages)
+            function._loader.pace = AlwaysQuick()
         if not native:
             self.node._loads.fast_path = SimpleNamespace(least_as_of=0, put_loaded=lambda *_: MISSING)
             self._began, self.state.replica.batches.began = self.state.replica.batches.began, self.began
@@ -234,7 +244,7 @@ def test_the_same_with_cached_functions(seed, monkeypatch):
 def test_uncontended_misses_are_stored_in_c():
     node, batches = Node(listen=None), []
     replica, square = assembly_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
-    square._loader.pace = SimpleNamespace(took_s=0, note=bool, outages=square._loader.pace.outages)
+    square._loader.pace = AlwaysQuick()
     flush = replica.batches.flush
     replica.batches.flush = lambda batch: (batches.append(len(batch.loads)), flush(batch))
     assert [square(number) for number in range(200)] == [square.peek(number) for number in range(200)]

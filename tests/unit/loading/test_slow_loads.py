@@ -1,0 +1,131 @@
+"""Single flight lasts as long as a load lives, and a load that hangs does not block its key."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from crdtcache.loading import single_flight
+from crdtcache.loading.cluster_single_flight import SourceStats
+from crdtcache.process.timeouts import TIMEOUTS
+from tests.memory import MemoryCluster
+from tests.waiting import LIMIT_S, eventually
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture(autouse=True)
+def _follow_virtual_time(monkeypatch):
+    """These two sleeps take real time, while the cluster's clock races ahead."""
+    monkeypatch.setattr(TIMEOUTS, "load_heartbeat_s", 0.01)
+    monkeypatch.setattr(single_flight, "_LONGEST_SLEEP_S", 0.01)
+
+
+class Report:
+    """A function on each node, whose runs last until the test ends them."""
+
+    def __init__(self, cluster, pool):
+        self.cluster = cluster
+        self.pool = pool
+        self.runs: list[threading.Event] = []
+        self.is_over = False
+        self.functions = [node.cached(key="report", tags=["sales"])(self._run) for node in cluster]
+
+    def _run(self):
+        end = threading.Event()
+        self.runs.append(end)
+        assert self.is_over or end.wait(10 * LIMIT_S)
+        return self.runs.index(end)
+
+    def call(self, *nodes):
+        calls = [self.pool.submit(self.functions[number]) for number in nodes]
+        eventually(lambda: all(self.functions[each].cache_info().misses >= nodes.count(each) for each in nodes))
+        return calls
+
+    def last(self, seconds):
+        """Let time pass, and let the first node extend its lease in each second."""
+        loads = self.cluster[0]._loads
+        for _ in range(seconds):
+            self.cluster.advance(1)
+            least_ms = loads.now_ms() + 7_500
+            eventually(lambda least_ms=least_ms: loads.lease_end_ms("report") > least_ms)
+
+
+@contextmanager
+def running_on_first_node(**settings):
+    with MemoryCluster(3, **settings) as cluster, ThreadPoolExecutor(12) as pool:
+        report = Report(cluster, pool)
+        try:
+            report.call(0)
+            eventually(lambda: report.runs and all(node._loads.loads_elsewhere("report") for node in list(cluster)[1:]))
+            yield report
+        finally:
+            report.is_over = True
+            for end in report.runs:
+                end.set()
+
+
+def results(calls):
+    eventually(lambda: all(call.done() for call in calls))
+    return {call.result() for call in calls}
+
+
+@pytest.mark.parametrize("regions", [["eu"] * 3, ["eu", "us", "us"]])
+def test_a_slow_first_call_runs_once(regions):
+    with running_on_first_node(regions=regions) as report:
+        calls = report.call(0, 0, 1, 1, 2, 2)
+        report.last(25)
+        report.runs[0].set()
+        assert (results(calls), len(report.runs)) == ({0}, 1)
+
+
+@pytest.mark.parametrize("fate", ["gone", "hung", "invalidated", "tag invalidated"])
+def test_one_of_the_waiting_callers_takes_over(fate, monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.miss.Call.near_s", LIMIT_S)
+    with running_on_first_node() as report:
+        calls = report.call(1, 1, 2, 2)
+        report.last(30 if fate == "hung" else 3)
+        first = report.cluster[0]
+        if fate == "gone":
+            first.close()
+        elif fate == "hung":
+            monkeypatch.setattr("crdtcache.loading.cluster_single_flight._LEASE_MS", 600_000)
+            eventually(lambda: first._loads.lease_end_ms("report") > first._loads.now_ms() + 60_000)
+            report.cluster.advance(15)
+        elif fate == "invalidated":
+            first.delete("report")
+        else:
+            first.invalidate_tags("sales")
+            report.cluster.advance(8)
+        eventually(lambda: len(report.runs) > 1)
+        report.runs[1].set()
+        assert (results(calls), len(report.runs)) == ({1}, 2)
+
+
+def test_every_waiter_gets_its_turn_if_all_runs_hang(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 2)
+    with running_on_first_node() as report:
+        report.call(0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 2)
+        report.cluster.advance(8)
+        eventually(lambda: len(report.runs) == 12)
+
+
+def test_a_run_that_was_overtaken_does_not_make_callers_more_patient(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "flight_s", 10)
+    with running_on_first_node() as report:
+        calls = report.call(0)
+        report.cluster.advance(11)
+        eventually(lambda: len(report.runs) == 2)
+        report.runs[1].set()
+        assert results(calls) == {1}
+    assert report.functions[0]._loader.pace.patience_s == 10
+
+
+def test_one_long_run_among_quick_ones_is_believed():
+    pace = SourceStats()
+    pace.note(0.001)
+    pace.note(100)
+    assert (pace.took_s, pace.patience_s) == (100, 200)
