@@ -15,6 +15,9 @@ FOLDED: Final = 0
 TAG: Final = "__tag__:"
 """The prefix of the key of a tag (`cache.tags`)."""
 
+RESERVED: Final = b"reserved"
+"""The first item of the key of a reservation (`reservations`)."""
+
 _COUNT: Final = b"count"
 _CLEAR: Final = b"clear"
 

@@ -1,0 +1,240 @@
+"""Q1 to Q3: the winner of a confirmed `add` keeps its key taken after a concurrent `add` has replaced its entry.
+
+Regions elect their winners independently, but a key has one entry. So the later `add` replaces the earlier, and its end
+would free the key while the earlier winner still relies on it. The replica that has run the earlier election therefore
+writes a reservation, in the step in which it loses the entry. No `add` wins a reserved key.
+
+A rival in the winner's region cannot miss the reservation. It waits for that replica's ack, and for the writes before
+the ack. The replica has then received the rival's `add`, so it either has the greater entry, or has reserved the key.
+
+    (b"reserved", stamp, origin)     the key of a reservation, from the version of the winner's entry
+
+A reservation has the state LOADING, which every release replicates, and none evicts or shows.
+
+Decision: reserve only after a conflict. Refused: an entry for each region from the start. It would double the writes
+and the memory of all locks and codes, and every delete would have to find those entries.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Container
+from typing import Final, NamedTuple
+
+import msgpack
+
+from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, NEVER, STEP, Reading, stamp_ms
+from crdtcache.core.entry import (
+    AS_OF,
+    EXPIRES,
+    LIVE,
+    LOADING,
+    STAMP,
+    STATE,
+    VALUE,
+    Entry,
+    Key,
+    Value,
+    Version,
+    is_key,
+    is_pinned,
+    live_entry,
+    pack,
+    value_hash,
+    version_of,
+)
+from crdtcache.core.map.internal_keys import RESERVED, begins_with
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.wire.regional import home_of
+
+_REVIEW_NS: Final = 250 * MS
+_KEYS_PER_REVIEW: Final = 64
+_MOST_KEYS: Final = 4_096  # so that a review reaches each key long before the tombstone of its delete is collected
+_FEW_WINS: Final = 64
+
+
+class Reservation(NamedTuple):
+    """A winner whose entry was replaced: the version of that entry, the `fingerprint` of its value, and its expiry."""
+
+    stamp: int
+    origin: int
+    fingerprint: int
+    expires_at: int
+
+
+class _Displaced(NamedTuple):
+    """The value of a winner of this replica, and the version under which it was last stored."""
+
+    value: Value
+    version: Version
+
+
+def fingerprint(stored: Value) -> int:
+    """The hash by which the holder of a lock recognizes its reservation."""
+    return value_hash(stored)[0]
+
+
+class Reservations:
+    """Writes the reservations of one replica's winners, and finds those of all replicas."""
+
+    def __init__(self, lwwmap: LWWMap, members: Container[int]) -> None:
+        self.due_ns = NEVER  # when `review` must next run
+        self._map = lwwmap
+        self._members = members  # the origins of the other replicas
+        self._wins: dict[Key, int] = {}  # the stamps of the entries that have won an election here
+        self._most_wins = _FEW_WINS
+        self._winners: OrderedDict[Key, dict[Version, int]] = OrderedDict()  # of each reserved key, with fingerprints
+        self._displaced: dict[Version, _Displaced] = {}
+        lwwmap.on_note = self._index
+        lwwmap.on_displaced = self._reserve
+
+    def note_win(self, key: Key, stamp: int) -> None:
+        """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
+        self._wins[key] = stamp
+        if len(self._wins) > self._most_wins:
+            self._wins = {each: at for each, at in self._wins.items() if self._is_shown(each, at)}
+            self._most_wins = max(_FEW_WINS, 2 * len(self._wins))
+
+    def _is_shown(self, key: Key, stamp: int) -> bool:
+        entry = self._map.table.shown(key)
+        return entry is not None and entry[STAMP] == stamp
+
+    def of(self, key: Key, reading: Reading) -> list[Reservation]:
+        """The reservations that keep `key` taken."""
+        found = []
+        for winner, mark in self._winners.get(key, {}).items():
+            entry = self._entry_of(winner)
+            if entry is not None and not _has_expired(entry, reading) and not self._was_changed(key, winner):
+                found.append(Reservation(*winner, mark, entry[EXPIRES]))
+        return found
+
+    def touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> bool:
+        """Q2: apply a touch of `version` to its reservation. Returns whether it has one."""
+        for stamp, origin, _, _ in self.of(key, reading):
+            # A replica wins no reserved key, so its later versions are the restored entry.
+            if origin == version.origin and stamp <= version.stamp:
+                name = (RESERVED, stamp, origin)
+                if 0 < expires_at <= reading.wall_ms:
+                    self._map.delete(name, reading)
+                    self._drop(key, Version(stamp, origin), reading)
+                else:
+                    self._map.renew(name, self._map.table.entries[name], expires_at, reading)
+                return True
+        return False
+
+    def follow_touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> None:
+        """Q2: call this for each touch of a pinned `version`, whether or not that is still stored.
+
+        The release of another member's winner also deletes the reservation that this member may be about to write.
+        """
+        if self.touch(key, version, expires_at, reading):
+            return
+        if expires_at == LONG_AGO_MS and version.origin in self._members:
+            self._map.delete((RESERVED, *version), reading)
+
+    def review(self, reading: Reading) -> None:
+        """For some keys in turn, end the reservations that are void, and restore the entries of the others."""
+        for _ in range(min(len(self._winners), _KEYS_PER_REVIEW)):
+            key = next(iter(self._winners))
+            self._winners.move_to_end(key)
+            for winner in list(self._winners[key]):
+                self._review(key, winner, reading)
+        self.due_ns = reading.mono_ns + _REVIEW_NS if self._winners else NEVER
+
+    def _review(self, key: Key, winner: Version, reading: Reading) -> None:
+        entry = self._entry_of(winner)
+        if entry is None:
+            self._drop(key, winner, reading)
+        elif self._was_changed(key, winner):
+            self._map.delete((RESERVED, *winner), reading)
+        elif not _has_expired(entry, reading) and self._map.visible(key, reading) is None:
+            self._restore(key, winner, entry[EXPIRES], reading)
+
+    def _reserve(self, key: Key, lost: Entry, reading: Reading) -> None:
+        """Q1: write a reservation if `lost`, which an offer has just replaced, was a winner of this replica."""
+        lwwmap = self._map
+        winner = version_of(lost)
+        if winner != (self._wins.get(key), lwwmap.origin):
+            return
+        del self._wins[key]
+        name = (RESERVED, *winner)
+        has_ended = lost[STATE] != LIVE or _has_expired(lost, reading) or name in lwwmap.table.entries
+        if has_ended or self._was_changed(key, winner):
+            return
+        if len(self._winners) >= _MOST_KEYS or home_of(key) is not None:  # H1: no hash of a regional value may leave
+            return
+        stamp = lwwmap.clock.issue(reading.wall_ms)
+        # It is backdated, so that the tombstone of `follow_touch` beats it.
+        as_of = max(winner.stamp, self._backdated(stamp))
+        content = pack((key, fingerprint(lost[VALUE])))
+        entry = (stamp, winner.origin, stamp, winner.origin, lost[EXPIRES], as_of, LOADING, content)
+        lwwmap.write(name, entry, None, reading)
+        self._displaced[winner] = _Displaced(lost[VALUE], winner)
+
+    def _restore(self, key: Key, winner: Version, expires_at: int, reading: Reading) -> None:
+        """Q3: store the value of an own winner again, for lookups and for replicas that know no reservations."""
+        lwwmap = self._map
+        displaced = self._displaced.get(winner)
+        if displaced is None or winner.origin != lwwmap.origin:
+            return
+        lwwmap.clock.issue(reading.wall_ms)
+        stamp = lwwmap.clock.pin()
+        as_of = max(lwwmap.loads.latest(key) | (STEP - 1), self._backdated(stamp))
+        entry = live_entry(stamp, winner.origin, expires_at, displaced.value, as_of)
+        self._displaced[winner] = displaced._replace(version=version_of(entry))
+        lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
+
+    def _backdated(self, stamp: int) -> int:
+        """The earliest `as_of` that a write at `stamp` may have (A2)."""
+        return stamp - (self._map.tuning.load_ms() << COUNTER_BITS)
+
+    def _drop(self, key: Key, winner: Version, reading: Reading) -> None:
+        """Forget a reservation that has ended, and end the entry that was restored for it."""
+        winners = self._winners[key]
+        del winners[winner]
+        if not winners:
+            del self._winners[key]
+        displaced = self._displaced.pop(winner, None)
+        entry = self._map.visible(key, reading)
+        if displaced is not None and entry is not None and version_of(entry) == displaced.version:
+            self._map.touch(key, LONG_AGO_MS, reading)
+
+    def _entry_of(self, winner: Version) -> Entry | None:
+        entry = self._map.table.entries.get((RESERVED, *winner))
+        return entry if entry is not None and entry[STATE] == LOADING else None
+
+    def _was_changed(self, key: Key, winner: Version) -> bool:
+        """Whether `key` was set, deleted or cleared after `winner` was added."""
+        if self._map.clears.mark_of(key) > winner:
+            return True
+        entry = self._map.table.entries.get(key)
+        if entry is None:
+            return False
+        if not _is_bid(entry):
+            return entry[AS_OF] > winner.stamp
+        # An `add` is backdated by `load_ms`, or to the last change that its writer knew.
+        follows_change = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) < self._map.tuning.load_ms()
+        return follows_change and entry[AS_OF] > winner.stamp
+
+    def _index(self, name: Key, entry: Entry) -> None:
+        """Note a reservation that was just stored. Other notes, and malformed ones, are ignored."""
+        if not begins_with(name, RESERVED):
+            return
+        try:
+            content = msgpack.unpackb(entry[VALUE], use_list=False)
+        except (ValueError, TypeError):
+            return
+        match name, content:
+            case (_, int(stamp), int(origin)), (key, int(mark), *_) if is_key(key):
+                self._winners.setdefault(key, {})[Version(stamp, origin)] = mark
+                if self.due_ns == NEVER:
+                    self.due_ns = 0
+
+
+def _is_bid(entry: Entry) -> bool:
+    """Whether an `add` wrote `entry`. No other write is both pinned and backdated."""
+    return is_pinned(entry) and entry[AS_OF] < entry[STAMP]
+
+
+def _has_expired(entry: Entry, reading: Reading) -> bool:
+    return 0 < entry[EXPIRES] <= reading.wall_ms

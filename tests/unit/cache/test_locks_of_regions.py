@@ -1,0 +1,101 @@
+"""Q1 to Q3: a lock or a used code outlasts the `add` of another region that replaces its entry."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from crdtcache import LockError, LockNotOwnedError
+from tests.memory import MemoryCluster
+
+
+@pytest.fixture
+def cluster():
+    with MemoryCluster(3, regions=["eu", "eu", "us"]) as cluster:
+        cluster.cut("us")
+        yield cluster
+
+
+def heal(cluster):
+    cluster.heal()
+    assert cluster.converged()
+    cluster.advance(1)
+
+
+def is_free(node):
+    with suppress(LockError), node.lock("job:1", timeout=0):
+        return True
+    return False
+
+
+def redeem(node, ttl):
+    return node.add("job:1", node.name, ttl=ttl, confirm="region")
+
+
+@pytest.mark.parametrize("first_to_end", [0, 1])
+def test_a_lock_is_taken_until_the_holders_of_both_regions_have_released_it(cluster, first_to_end):
+    blocks = [ExitStack(), ExitStack()]
+    held = [blocks[0].enter_context(cluster[0].lock("job:1"))]
+    cluster.advance(0.1)
+    held.append(blocks[1].enter_context(cluster[2].lock("job:1")))
+    heal(cluster)
+    assert [each.owned() for each in held] == [True, True]
+    assert [list(node) for node in cluster] == [["job:1"]] * 3
+    blocks.pop(first_to_end).close()
+    for _ in range(5):
+        assert not any(map(is_free, cluster))
+        cluster.advance(0.1)
+    blocks.pop().close()
+    assert cluster.converged()
+    assert is_free(cluster[1])
+
+
+def test_a_code_stays_used_for_its_own_ttl_after_a_shorter_one_has_replaced_it(cluster):
+    assert redeem(cluster[0], ttl=12)
+    cluster.advance(0.1)
+    assert redeem(cluster[2], ttl=0.5)
+    cluster.advance(1)
+    heal(cluster)
+    assert [node.get("job:1") for node in cluster] == [cluster[0].name] * 3
+    assert not redeem(cluster[1], ttl=1)
+    cluster.advance(10)
+    assert redeem(cluster[1], ttl=1)
+
+
+def test_a_reservation_outlasts_the_replica_that_wrote_it(cluster):
+    assert redeem(cluster[0], ttl=None)
+    cluster.advance(0.1)
+    with cluster[2].lock("job:1"):
+        heal(cluster)
+        cluster[0].close()
+    cluster.advance(1)
+    assert not redeem(cluster[1], ttl=1)
+
+
+@pytest.mark.parametrize(
+    "remove",
+    [lambda node: node.delete("job:1"), lambda node: node.clear(), lambda node: node.namespace("job").clear()],
+    ids=["delete", "clear", "clear of a namespace"],
+)
+def test_a_removal_frees_the_key_in_all_regions(cluster, remove):
+    with pytest.raises(LockNotOwnedError), cluster[0].lock("job:1", ttl=None) as held:  # noqa: PT012
+        cluster.advance(0.1)
+        assert redeem(cluster[2], ttl=None)
+        heal(cluster)
+        remove(cluster[1])
+        assert is_free(cluster[1])
+        cluster.advance(1)
+        assert not held.owned()
+        assert is_free(cluster[2])
+
+
+def test_an_add_after_a_delete_is_no_conflict_even_if_only_the_add_arrives(cluster):
+    heal(cluster)
+    assert redeem(cluster[0], ttl=None)
+    assert cluster.converged()
+    cluster.cut("us")
+    cluster[2].delete("job:1")
+    assert is_free(cluster[2])
+    heal(cluster)
+    assert is_free(cluster[1])
