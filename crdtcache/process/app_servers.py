@@ -14,6 +14,7 @@ _WAY_OUT = (
     'Give it one_copy_per_host="process" (CRDTCACHE_ONE_COPY_PER_HOST=process), or follow=True without resp= and '
     "http= and run `crdtcache serve` beside the application, or use it without start(), for this process alone"
 )
+_VARIABLE_OF_SERVING_PROCESS = {"werkzeug._reloader": "WERKZEUG_RUN_MAIN", "django.utils.autoreload": "RUN_MAIN"}
 
 
 def is_green() -> bool:
@@ -30,6 +31,19 @@ def is_server_stopping() -> bool:
     if _is_instance(server, "gunicorn.workers.base", "Worker"):
         return bool(not server.alive and server.nr < server.max_requests)  # otherwise it is only recycled
     return _is_instance(server, "uvicorn.server", "Server") and bool(server.should_exit)
+
+
+def only_restarts_a_server() -> bool:
+    """Whether this is the process of a development server that watches files and restarts the one that serves.
+
+    Each auto-reloader installs a handler of SIGTERM. Flask and Django do so in both processes, and mark the one that
+    serves by a variable.
+    """
+    handler = signal.getsignal(signal.SIGTERM)
+    variable = _VARIABLE_OF_SERVING_PROCESS.get(getattr(handler, "__module__", ""))
+    if variable is not None:
+        return os.environ.get(variable) != "true"
+    return _is_instance(getattr(handler, "__self__", None), "uvicorn.supervisors.basereload", "BaseReload")
 
 
 def _is_instance(server: object, module: str, name: str) -> bool:

@@ -13,29 +13,20 @@ then close a node that exists only to run its event handlers.
 
 from __future__ import annotations
 
-import faulthandler
 import logging
-import re
 import sys
-import threading
 import time
-import traceback
 import weakref
 from contextlib import suppress
 from functools import partial
 from types import CodeType, FrameType
 from typing import Final, Protocol
 
+from crdtcache.process.app_servers import only_restarts_a_server
 from crdtcache.process.threads import start_daemon
 
 log = logging.getLogger("crdtcache")
 
-# For each auto-reloader's module, the function in which its parent process waits to restart the server.
-_SUPERVISORS: Final = {
-    "werkzeug._reloader": "restart_with_reloader",
-    "django.utils.autoreload": "restart_with_reloader",
-    "uvicorn.supervisors.basereload": "run",
-}
 # Frames that are skipped, so that a node made in a comprehension still counts as made at a module's top level.
 _INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")
 _POLL_S: Final = 0.2
@@ -79,7 +70,7 @@ def close_former(node: Closable) -> None:
 def close_in_supervisor(node: Closable) -> None:
     """Close `node` as soon as this process turns out to be the one that only restarts a development server.
 
-    Watches the main thread for 20 s if `node` is started while the application is loaded.
+    Watches for 20 s if `node` is started while the application is loaded.
     """
     if _top_level() is not None or "django" in sys.modules:
         # If the system refuses a new thread, do without this check.
@@ -105,53 +96,8 @@ def _watch(found: weakref.ref[Closable]) -> None:
         node = found()
         if node is None or not node.running:
             return
-        if _shared_check():
+        if only_restarts_a_server():
             log.info("this process only restarts another one that serves: its node is closed")
             node.close(1.0)
             return
         del node  # so that a forgotten node is not kept while this thread sleeps
-
-
-class _SharedCheck:
-    """`_only_restarts`, at most once in `_POLL_S` for all nodes. Its cost grows with their threads."""
-
-    def __init__(self) -> None:
-        self._due_s, self._result = 0.0, False
-
-    def __call__(self) -> bool:
-        if time.monotonic() >= self._due_s:
-            self._due_s, self._result = time.monotonic() + _POLL_S, False  # first, so that no other thread begins one
-            self._result = _only_restarts()
-            self._due_s = time.monotonic() + _POLL_S
-        return self._result
-
-
-_shared_check: Final = _SharedCheck()
-
-
-def _only_restarts() -> bool:
-    """Whether the main thread waits in one of the functions of `_SUPERVISORS`."""
-    if not any(module in sys.modules for module in _SUPERVISORS):
-        return False
-    calls = _calls_of_main_thread() if sys.version_info >= (3, 12) else _calls_of_all_threads()
-    modules = [(re.sub(r"[\\/]", ".", file).removesuffix(".py"), called) for file, called in calls]
-    return any(
-        path.endswith(module) and called == name for path, called in modules for module, name in _SUPERVISORS.items()
-    )
-
-
-def _calls_of_main_thread() -> list[tuple[str, str]]:
-    """The file and function name of each frame on the main thread's stack."""
-    top = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
-    return [(frame.f_code.co_filename, frame.f_code.co_name) for frame, _ in traceback.walk_stack(top)] if top else []
-
-
-def _calls_of_all_threads() -> list[tuple[str, str]]:
-    """The frames of all threads, from a `faulthandler` dump. On CPython 3.11, `sys._current_frames` may crash."""
-    import tempfile  # imported late, since that takes some ms and few processes need it
-
-    with suppress(OSError), tempfile.TemporaryFile("w+") as dump:
-        faulthandler.dump_traceback(dump)
-        dump.seek(0)
-        return re.findall(r'File "(.*)", line \S+ in (.*)', dump.read())
-    return []

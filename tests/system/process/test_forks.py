@@ -795,18 +795,6 @@ def test_a_fork_while_another_thread_makes_a_node():
     ) == [{"ended": 0}]
 
 
-def test_the_watch_for_a_reloader_never_switches_the_garbage_collector_off():
-    """A child that was forked in such a moment never collected garbage."""
-    assert run("""
-        from crdtcache.process import reloads
-
-        switched = []
-        gc.disable = lambda: switched.append("off")
-        sys.modules["django.utils.autoreload"] = sys  # so that the frames are searched
-        say(restarts=reloads._only_restarts(), switched=switched)
-    """) == [{"restarts": False, "switched": []}]
-
-
 def test_a_child_whose_node_cannot_listen_at_first_joins_later():
     """A name server that was away for a moment left a worker alone for good, with old values."""
     assert run("""

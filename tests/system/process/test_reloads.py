@@ -33,32 +33,26 @@ if __name__ == "__main__":
     app.run(debug=True, port=0)
 """
 
-THREADS = """
-import gc, os, threading, time
-from crdtcache.process import reloads
+DJANGO = """
+from django.utils.autoreload import run_with_reloader
+from django.conf import settings
+import django, threading
 
-class Cycle:
-    def __init__(self):
-        self.me = self
+settings.configure()
+django.setup()
+run_with_reloader(threading.Event().wait)
+"""
 
-    def __del__(self):
-        time.sleep(0)
+PRODUCTION = """
+import faulthandler, sys, time
+import django.utils.autoreload
+from crdtcache import Node
 
-def look():
-    while True:
-        Cycle()
-        reloads._only_restarts()
-        time.sleep(0)
-
-gc.set_threshold(3)
-threading.Thread(target=look, daemon=True).start()
-for _ in range(200):
-    threads = [threading.Thread(target=time.sleep, args=(0.0001,)) for _ in range(4)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-os._exit(0)
+looks = []
+faulthandler.dump_traceback = sys._current_frames = lambda *_: looks.append("at the stacks")
+with Node(listen=None) as node:
+    time.sleep(0.5)
+    print(node.running, looks)
 """
 
 UVICORN = """
@@ -95,7 +89,7 @@ def test_a_module_that_is_loaded_again_closes_its_former_nodes(tmp_path, monkeyp
         del sys.modules["shop"]
 
 
-@pytest.mark.parametrize("server", [FLASK, UVICORN], ids=["flask", "uvicorn"])
+@pytest.mark.parametrize("server", [FLASK, DJANGO, UVICORN], ids=["flask", "django", "uvicorn"])
 def test_the_process_that_restarts_a_development_server_has_no_node(tmp_path, hub, server):
     (tmp_path / "service.py").write_text(SERVICE.format(address=hub.status()["address"]) + server)
     command = [sys.executable, "service.py"]
@@ -107,8 +101,8 @@ def test_the_process_that_restarts_a_development_server_has_no_node(tmp_path, hu
         process.wait()
 
 
-def test_a_process_that_is_watched_goes_on_while_threads_begin_and_garbage_is_collected():
-    assert subprocess.run([sys.executable, "-c", THREADS], timeout=60, check=False).returncode == 0
+def test_a_production_process_keeps_its_node_and_dumps_no_stacks():
+    assert subprocess.check_output([sys.executable, "-c", PRODUCTION], text=True, timeout=60) == "True []\n"
 
 
 def connected(node: Node) -> list[str]:
