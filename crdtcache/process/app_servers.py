@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import sys
@@ -18,7 +19,7 @@ _VARIABLE_OF_SERVING_PROCESS = {"werkzeug._reloader": "WERKZEUG_RUN_MAIN", "djan
 
 
 def is_green() -> bool:
-    """Whether gevent has patched this process, or will patch its workers. Trio cannot run there."""
+    """Whether gevent or eventlet has patched this process, or will patch its workers. Trio cannot run there."""
     return bool(missing_poller()) or "gunicorn.workers.ggevent" in sys.modules
 
 
@@ -57,6 +58,16 @@ def check_host(*, needs_trio: bool = True) -> None:
         _check_select()
         _check_gunicorn()
     _check_forks()
+    _warn_without_threads()
+
+
+def _warn_without_threads() -> None:
+    """Before release 2.0.27, uWSGI by default runs no other thread while a worker waits for a request."""
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        logging.getLogger("crdtcache").warning(
+            "uWSGI stops this node's thread between requests, so calls take seconds and reads can be stale: "
+            "run it with --enable-threads"
+        )
 
 
 def _check_select() -> None:
