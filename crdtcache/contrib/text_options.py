@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final
 
 from crdtcache.config.argument_checks import true_or_false, word
-from crdtcache.config.env_and_url import READABLE
+from crdtcache.config.env_and_url import READABLE, is_literal_folder
+from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
 
 __all__: list[str] = []
@@ -29,9 +32,29 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     **dict.fromkeys(("pickle", "sliding", "raise_on_outage", "distributed_lock"), true_or_false),
     **dict.fromkeys(("partition_ttl", "lock_timeout"), _time_or_none),
     "max_entries": READABLE["maxsize"].from_text,
+    "outage_timeout": str,
     "wait": _time_or_switch,
     "wait_for": word,
 }
+
+# Running nodes and stored data depend on the exact text of these options, so quotes and comments stay in it.
+_SECRETS: Final = ("secret", "pickle_key")
+_NAMES: Final = ("cluster", "region", "zone", "name")
+
+
+@lru_cache  # Django makes a backend for each thread, and one warning is enough
+def _without_quotes(name: str, typed: str) -> str:
+    """`typed` without the quotes around it and the comment after it, which an ini file passes on."""
+    text = bare(typed)
+    if text == typed or name in _SECRETS:
+        return typed
+    if name in _NAMES:
+        warning = "the option %s=%r is taken with its quotes, spaces or comment; if you mean %s, write only that"
+        logging.getLogger("crdtcache").warning(warning, name, typed, text)
+        return typed
+    if name == "path" and is_literal_folder(typed, name):
+        return typed
+    return text
 
 
 def from_text(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -44,7 +67,7 @@ def from_text(options: Mapping[str, Any]) -> dict[str, Any]:
     for name, text in options.items():
         if isinstance(text, str) and text and (read := _READERS.get(name.lower())):
             try:
-                found[name] = read(text)
+                found[name] = read(_without_quotes(name, text))
             except ValueError as error:
                 raise ConfigError(f"{name}={text!r}: {error}") from None
     return found
