@@ -10,7 +10,9 @@ and the memory, and has keys and a `clear()` of its own.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from django.core.cache import caches
@@ -21,6 +23,7 @@ from crdtcache.contrib.django_settings import own_aliases
 from crdtcache.contrib.first_use import FirstUse
 
 _MOST_CHARACTERS = 64
+_joined: set[int] = set()  # the pids of this process and its ancestors, if they have served a request
 
 
 def namespace_of(options: Mapping[str, Any]) -> str:
@@ -39,6 +42,16 @@ def namespace_of(options: Mapping[str, Any]) -> str:
 def site_namespaces() -> set[str]:
     """The NAMESPACE of each alias that has one."""
     return {namespace_of(params.get("OPTIONS", {})) for params in own_aliases().values()} - {""}
+
+
+def join_once(**_: object) -> None:
+    """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
+    if os.getpid() in _joined:
+        return
+    _joined.add(os.getpid())
+    for alias in own_aliases():
+        with suppress(ConfigError, ImproperlyConfigured, ImportError):  # the calls of that alias raise it
+            caches[alias]._first_use.join()  # noqa: SLF001 - of a backend of ours, or of a bridge
 
 
 def has_wrong_alias() -> bool:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 import redis
-from dogpile.cache import make_region, register_backend
+from dogpile.cache import make_region
 from flask import Flask
 from flask_caching import Cache
 
@@ -31,8 +31,6 @@ from tests.waiting import LIMIT_S, eventually
 
 PARTITION_TTL_S = 0.05
 VALUES = {"wait_for": "all", "partition_ttl": PARTITION_TTL_S}
-
-register_backend("crdtcache in oslo", "crdtcache.contrib.oslo_backend", "OsloBackend")
 
 
 class Client(NamedTuple):
@@ -97,8 +95,16 @@ def of_flask(node, key, options):
     return Client(partial(get_then_set, partial(cache.get, key), partial(cache.set, key)), partial(cache.delete, key))
 
 
-def of_dogpile(node, key, options, backend="crdtcache"):
-    region = make_region().configure(backend, 600, {"node": node, "wait": LIMIT_S, **options})
+def of_dogpile(node, key, options):
+    region = make_region().configure("crdtcache", 600, {"node": node, "wait": LIMIT_S, **options})
+    return Client(partial(region.get_or_create, key), partial(region.delete, key), "get_or_create")
+
+
+def of_oslo(node, key, options):
+    for_memcached = {"url": ["localhost:11211"], "dead_retry": 300}
+    arguments = {**for_memcached, "node": node, "wait": LIMIT_S, **options}
+    config = {f"arguments.{name}": value for name, value in arguments.items()}
+    region = make_region().configure_from_config({"backend": "crdtcache", "expiration_time": 600, **config}, "")
     return Client(partial(region.get_or_create, key), partial(region.delete, key), "get_or_create")
 
 
@@ -128,7 +134,7 @@ ENTRY_POINTS = {
     "Django": [of_django, of_async_django],
     "Flask-Caching": [of_flask],
     "dogpile.cache": [of_dogpile],
-    "oslo.cache": [partial(of_dogpile, backend="crdtcache in oslo")],
+    "oslo.cache": [of_oslo],
     "the Redis port": [of_redis],
     "the HTTP port": [of_http],
 }

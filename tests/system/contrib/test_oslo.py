@@ -45,6 +45,16 @@ def test_the_node_starts_with_the_service(service):
     assert script(service + code) == "True 42 42\n"
 
 
+def test_a_spawned_worker_has_the_backend_although_it_runs_no_driver(service, tmp_path):
+    pickled = f"pathlib.Path({str(tmp_path / 'conf.pickle')!r})"
+    service += "import pathlib, pickle; "
+    script(service + f"start(); {pickled}.write_bytes(pickle.dumps(cfg.CONF))")
+    worker = f"""conf = pickle.loads({pickled}.read_bytes())
+    print(oslo_cache.configure_cache_region(conf, oslo_cache.create_region()).get_or_create("a", lambda: 42))
+    """
+    assert script(service + worker) == "42\n"
+
+
 @pytest.mark.parametrize("changed", ["[]", "copy.deepcopy(options)"])
 def test_a_release_that_breaks_the_hook_stops_the_start(service, changed):
     code = f"""
