@@ -1,4 +1,4 @@
-"""Two hosts with an unmodified Keystone, in two regions that a test can cut apart. They share one SQLite file."""
+"""Two controllers with Keystone and Placement, in regions that a test can cut apart. Keystone has one database."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import http.client
 import json
 import os
 import pwd
+import re
 import signal
 import socket
 import subprocess
@@ -22,6 +23,8 @@ import trio
 from tests.pages import TOP, examples
 from tests.ports import free_port
 
+PACKAGES = ("keystone==30.0.0", "openstack-placement==16.0.0", "keystonemiddleware==14.0.0")
+PAGE = "docs/openstack.md"
 LIMIT_S = 240
 ONE_WAY_S = 0.04
 
@@ -31,7 +34,7 @@ def install(venv: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
     [packages] = venv.glob("lib/*/site-packages")
     (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    command = [venv / "bin/python", "-m", "pip", "install", "-q", "--no-compile", "keystone==30.0.0"]
+    command = [venv / "bin/python", "-m", "pip", "install", "-q", "--no-compile", *PACKAGES]
     subprocess.run(command, check=True, timeout=4 * LIMIT_S)
 
 
@@ -77,18 +80,15 @@ class Host:
         self.home = home
         self._venv = venv
         self._environment = {**os.environ, "PYTHONPATH": str(TOP)}
-        self._environment.update(dict.fromkeys(("TMPDIR", "HOME", "OS_KEYSTONE_CONFIG_DIR"), str(home)))
-        [text] = examples("docs/frameworks.md", "ini")
-        for theirs, ours in {
-            "SECRET": "tests-only-4f1c9a7be02d6358a1b7",
-            "PICKLE-KEY": "tests-only-7b1a8536d20eb7a9c1f4",
-            "10.0.0.2,10.1.0.2": f"127.0.0.1:{peer}",
-            "region:eu": f"region:{home.name}",
-            "/var/lib/keystone": str(home),
-        }.items():
-            assert theirs in text
-            text = text.replace(theirs, ours)
-        text += f"backend_argument = listen:127.0.0.1:{listen}\nbackend_argument = advertise:127.0.0.1:{advertise}\n"
+        for name in ("TMPDIR", "HOME", "OS_KEYSTONE_CONFIG_DIR", "OS_PLACEMENT_CONFIG_DIR"):
+            self._environment[name] = str(home)
+        self._listen = f"127.0.0.1:{listen}"
+        self._advertise = f"127.0.0.1:{advertise}"
+        self._peer = f"127.0.0.1:{peer}"
+        self._processes: list[subprocess.Popen] = []
+        self._ports: dict[str, int] = {}
+        self._for_all, for_keystone, self._filter = map(self._filled, examples(PAGE, "ini"))
+        text = self._for_all + for_keystone
         text += "backend_argument = wait:3\n"  # the machine may be busy
         text += "proxies = tests.system.frameworks.keystone_slow_load.SlowLoad\n"
         for part in ("fernet_tokens", "fernet_receipts", "credential"):
@@ -99,6 +99,20 @@ class Host:
         home.mkdir()
         (home / "keystone.conf").write_text(text)
 
+    def _filled(self, text: str) -> str:
+        for theirs, ours in {
+            "=SECRET": "=tests-only-4f1c9a7be02d6358a1b7",
+            ":SECRET": ":tests-only-4f1c9a7be02d6358a1b7",
+            "PICKLE-KEY": "tests-only-7b1a8536d20eb7a9c1f4",
+            "10.0.0.2,10.0.0.3,10.1.0.2": self._peer,
+            "10.0.0.2,10.0.0.3": self._listen,
+            "=eu": f"={self.home.name}",
+            "/var/lib": str(self.home),
+        }.items():
+            text = text.replace(theirs, ours)
+        assert not re.search(r"\b10\.\d+\.\d+\.\d+", text)
+        return text
+
     def manage(self, *arguments: str) -> None:
         command = [self._venv / "bin/keystone-manage", "--config-file", self.home / "keystone.conf", *arguments]
         subprocess.run(command, env=self._environment, check=True, timeout=LIMIT_S)
@@ -108,30 +122,69 @@ class Host:
         user = pwd.getpwuid(os.getuid()).pw_name
         self.manage("fernet_setup", "--keystone-user", user, "--keystone-group", grp.getgrgid(os.getgid()).gr_name)
 
-    def start(self, stack: ExitStack) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            self._port = listener.getsockname()[1]
-            # Keystone parses the command line as its own, so gunicorn gets its settings from a file.
-            settings = {"wsgi_app": "keystone.wsgi.api:application", "bind": f"fd://{listener.fileno()}"}
-            settings |= {"threads": 2, "timeout": LIMIT_S, "graceful_timeout": 10}
-            (self.home / "gunicorn.conf.py").write_text("".join(f"{k} = {v!r}\n" for k, v in settings.items()))
-            command = [self._venv / "bin/python", "-m", "gunicorn"]
-            server = subprocess.Popen(command, cwd=self.home, env=self._environment, pass_fds=[listener.fileno()])
-        stack.callback(self._stop_replica)
-        stack.enter_context(server)
-        stack.callback(server.terminate)
+    def start_replica(self, stack: ExitStack) -> None:
+        [text] = examples(PAGE, "sh")
+        variables = dict(line.split("=") for line in self._filled(text).splitlines())
+        variables |= {"CRDTCACHE_LISTEN": self._listen, "CRDTCACHE_ADVERTISE": self._advertise}
+        stack.callback(self.kill)
+        self._run(["crdtcache", "serve"], variables)
 
-    def _stop_replica(self) -> None:
-        """The replica process outlives its workers. Its control socket is in this host's folder."""
-        code = "from crdtcache.network.control_client import nodes; print(*(node['pid'] for _, node in nodes()))"
-        for pid in subprocess.check_output([sys.executable, "-c", code], env=self._environment).split():
-            with suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
+    def start_keystone(self) -> None:
+        self._serve("keystone", "keystone.wsgi.api:application")
+
+    def _authtoken(self, keystone: Host) -> str:
+        url = f"http://127.0.0.1:{keystone._ports['keystone']}/v3"
+        options = {"auth_type": "admin_token", "endpoint": url, "token": keystone.log_in()[0]}
+        options |= {"www_authenticate_uri": url}
+        return "".join(f"{name} = {value}\n" for name, value in options.items())
+
+    def start_placement(self, keystone: Host) -> None:
+        text = f"{self._for_all}[keystone_authtoken]\n{self._authtoken(keystone)}"
+        text += f"[placement_database]\nconnection = sqlite:///{self.home}/placement.db\nsync_on_startup = true\n"
+        (self.home / "placement.conf").write_text(text)
+        self._serve("placement", "placement.wsgi.api:application")
+
+    def start_paste_pipeline(self, keystone: Host) -> None:
+        """A service without `use_oslo_cache`: a file behind keystonemiddleware and the manual's filter."""
+        text = self._filter + "[pipeline:main]\npipeline = crdtcache authtoken files\n"
+        text += f"[app:files]\nuse = egg:Paste#static\ndocument_root = {self.home}\n"
+        text += "[filter:authtoken]\npaste.filter_factory = keystonemiddleware.auth_token:filter_factory\n"
+        text += "cache = crdtcache\n" + self._authtoken(keystone)
+        (self.home / "api-paste.ini").write_text(text)
+        (self.home / "resource_providers").write_text("[]")
+        self._serve("paste", f"paste.deploy:loadapp('config:{self.home}/api-paste.ini')")
+
+    def _serve(self, service: str, app: str) -> None:
+        folder = self.home / f"run-{service}"
+        folder.mkdir()
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self._ports[service] = listener.getsockname()[1]
+            # Keystone parses the command line as its own, so gunicorn gets its settings from a file.
+            settings = {"wsgi_app": app, "bind": f"fd://{listener.fileno()}", "threads": 2, "timeout": LIMIT_S}
+            settings |= {"accesslog": str(folder / "log"), "access_log_format": "%({x-subject-token}i)s"}
+            (folder / "gunicorn.conf.py").write_text("".join(f"{k} = {v!r}\n" for k, v in settings.items()))
+            self._run(["gunicorn"], {}, cwd=folder, pass_fds=[listener.fileno()])
+
+    def _run(self, module: list[str], variables: dict[str, str], **more) -> None:
+        command = [self._venv / "bin/python", "-m", *module]
+        self._processes.append(subprocess.Popen(command, env=self._environment | variables, process_group=0, **more))
+
+    def kill(self) -> None:
+        while self._processes:
+            with self._processes.pop() as process, suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+    def validations(self, tokens: list[str]) -> int:
+        """How often this host's Keystone was asked about one of `tokens`."""
+        return sum(map((self.home / "run-keystone/log").read_text().count, tokens))
 
     def ask(self, method: str, path: str, body: object = None, headers: dict[str, str] | None = None):
-        with closing(http.client.HTTPConnection("127.0.0.1", self._port, timeout=LIMIT_S)) as connection:
+        return self.request("keystone", method, f"/v3{path}", body, headers)
+
+    def request(self, service: str, method: str, path: str, body: object, headers: dict[str, str] | None):
+        with closing(http.client.HTTPConnection("127.0.0.1", self._ports[service], timeout=LIMIT_S)) as connection:
             headers = {"Content-Type": "application/json", **(headers or {})}
-            connection.request(method, f"/v3{path}", body and json.dumps(body), headers)
+            connection.request(method, path, body and json.dumps(body), headers)
             response = connection.getresponse()
             response.json = json.loads(response.read() or "null")
             return response

@@ -10,7 +10,7 @@ import textwrap
 import pytest
 
 from crdtcache import Node
-from tests.extras import without_warnings
+from tests.extras import needed, without_warnings
 from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
@@ -120,6 +120,42 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
             assert cache.cache.node["known"] == 1
             assert cache.set("a", [1]) and cache.get("a") == [1]
     """,
+    ("docs/frameworks.md", "Session(app)"): """
+        from flask import session
+        app.add_url_rule("/in", "in", lambda: session.update(user="ada") or session.sid)
+        app.add_url_rule("/me", "me", lambda: session.get("user", "nobody"))
+        app.add_url_rule("/out", "out", lambda: session.clear() or "")
+        browser = app.test_client()
+        key = "sessions:session:" + browser.get("/in").text
+        assert browser.get("/me").text == sessions.cache.node[key]["user"] == "ada"
+        browser.get("/out")
+        assert key not in sessions.cache.node and sessions.cache.node["known"] == 1
+    """,
+    ("docs/frameworks.md", "# superset_config.py"): """
+        from argparse import Namespace
+        data = Cache(Flask("superset"), config=DATA_CACHE_CONFIG).cache
+        assert data.node is RESULTS_BACKEND.node is SESSION_CACHELIB.node
+        assert SESSION_CACHELIB.set("session:1", Namespace(needs="a pickle"))
+        data.clear()
+        assert SESSION_CACHELIB.get("session:1").needs == "a pickle"
+    """,
+    ("docs/openstack.md", "CACHES"): """
+        import os
+        from django.conf import settings
+        peer = "{CRDTCACHE_SECRET}@{CRDTCACHE_PEERS}/default".format_map(os.environ)
+        alias = CACHES["default"]
+        alias["LOCATION"] = alias["LOCATION"].replace("SECRET@10.0.0.2,10.0.0.3/openstack", peer)
+        assert "10.0.0" not in alias["LOCATION"]
+        settings.configure(CACHES=CACHES, SECRET_KEY="tests only")
+        from django.contrib.sessions.backends.cache import SessionStore
+        from django.core.cache import cache
+        session = SessionStore()
+        session["user"] = 42
+        session.save()
+        assert SessionStore(session.session_key).get("user") == 42
+        cache.clear()
+        assert cache.node["known"] == 1
+    """,
     ("docs/django.md", "# Django, in settings.py"): """
         from django.conf import settings
         CACHES["default"]["LOCATION"] = CACHES["default"]["LOCATION"].replace("10.0.0.", "127.0.0.")
@@ -171,6 +207,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
 }
 BEFORE = {  # what the rest of the project would have done
+    ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
     ("docs/production.md", "ProbeWSGI"): (
         "from django.conf import settings\n"
         "settings.configure(CACHES={'default': {'BACKEND': 'crdtcache.contrib.django.CrdtCache'}})\n"
@@ -198,6 +235,8 @@ def variables():
 @pytest.mark.parametrize(("page", "part"), USED)
 def test_an_example_works(page, part, variables):
     [example] = [example for where, example in FOUND if where == page and part in example]
+    if "flask_session" in example:
+        needed("flask_session")
     example = BEFORE.get((page, part), "") + example
     command = [sys.executable, "-W", "error", "-c", example + textwrap.dedent(USED[page, part])]
     done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)

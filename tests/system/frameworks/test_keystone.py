@@ -1,4 +1,4 @@
-"""What OpenStack's Keystone has revoked stays revoked, on two hosts with the manual's configuration.
+"""OpenStack on two hosts with the manual's configuration: revocations hold, and a token is validated once.
 
 `.ci/run` installs Keystone for it. Elsewhere, KEYSTONE_VENV names a folder for that environment, which is then kept.
 KEYSTONE_ROUNDS repeats each race.
@@ -31,9 +31,11 @@ class Cloud:
         self.ocean = Ocean(stack, ports)
         self.eu = Host(venv, folder / "eu", ports[0], *self.ocean.ports)
         self.us = Host(venv, folder / "us", ports[1], *reversed(self.ocean.ports))
+        self.eu.start_replica(stack)
+        self.us.start_replica(stack)
         self.eu.make_database()
-        self.eu.start(stack)
-        self.us.start(stack)
+        self.eu.start_keystone()
+        self.us.start_keystone()
         self.eu.manage("bootstrap", "--bootstrap-password", "pw")
         self._admin, self._about_admin = self.eu.log_in()
 
@@ -72,7 +74,7 @@ def cloud(tmp_path):
     if not (os.environ.get("KEYSTONE_VENV") or os.environ.get("TEST_DATA_INSTALLED")):
         pytest.skip("installs Keystone: set KEYSTONE_VENV to a folder for it")
     venv = Path(os.environ.get("KEYSTONE_VENV") or tmp_path / "venv").resolve()
-    if not (venv / "bin/keystone-manage").exists():
+    if not (venv / "bin/placement-manage").exists():
         install(venv)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:  # the paths of Unix sockets must be short
         yield Cloud(stack, venv, Path(folder))
@@ -126,10 +128,35 @@ def a_partition_keeps_no_token_valid(cloud):
         time.sleep(0.5)
 
 
-def test_what_is_revoked_stays_revoked(cloud):
+def three_tokens_cause_three_validations(cloud, service, hosts, tokens):
+    """Of 24 requests."""
+    for turn in range(8):
+        for token in tokens:
+            host = hosts[turn % len(hosts)]
+            assert host.request(service, "GET", "/resource_providers", None, {"X-Auth-Token": token}).status == 200
+        if not turn:
+            time.sleep(3)  # nobody waits for a new token to cross the ocean, and this outlasts `partition_ttl` too
+    assert cloud.eu.validations(tokens) == 3
+
+
+def services_share_their_tokens(cloud):
+    hosts = [cloud.us, cloud.eu]
+    tokens = [cloud.eu.log_in()[0] for _ in range(9)]
+    for host in hosts:
+        host.start_placement(keystone=cloud.eu)
+        host.start_paste_pipeline(keystone=cloud.eu)
+    three_tokens_cause_three_validations(cloud, "paste", hosts, tokens[:3])
+    three_tokens_cause_three_validations(cloud, "placement", hosts, tokens[3:6])
+    cloud.us.kill()
+    three_tokens_cause_three_validations(cloud, "placement", [cloud.eu], tokens[3:6])  # those of the dead host
+    three_tokens_cause_three_validations(cloud, "placement", [cloud.eu], tokens[6:])
+
+
+def test_a_control_plane_without_memcached(cloud):
     """It is one test, so that parallel runs install and start Keystone only once."""
     for _ in range(ROUNDS):
         the_other_region_refuses_the_next_request(cloud)
         a_slow_load_loses(cloud)
     for _ in range(max(1, ROUNDS // 5)):
         a_partition_keeps_no_token_valid(cloud)
+    services_share_their_tokens(cloud)
