@@ -12,10 +12,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.members.clock_correction import Correction
+from crdtcache.native import compiled, extension
 from crdtcache.process.fork_hooks import notice, same_process
 from crdtcache.process.platforms import suspended_ns
 
@@ -23,6 +25,7 @@ from crdtcache.process.platforms import suspended_ns
 _new_reading = tuple.__new__
 # In a tuple, because freezegun also replaces this function in the globals of all modules.
 _UNFROZEN = (time.monotonic_ns,)
+_PROCESS_FLAG = memoryview(same_process)  # type: ignore[arg-type]
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if wall and monotonic time drift apart by more, check whether the machine was suspended
 
@@ -47,11 +50,13 @@ class TimeSource(Protocol):
 class SystemClock:
     """The clocks of this machine."""
 
-    __slots__ = ("_apart_ns", "_before_ns", "_suspended_ns")
+    __slots__ = ("_apart_ns", "_before_ns", "shift_ns")
 
     def __init__(self) -> None:
         self._apart_ns = time.time_ns() - _monotonic_ns()
-        self._before_ns = self._suspended_ns = suspended_ns()
+        self._before_ns = suspended_ns()
+        #: For how long the machine has been suspended since then.
+        self.shift_ns = 0
 
     def reading(self) -> Reading:
         """Read both clocks: Unix ms, and monotonic ns."""
@@ -60,27 +65,33 @@ class SystemClock:
             # Read both again, since the gap may only mean that this thread was descheduled between the two calls.
             # Under freezegun, every reading comes here.
             wall_ns, mono_ns = time.time_ns(), _monotonic_ns()
-            self._suspended_ns = max(self._suspended_ns, suspended_ns())
-            # Set this last. Other threads then skip this branch, so `_suspended_ns` must be up to date already.
+            self.shift_ns = max(self.shift_ns, suspended_ns() - self._before_ns)
+            # Set this last. Other threads then skip this branch, so `shift_ns` must be up to date already.
             self._apart_ns = wall_ns - mono_ns
-        return _new_reading(Reading, (wall_ns // 1_000_000, mono_ns + self._suspended_ns - self._before_ns))
+        return _new_reading(Reading, (wall_ns // 1_000_000, mono_ns + self.shift_ns))
 
 
 class CorrectedClock:
     """The clock for stamps, expiry, leases and reads, with the correction computed from the clocks of peers."""
 
-    __slots__ = ("_correction", "_seen_ms", "_source", "wall_ms")
+    __slots__ = ("_correction", "_seen_ms", "_source", "reading", "wall_ms")
 
     def __init__(self, source: TimeSource, correction: Correction) -> None:
         self._source = source
         self._correction = correction
         self._seen_ms = 0  # the plain wall clock at the last `reading`
-        #: The corrected wall clock alone, Unix ms, for lookups and writes. It costs a fifth of a `reading`.
+        #: The corrected wall clock alone, Unix ms, for lookups and writes. It costs less than a `reading`.
         self.wall_ms: Callable[[], int]
         self.wall_ms = self._system_ms if isinstance(source, SystemClock) else lambda: self.reading().wall_ms
+        #: Reads both clocks, and corrects them.
+        self.reading: Callable[[], Reading] = self._reading
+        if extension is not None and type(source) is SystemClock:
+            # A confirmed write takes dozens of readings. The C code makes those that find no jump (`native/clock.c`).
+            usual = partial(compiled.read_clock, time, _PROCESS_FLAG, source, correction)
+            self.reading = partial(usual, Reading, self._reading)
+            self.wall_ms = partial(usual, None, self._system_ms)
 
-    def reading(self) -> Reading:
-        """Read both clocks, and correct them."""
+    def _reading(self) -> Reading:
         if not same_process[0]:
             notice()
         reading = self._source.reading()
@@ -92,5 +103,5 @@ class CorrectedClock:
         # If the wall clock has gone back or far ahead since the last full `reading`, it may have been set. Take a new
         # reading, which detects that by comparing it with the monotonic clock.
         if not 0 <= wall_ms - self._seen_ms < _TRUSTED_MS:
-            return self.reading().wall_ms
+            return self._reading().wall_ms
         return wall_ms + self._correction.state[1]
