@@ -18,6 +18,7 @@ typedef struct {
     Py_ssize_t positional, room, hits;
     long long stale_ms;
     double share;
+    int is_async;
     char checks_saves; /* `Source.checks_saves` */
 } CachedCall;
 
@@ -198,6 +199,8 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
     if (parts[LITERALS] != NULL && bind_arguments(cached, arguments, count, keywords, bound) && is_empty(parts[TRANSACTIONS])
         && is_empty(parts[RUNS]))
         key = parts[SEPARATORS] == Py_None ? tuple_key(cached, bound) : text_key(cached, bound);
+    if (key != NULL && cached->is_async && !fast_is_local((FastPath *)parts[FAST_PATH], key))
+        Py_CLEAR(key); /* the lookup could block the event loop, so Python awaits the upstream */
     if (key == NULL)
         return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, keywords);
     PyObject *lookup[] = {parts[MAPPING], key, parts[ABSENT]};
@@ -216,14 +219,14 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
 static PyObject *cached_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     static char *names[] = {"function", "missed", "is_due", "mapping", "fast_path", "missing", "transactions", "runs",
-                            "names", "defaults", "uuid", "positional", "stale_ms", "share", NULL};
+                            "names", "defaults", "uuid", "positional", "stale_ms", "share", "is_async", NULL};
     PyObject *given[GET_NAME];
     CachedCall *cached = (CachedCall *)type->tp_alloc(type, 0);
     bool is_made = cached != NULL && PyArg_ParseTupleAndKeywords(
-        arguments, keywords, "OOOOO!OO!O!O!O!OnLd:CachedCall", names, &given[FUNCTION], &given[MISSED], &given[IS_DUE],
+        arguments, keywords, "OOOOO!OO!O!O!O!OnLdp:CachedCall", names, &given[FUNCTION], &given[MISSED], &given[IS_DUE],
         &given[MAPPING], &FastPathType, &given[FAST_PATH], &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS],
         &PyContextVar_Type, &given[RUNS], &PyTuple_Type, &given[NAMES_OF], &PyTuple_Type, &given[DEFAULTS],
-        &given[UUID_TYPE], &cached->positional, &cached->stale_ms, &cached->share);
+        &given[UUID_TYPE], &cached->positional, &cached->stale_ms, &cached->share, &cached->is_async);
     for (int i = 0; is_made && i < GET_NAME; i++)
         cached->parts[i] = Py_NewRef(given[i]);
     if (is_made && (PyTuple_GET_SIZE(given[NAMES_OF]) > MOST_PARAMETERS

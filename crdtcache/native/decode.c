@@ -209,22 +209,37 @@ static bool read_mark(Input *input, MarkCheck is_valid, void *context)
     return holds;
 }
 
-/* After the format: [value, whether it is packed, [mark, ...]]. */
-PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
+/* After the format: [value, whether it is packed, [mark, ...]]. Returns the value as it is stored. */
+static PyObject *read_envelope(Format *format, PyObject *envelope, MarkCheck is_valid, void *context, bool *is_packed)
 {
     const uint8_t *bytes = (const uint8_t *)PyBytes_AS_STRING(envelope);
     Input input = {format, bytes, bytes + PyBytes_GET_SIZE(envelope), 0};
     PyObject *value = take(&input, 1) && skip(&input, 0x93) ? read_value(&input, DEEPEST, false) : NULL;
     uint64_t head;
-    bool is_packed = value != NULL && PyBytes_CheckExact(value) && skip(&input, 0xc3);
-    bool holds = value != NULL && (is_packed || skip(&input, 0xc2)) && read_number(&input, 1, &head) && head >> 4 == 9;
+    *is_packed = value != NULL && PyBytes_CheckExact(value) && skip(&input, 0xc3);
+    bool holds = value != NULL && (*is_packed || skip(&input, 0xc2)) && read_number(&input, 1, &head) && head >> 4 == 9;
     for (uint64_t i = 0; holds && i < (head & 0x0f); i++)
         holds = read_mark(&input, is_valid, context);
     if (!holds && PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_UnicodeDecodeError))
         PyErr_Clear();
     if (!holds || input.next != input.end)
         Py_CLEAR(value);
-    else if (is_packed)
+    return value;
+}
+
+bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
+{
+    bool is_packed;
+    PyObject *value = read_envelope(format, envelope, is_valid, context, &is_packed);
+    Py_XDECREF(value);
+    return value != NULL;
+}
+
+PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
+{
+    bool is_packed;
+    PyObject *value = read_envelope(format, envelope, is_valid, context, &is_packed);
+    if (value != NULL && is_packed)
         Py_SETREF(value, format_decode(format, value));
     return value;
 }

@@ -40,6 +40,7 @@ PyObject *format_decode(Format *format, PyObject *packed);
 /* The same for the envelope of `crdtcache.values.tag_envelope`, if `is_valid` accepts each of its marks. */
 typedef bool (*MarkCheck)(void *context, PyObject *tag, uint64_t stamp, uint64_t origin);
 PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context);
+bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_valid, void *context);
 
 /* `value`, encoded in at most `limit` bytes. `*keeps_classes` becomes false if a part will come back as an object of
  * another class. If `keeps_classes` is NULL, a value that needs `substitute` is declined: no `encode=` runs then. */
