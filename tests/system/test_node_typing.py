@@ -12,11 +12,23 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import get_type_hints
 
 import pytest
 
+from crdtcache import Node
+from crdtcache.runtime.node_arguments import NodeArguments
+
 USE = Path(__file__).with_name("typed_use.py")
 TOP = USE.parents[2]
+
+
+def test_from_env_takes_the_arguments_of_the_constructor():
+    of_constructor = get_type_hints(Node.__init__)
+    of_overrides = get_type_hints(NodeArguments)
+    del of_constructor["return"]
+    del of_constructor["loader"], of_overrides["loader"]  # only the constructor infers the types of keys and values
+    assert of_overrides == of_constructor
 
 
 @pytest.mark.slow

@@ -264,6 +264,10 @@ assert_type(cache.counter("a"), Counter)
 assert_type(cache.cache_info(), CacheInfo)
 assert_type(cache.lock("a"), Lock)
 cache.namespace("n").set("a", 1, if_absnt=True)  # type: ignore[call-arg]
+Node[str, int](policy="lfu")  # type: ignore[arg-type]
+Node[str, int].from_env(max_size=10)  # type: ignore[call-arg]
+Node[str, int].from_url("crdtcache://localhost", maxsize="many")  # type: ignore[arg-type]
+assert_type(Node[str, int].from_env(maxsize=10, policy="sieve"), Node[str, int])
 crdtcache.Nod()  # type: ignore[attr-defined]
 
 shared_options: dict[str, Any] = {"ttl": "1m", "stale_ttl": "1h"}
