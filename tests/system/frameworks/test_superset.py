@@ -15,7 +15,8 @@ import pytest
 from crdtcache import Node
 from tests.pages import TOP, examples
 
-PACKAGES = ("apache-superset==6.1.0", "rich", "cachetools")  # it imports the last two without requiring them
+# Superset imports two packages without requiring them, and overrides a private method of Flask-Caching.
+PACKAGES = ("apache-superset==6.1.0", "rich", "cachetools", "flask-caching==2.3.1")
 
 APP = """
 import sys, pandas
