@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from types import ModuleType
 
 import pytest
@@ -21,6 +22,7 @@ from sim.__main__ import parser as commandline
 from sim.engine.faults import KINDS, SHAPES
 from tests.extras import without_warnings
 from tests.pages import PAGES, TOP, examples, needs_a_host, section
+from tests.ports import free_port
 
 
 @pytest.fixture
@@ -77,6 +79,18 @@ def test_the_example_of_the_readme_runs_as_a_script_without_peers():
     command = [sys.executable, "-c", example]
     done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout.splitlines(), without_warnings(done.stderr)) == (0, promised(example), "")
+
+
+def test_the_two_terminals_of_the_readme_share_a_value():
+    address = f"127.0.0.1:{free_port()}"  # in place of the default port, which another program may have
+    with ExitStack() as stack:
+        for session in examples("README.md", "pycon"):
+            text = session.replace('["localhost"]', f"[{address!r}], listen={address!r}")
+            terminal = doctest.DocTestParser().get_doctest(text, {}, "README.md", None, 0)
+            result = doctest.DocTestRunner().run(terminal, clear_globs=False)
+            stack.callback(terminal.globs["cache"].close)
+            assert not result.failed
+        assert terminal.globs["cache"]["user:42"] == {"name": "Ada"}
 
 
 def test_prometheus_gets_every_counter(world):
