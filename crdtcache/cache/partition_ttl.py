@@ -4,7 +4,8 @@ While a member is unreachable, a value is served only while it is younger than t
 it. Counters and pinned entries, such as locks, are exempt.
 
 A value that was made in a partition keeps that limit after the heal. It may have been computed from a stale entry in
-the seconds before the cut was noticed, and no invalidation would ever remove it.
+the seconds before the cut was noticed, and no invalidation would ever remove it. So do all earlier values, if a member
+has ended before its writes came. `core.partitions` knows those periods.
 """
 
 from __future__ import annotations

@@ -1,21 +1,24 @@
-"""Says whose invalidations this replica may be missing, and when it has missed some. `partition_ttl` rests on that.
+"""B1 to B4: whose invalidations this replica may be missing, and when it has missed some, for `partition_ttl`.
 
-Decision: a member is unreachable as soon as its link has been silent for `silent_ms`. The failure detector takes up to
-four times as long to suspect it, because its mistakes cost more than a few needless loads.
+Decision: a member is unreachable as soon as its writes are `silent_ms` behind (`members.arrivals`). The failure
+detector takes up to four times as long to suspect it, because its mistakes cost more than a few needless loads.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from crdtcache.core.clock import MS, Reading, stamp_ms
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.link_state import Link
+from crdtcache.core.members.arrivals import Arrival, last_heard_ms, unix_ms
 from crdtcache.core.members.member_list import Member, Standing
 from crdtcache.core.members.readiness import Joining
 from crdtcache.core.members.redial import host_of, is_localhost
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.messages import Doubts
 
-_MOST_PERIODS: Final = 16
+# A name with several addresses may list that of an ended pod for so long: DNS caches it, and lookups become rarer.
+_STALE_LOOKUP_MS: Final = 120_000
 _SEEDS: Final = "the hosts in peers="
 #: Stands for the unknown members while a replica is not ready, although all its seeds answer. That is no fault.
 UNJOINED: Final = "the cluster that this node is joining"
@@ -26,41 +29,50 @@ class Cuts(NamedTuple):
 
     #: The names of the members, and the addresses of the seeds, that are unreachable now.
     unreachable: tuple[str, ...] = ()
-    #: The start and end, in Unix ms, of each partition that is over. The oldest ones are merged.
+    #: The start and end, in Unix ms, of each past period whose values are in doubt.
     periods: tuple[tuple[int, int], ...] = ()
 
 
 class Partitions:
-    """The partitions of one replica. It has no timer: call `review` about once a second while anyone relies on it.
+    """The partitions of one replica. It has no timer: call `review` about once a second while anyone relies on it."""
 
-    `missing` is `AwaitedWrites.missing`.
-    """
-
-    def __init__(self, state: ReplicaState, joining: Joining, missing: Callable[[], Callable[[Reading], bool]]) -> None:
+    def __init__(self, state: ReplicaState, joining: Joining) -> None:
         self._state = state
         self._members = state.members
         self._book = state.directory.book
         self._tuning = state.members.tuning
+        self._doubted = state.doubted
         self._joining = joining
-        self._missing = missing
-        # The origins of the unreachable members. One that is back has a function that says if its writes have come.
-        self._absent: dict[int, Callable[[Reading], bool] | None] = {}
-        self._began_ms: int | None = None
-        self._periods: tuple[tuple[int, int], ...] = ()
+        self._arrivals: dict[int, Arrival] = {}  # of the members whose writes are awaited, by origin
+        self._behind_since_ms: dict[int, int] = {}  # for those that are behind: up to when their writes had arrived
+        self._seeds: list[str] = []  # the seeds that were unreachable at the last review, if the replica was ready
+        self._cut_seeds: dict[str, None] = {}  # those of them at which a process may have run unseen
+        self._told_ms = 0  # the `all_until_ms` that the linked members were sent
 
-    def review(self, own_address: str, reading: Reading) -> Cuts:
-        """Note whether a partition has begun or ended. `own_address` is the one that this replica advertises."""
-        absent = self._absent_members(own_address, reading)
-        if absent and self._began_ms is None:
-            silent_ms = max(self._silent_ms(member, reading) for member in absent)
-            self._began_ms = reading.wall_ms - silent_ms - self._tuning.max_drift_ms
-        elif not absent and self._began_ms is not None:
-            self._add_period(self._began_ms, reading.wall_ms)
-            self._began_ms = None
-        names = [member.row.name for member in absent] + self._silent_seeds(reading)
+    def review(self, reading: Reading) -> Cuts:
+        """Note whether a partition has begun or ended."""
+        self._review_members(reading)
+        names = [self._members.known[origin].row.name for origin in self._behind_since_ms]
+        names += self._review_seeds(reading)
         if not (names or self._joining.ready):
             names = [UNJOINED]
-        return Cuts(tuple(names), self._periods)
+        self._doubted.end_by(reading.wall_ms + self._tuning.max_drift_ms)
+        if self._doubted.all_until_ms > self._told_ms:
+            for link in self._state.links.values():
+                self._tell(link)
+        self._told_ms = self._doubted.all_until_ms
+        return Cuts(tuple(names), self._doubted.periods)
+
+    def met(self, link: Link, reading: Reading) -> None:
+        """Send the periods to a newly linked member, before it can get any value from here."""
+        if self._arrivals or self._cut_seeds:
+            self.review(reading)  # it may be the successor of a member whose writes are missing
+        if self._doubted.periods:
+            self._tell(link)
+
+    def _tell(self, link: Link) -> None:
+        starts, ends = zip(*self._doubted.periods, strict=True)
+        self._state.send(link, Doubts(starts, ends))
 
     def forget(self, name: str, reading: Reading) -> list[str]:
         """Declare that the members with this name, address or IP address have ended, and return their names.
@@ -71,6 +83,8 @@ class Partitions:
         if any(member.link is not None for member in named):
             return []
         named = list(filter(self._members.may_return, named)) or named
+        if any(map(self._members.may_return, named)):
+            self._give_up(reading)
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
         places = [name, *(member.row.advertise for member in named)]
@@ -79,43 +93,53 @@ class Partitions:
         names = list(dict.fromkeys(member.row.name for member in named))
         return names or [address for address in seeds if address in self._book.gone]
 
-    def _absent_members(self, own_address: str, reading: Reading) -> list[Member]:
-        members = self._members
-        absent: dict[int, Callable[[Reading], bool] | None] = {}
-        for origin, member in members.known.items():
-            if not members.may_return(member):
+    def _give_up(self, reading: Reading) -> None:
+        """B3: some invalidations may never come, and any value until now may be one that they would have removed."""
+        self._doubted.add_all_until(reading.wall_ms)
+
+    # ---- members --------------------------------------------------------------------------------------------------
+
+    def _review_members(self, reading: Reading) -> None:
+        awaited = {}
+        for origin, member in self._members.known.items():
+            if not self._may_write(member):
                 continue
-            if not self._is_heard(member, reading):
-                if not (self._is_given_up(member, reading) or self._is_replaced(member, own_address)):
-                    absent[origin] = None
-            elif origin in self._absent and member.link is not None:
-                # The member is back, but counts as absent until the writes that it then names have arrived.
-                has_come = self._absent[origin]
-                if has_come is None and self._state.links[member.link].rows:
-                    has_come = self._missing()
-                if has_come is None or not has_come(reading):
-                    absent[origin] = has_come
-        self._absent = absent
-        return [members.known[origin] for origin in absent]
+            arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
+            before_ms = unix_ms(arrival.upto_ns, reading)
+            arrival.update(self._state, member, reading, is_ready=self._joining.ready)
+            if arrival.is_behind:
+                if self._is_given_up(member, reading) or self._is_replaced(member):
+                    continue
+                self._behind_since_ms.setdefault(origin, before_ms)
+            elif origin in self._behind_since_ms:
+                start_ms = max(0, self._behind_since_ms.pop(origin) - self._tuning.max_drift_ms)
+                self._doubted.add([(start_ms, reading.wall_ms)])
+            awaited[origin] = arrival
+        for origin, arrival in self._arrivals.items():
+            if origin not in awaited and self._may_have_lost_writes(origin, arrival, reading):
+                self._give_up(reading)
+        self._behind_since_ms = {origin: ms for origin, ms in self._behind_since_ms.items() if origin in awaited}
+        self._arrivals = awaited
 
-    def _is_heard(self, member: Member, reading: Reading) -> bool:
+    def _may_write(self, member: Member) -> bool:
         if member.link is not None:
-            return self._silent_ms(member, reading) < self._tuning.silent_ms
-        if member.claim.standing != Standing.ALIVE:
-            return False
-        if not (member.up_ns and self._members.worth(member.row.origin)):
-            return True  # others watch it
-        # Its link was lost. It is heard only if others pass on what it has said since.
-        lost_ms = reading.wall_ms - (reading.mono_ns - member.lost_ns) // MS
-        return self._frontier_ms(member) > lost_ms + self._tuning.max_drift_ms
+            return member.claim.standing != Standing.LEFT
+        return self._members.may_return(member)
 
-    def _frontier_ms(self, member: Member) -> int:
-        return stamp_ms(self._state.map.context.reach(member.row.origin))
+    def _first_arrival(self, member: Member, reading: Reading) -> Arrival:
+        if member.link is None and member.claim.standing != Standing.ALIVE:
+            return Arrival(member.down_ns)
+        return Arrival(reading.mono_ns, is_behind=bool(self._seeds))  # it may have run behind one of these
 
-    def _silent_ms(self, member: Member, reading: Reading) -> int:
-        if member.link is not None:
-            return (reading.mono_ns - self._state.links[member.link].heard_ns) // MS
-        return max(0, reading.wall_ms - max(self._frontier_ms(member), member.row.generation))
+    def _may_have_lost_writes(self, origin: int, arrival: Arrival, reading: Reading) -> bool:
+        """Whether a member that is no longer awaited may have made writes that never came."""
+        member = self._members.known.get(origin)
+        if member is None:
+            return True
+        if member.claim.standing == Standing.LEFT:
+            return arrival.is_overdue  # else it has left in order, after handing over its writes
+        # A joiner hears of members that the others have given up already.
+        return bool(member.up_ns) or unix_ms(member.down_ns, reading) > self._doubted.all_until_ms
 
     def _is_given_up(self, member: Member, reading: Reading) -> bool:
         """Whether `member` has been away for `gc_hold_ms`, while others of its region are up. It has probably died."""
@@ -123,7 +147,7 @@ class Partitions:
             return False
         return any(other.row.region == member.row.region for other in self._members.up())
 
-    def _is_replaced(self, member: Member, own_address: str) -> bool:
+    def _is_replaced(self, member: Member) -> bool:
         """Whether a later process has the address of `member`, or runs on its host, where its port is closed."""
         row = member.row
         if member.link is not None or not row.advertise:
@@ -131,9 +155,9 @@ class Partitions:
         rows = [other.row for other in self._members.known.values()]
         others = [(each.generation, each.advertise) for each in rows if each.region == row.region]
         if self._state.region == row.region:
-            others.append((self._state.detector.own.generation, own_address))
+            others.append((self._state.detector.own.generation, self._joining.own_address()))
         is_closed = self._state.directory.is_vacant(member)
-        last_ms = max(self._frontier_ms(member), row.generation)
+        last_ms = last_heard_ms(self._state, member)
         for started_ms, address in others:
             if address == row.advertise and started_ms > row.generation:
                 return True
@@ -141,29 +165,50 @@ class Partitions:
                 return True
         return False
 
-    def _silent_seeds(self, reading: Reading) -> list[str]:
-        """The seeds that have never answered. Members may be behind them, as after a start in a partition."""
-        is_alone = not self._state.links
-        since_ns = reading.mono_ns - self._tuning.gc_hold_ms * MS
-        found = []
-        for address in self._book.seeds():
-            seed = self._book.addresses[address]
-            if seed.origin or address in self._book.gone:
-                continue
-            is_unused_port = seed.vacant and is_localhost(address)
-            if is_alone or (seed.failures and seed.seed_since_ns > since_ns and not is_unused_port):
-                found.append(address)
+    # ---- seeds ----------------------------------------------------------------------------------------------------
+
+    def _review_seeds(self, reading: Reading) -> list[str]:
+        """B4: the seeds behind which unknown members may run, as after a start in a partition."""
+        found = [address for address in self._book.seeds() if self._may_hide_member(address, reading.mono_ns)]
+        if any(address not in found for address in self._cut_seeds):
+            self._give_up(reading)  # whoever answers there now, an earlier process may have ended unseen
+        self._cut_seeds = {
+            address: None for address in found if address in self._cut_seeds or self._is_cut(address, reading.mono_ns)
+        }
         unresolved_ns = self._book.unresolved_ns
-        if unresolved_ns is not None and (is_alone or unresolved_ns > since_ns):
+        if unresolved_ns is not None and self._still_counts(unresolved_ns, reading.mono_ns):
             found.append(_SEEDS)
+        self._seeds = found if self._joining.ready else []
         return found
 
-    def _add_period(self, start_ms: int, end_ms: int) -> None:
-        periods = [*self._periods, (start_ms, end_ms)]
-        if len(periods) > _MOST_PERIODS:
-            first, second = periods[:2]
-            periods[:2] = [(min(first[0], second[0]), second[1])]
-        self._periods = tuple(periods)
+    def _may_hide_member(self, address: str, now_ns: int) -> bool:
+        seed = self._book.addresses[address]
+        if address in self._book.gone:
+            return False
+        if seed.origin:
+            has_ended = seed.origin not in self._arrivals and self._members.has_ended(seed.origin)
+            # A process that is closing may drop one dial, so the silence must last.
+            is_silent = has_ended and self._is_silent(address, self._tuning.keepalive_ms, now_ns)
+            return is_silent and self._still_counts(seed.first_failure_ns, now_ns)
+        if not self._state.links:
+            return True
+        is_unused_port = seed.vacant and is_localhost(address)
+        return bool(seed.failures) and not is_unused_port and self._still_counts(seed.seed_since_ns, now_ns)
+
+    def _is_silent(self, address: str, for_ms: int, now_ns: int) -> bool:
+        """Whether the dials of this seed have had no answer for so long, although its host should be there."""
+        seed = self._book.addresses[address]
+        if seed.silent_ns is None or not seed.failures:
+            return False
+        least_ms = _STALE_LOOKUP_MS if address in self._book.pooled else for_ms
+        return now_ns - seed.silent_ns >= least_ms * MS
+
+    def _is_cut(self, address: str, now_ns: int) -> bool:
+        return self._joining.ready and self._is_silent(address, self._tuning.silent_ms, now_ns)
+
+    def _still_counts(self, since_ns: int, now_ns: int) -> bool:
+        """A seed is awaited for `gc_hold_ms`, and for ever by a replica without links, which may be cut off itself."""
+        return not self._state.links or now_ns - since_ns < self._tuning.gc_hold_ms * MS
 
 
 def _is_named(member: Member, name: str) -> bool:

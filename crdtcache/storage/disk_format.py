@@ -174,8 +174,10 @@ def encode_accounted(accounted: Accounted) -> bytes:
     """Encode the replica's context, with its clear and prune marks, for row 0 of the file."""
     marks = accounted.stamp, accounted.clear_mark, accounted.prune_mark
     items = [*marks, accounted.rows, accounted.dots, accounted.isolated]
-    if accounted.since or accounted.hosts:
+    if accounted.since or accounted.hosts or accounted.doubted:
         items += [accounted.since, accounted.hosts]
+    if accounted.doubted:
+        items.append(accounted.doubted)
     data: bytes = msgpack.packb(items)
     return data
 
@@ -192,6 +194,7 @@ def decode_accounted(data: bytes) -> Accounted:
         isolated=more[:1] == [True],
         since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,
         hosts=more[2] if len(more) > 2 and more[2].__class__ is int else 0,
+        doubted=tuple((int(start), int(end)) for start, end in more[3]) if len(more) > 3 else (),
     )
 
 

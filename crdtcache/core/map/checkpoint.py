@@ -30,6 +30,7 @@ class Accounted(NamedTuple):
     isolated: bool = False  # no other node has ever heard of an entry of this replica
     since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
     hosts: int = 0  # how many hosts were up when the replica was last ready (R3); 0 if it never was
+    doubted: tuple[tuple[int, int], ...] = ()  # the periods that `partition_ttl` does not trust (B2, B3)
 
 
 class Checkpoint(NamedTuple):
@@ -39,13 +40,13 @@ class Checkpoint(NamedTuple):
     accounted: Accounted
 
 
-def take(lwwmap: LWWMap, hosts: int = 0) -> Checkpoint:
+def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = ()) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
     known = context.prune_mark, context.rows(), context.dots()
     accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since, hosts)
-    return Checkpoint(changed, accounted)
+    return Checkpoint(changed, accounted._replace(doubted=doubted))
 
 
 def restore(

@@ -98,6 +98,7 @@ class Directory:
                 if entry.origin != hello.origin:
                     entry.origin, entry.failures = hello.origin, 0
                 entry.calling_ns, entry.own = 0, False
+                entry.silent_ns = None
                 entry.vacant = entry.vouched = entry.probed = False
                 if address == dialed:
                     self.book.redial_seed(entry, now_ns)

@@ -145,3 +145,18 @@ def test_a_node_that_has_left_its_peers_is_cut_off(cluster):
     cluster[1].close()
     eu.delete("ada")
     assert (us.get("ada"), cluster[1].get("role:ada")) == (None, "admin")
+
+
+def test_old_values_stay_hidden_on_all_nodes_once_a_member_is_forgotten():
+    with MemoryCluster(3) as cluster:
+        first, second, lost = map(roles_of, cluster)
+        first["ada"] = "admin"
+        cluster.advance(4)
+        cluster.cut(2)
+        lost.delete("ada")
+        cluster.advance(0.5)
+        assert cluster[0]._assembly.state.cluster.forget(cluster[2].name)
+        cluster.advance(3)
+        first["bob"] = "admin"
+        cluster.advance(3)
+        assert dict(first) == dict(second) == {"bob": "admin"}

@@ -1,0 +1,99 @@
+"""B1: up to what time the writes of each member have arrived here.
+
+A member's frames name the writes that it has, its own and those of its followers. Once these are here, this replica has
+all that the member knew when it sent those frames. It does not matter why that time stands still: a link that is cut,
+stalled, far too slow, or reconnects without carrying the writes, all look the same.
+
+Decision: not the member's frontier. That omits its followers, and an idle member of a large cluster sends it rarely.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from crdtcache.core.clock import MS, Reading, stamp_ms
+from crdtcache.core.link_state import Link
+from crdtcache.core.members.member_list import Member, Standing
+from crdtcache.core.replica_state import ReplicaState
+
+
+class _Named(NamedTuple):
+    """The missing writes that the frames of a link had named by the time `sent_ns`: the last stamp of each origin."""
+
+    link: int
+    sent_ns: int
+    stamps: dict[int, int]
+
+
+@dataclass(slots=True)
+class Arrival:
+    """How far the writes of one member are here."""
+
+    upto_ns: int
+    #: Whether more of them may be missing than the usual delay explains.
+    is_behind: bool = False
+    #: Whether `upto_ns` was `silent_ms` ago or more, at the last update.
+    is_overdue: bool = False
+    _named: _Named | None = None
+
+    def update(self, state: ReplicaState, member: Member, reading: Reading, *, is_ready: bool) -> None:
+        """Advance the time. A replica that is not ready trusts no value anyway, so its bootstrap counts as no delay."""
+        if member.link is not None:
+            self._follow(state, state.links[member.link], is_ready=is_ready)
+        elif _is_relayed(state, member, reading):
+            self._reach(reading.mono_ns)
+        else:
+            self.is_behind = True
+        self.is_overdue = reading.mono_ns - self.upto_ns >= state.tuning.silent_ms * MS
+        self.is_behind |= self.is_overdue
+
+    def _follow(self, state: ReplicaState, link: Link, *, is_ready: bool) -> None:
+        if not link.rows:
+            return  # a handshake names no writes
+        named = self._named
+        if named is not None and named.link == link.number:
+            if any(_is_missing(state, *write) for write in named.stamps.items()):
+                return
+            self._reach(named.sent_ns)
+        sent_ns = link.times.came_ns - link.times.late_ms * MS
+        if is_ready and (stamps := _missing_of(state, link)):
+            self._named = _Named(link.number, sent_ns, stamps)
+        else:
+            self._reach(sent_ns)
+
+    def _reach(self, time_ns: int) -> None:
+        self.upto_ns = max(self.upto_ns, time_ns)
+        self.is_behind = False
+        self._named = None
+
+
+def _missing_of(state: ReplicaState, link: Link) -> dict[int, int]:
+    """The last stamp of each origin of which the peer has writes that are missing here."""
+    named = ((origin, min(last, link.rows.get(origin, 0))) for origin, last in state.gaps.targets().items())
+    return {origin: stamp for origin, stamp in named if _is_missing(state, origin, stamp)}
+
+
+def _is_missing(state: ReplicaState, origin: int, stamp: int) -> bool:
+    """A version that has overtaken its value (X4) is not missing, because it already hides the older value."""
+    gaps = state.gaps
+    return bool(gaps.target(origin)) and max(state.map.context.reach(origin), gaps.ahead_of(origin)) < stamp
+
+
+def _is_relayed(state: ReplicaState, member: Member, reading: Reading) -> bool:
+    """Whether other members pass on the writes of `member`, which has no link here. Their frames then name those."""
+    if member.claim.standing != Standing.ALIVE:
+        return False
+    if not (member.up_ns and state.members.worth(member.row.origin)):
+        return True  # others watch it
+    return last_heard_ms(state, member) > unix_ms(member.lost_ns, reading) + state.tuning.max_drift_ms
+
+
+def last_heard_ms(state: ReplicaState, member: Member) -> int:
+    """The latest Unix ms at which `member` is known to have run."""
+    return max(stamp_ms(state.map.context.reach(member.row.origin)), member.row.generation)
+
+
+def unix_ms(mono_ns: int, reading: Reading) -> int:
+    """A monotonic time in Unix ms."""
+    return reading.wall_ms - (reading.mono_ns - mono_ns) // MS

@@ -1,0 +1,50 @@
+"""B2, B3: the periods whose values `partition_ttl` does not trust, because invalidations were missing then."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+_MOST_PERIODS: Final = 16
+
+
+class DoubtedPeriods:
+    """A union of periods, each a start and an end in Unix ms. Replicas merge theirs in any order.
+
+    >>> doubted = DoubtedPeriods()
+    >>> doubted.add([(50, 60), (10, 20), (15, 30)])
+    >>> doubted.periods, doubted.all_until_ms
+    (((10, 30), (50, 60)), 0)
+    >>> doubted.add_all_until(40)
+    >>> doubted.periods, doubted.all_until_ms
+    (((0, 40), (50, 60)), 40)
+    """
+
+    def __init__(self) -> None:
+        self.periods: tuple[tuple[int, int], ...] = ()
+
+    @property
+    def all_until_ms(self) -> int:
+        """The time up to which every value is in doubt, or 0."""
+        return next((end for start, end in self.periods if start == 0), 0)
+
+    def add_all_until(self, end_ms: int) -> None:
+        """Doubt every value up to this time."""
+        self.add([(0, end_ms)])
+
+    def add(self, periods: Iterable[tuple[int, int]]) -> None:
+        """Add periods. If there are too many, the oldest are joined with the time between them."""
+        merged: list[tuple[int, int]] = []
+        for start, end in sorted([*self.periods, *periods]):
+            if merged and start <= merged[-1][1]:
+                merged[-1] = (merged[-1][0], max(end, merged[-1][1]))
+            elif start < end:
+                merged.append((start, end))
+        if (excess := len(merged) - _MOST_PERIODS) > 0:
+            merged[: excess + 1] = [(merged[0][0], merged[excess][1])]
+        self.periods = tuple(merged)
+
+    def end_by(self, latest_ms: int) -> None:
+        """Cut off what lies in the future, as after a clock was set back. New values would be in doubt until then."""
+        if self.periods and self.periods[-1][1] > latest_ms:
+            self.periods = tuple((start, min(end, latest_ms)) for start, end in self.periods if start < latest_ms)
