@@ -19,6 +19,7 @@ from crdtcache import MISSING
 from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.contrib.django import CrdtCache
 from crdtcache.contrib.first_use import FirstUse
+from crdtcache.loading.cached import Cached
 from tests.model.arguments import SPANS
 from tests.model.reference.django import TIMEOUT
 from tests.waiting import LIMIT_S
@@ -107,6 +108,9 @@ class Application:
         self.page = node.cached(key=design.pages + ":{key}", ttl=max(SPANS), regional="regional" in options)(
             async_page if is_async else page
         )
+        _as_after_a_run(self.batch, learns_tags=bool(design.added_tags))
+        _as_after_a_run(self.item, learns_tags=bool(design.added_tags))
+        _as_after_a_run(self.page, learns_tags=bool(design.added_tags or options.get("tags")))
 
     def audit(self, keys):
         """The value and the TTL of each item and page that exists."""
@@ -162,6 +166,14 @@ class Application:
         if is_free := lock.acquire():
             lock.release()
         return is_free
+
+
+def _as_after_a_run(function, *, learns_tags):
+    """The model does not track which process has seen a function run. `test_saves_before_a_run.py` covers that."""
+    if isinstance(function, Cached):
+        function._loader.has_run = True
+        if learns_tags:
+            function._loader.note_learning()
 
 
 @contextmanager
