@@ -27,7 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgpack
 
@@ -73,6 +73,27 @@ def encode_tree(value: object, limit: int | None = None) -> Value:
     """
     with writing(None):
         return encode(value, limit)
+
+
+def encode_small(value: object, most: int) -> Value:
+    """As `encode_tree`, but None for a container or object that seems to need more than `most` bytes.
+
+    Unlike a limit, that rests on a quick estimate.
+    """
+    kind = type(value)
+    if kind in _UNLIMITED:
+        return cast("Value", value)
+    if kind not in CONTAINERS and (isinstance(value, int | str) or writer_of(kind) is None):
+        return encode_tree(value)
+    with writing(None):
+        try:
+            return _within((None, {}), _pack_quickly, value, most)[0]
+        except (_NoRoom, ValueTooLarge):
+            return None
+        except Exception as error:
+            if not fails_again(error, _within, (None, {}), _pack_quickly, value, most):
+                raise
+        return encode(value)  # its slow path may succeed, and else names the cause
 
 
 def pack(value: object, limit: int | None) -> tuple[Value, bool]:
@@ -177,7 +198,7 @@ class _NoRoom(Exception):
     """The estimated size of the value that is being packed has passed its limit."""
 
 
-def _substitute(part: Any) -> tuple[object, bool, bool]:
+def substitute(part: Any) -> tuple[object, bool, bool]:
     """Convert `part`, whose type MessagePack does not know, into an object that it can pack.
 
     Returns that object, whether it needs crdtcache's extension types (the format `RICH`), and whether decoding will
@@ -186,6 +207,8 @@ def _substitute(part: Any) -> tuple[object, bool, bool]:
     kind = type(part)
     write = writer_of(kind)
     if write is not None:
+        if kind not in WRITERS:
+            _refuse_large_array(part)
         # An unregistered named tuple comes back as an object of a look-alike class.
         return write(part), True, not (has_foreign_zone(part) if kind in WRITERS else isinstance(part, tuple))
     # Only the C encoder gets here with a `Timestamp`, because the msgpack package knows the type. Returning it
@@ -198,6 +221,13 @@ def _substitute(part: Any) -> tuple[object, bool, bool]:
     part = _plain(part)
     write = None if type(part) is int and _INT_LOW <= part <= _INT_HIGH else WRITERS.get(type(part))
     return (part, False, False) if write is None else (write(part), True, False)
+
+
+def _refuse_large_array(part: Any) -> None:
+    """Raises `ValueTooLarge` for an array of numpy above the limit, before its encoder copies it."""
+    limit = _thread.packing[0] if _thread.packing else None
+    if limit is not None and home(type(part)) == "numpy.ndarray" and part.nbytes > limit and not part.dtype.hasobject:
+        raise ValueTooLarge.of_value(part.nbytes, limit, at_least=True)
 
 
 class _Packer:
@@ -218,7 +248,7 @@ class _Packer:
     def instead(self, part: Any) -> object:
         """Return what MessagePack packs in place of an unknown type, and charge its size to `room`."""
         kind = type(part)
-        part, is_rich, keeps_class = _substitute(part)
+        part, is_rich, keeps_class = substitute(part)
         self.rich |= is_rich
         self.keeps_classes &= keeps_class
         # The estimate before packing looked only into built-in containers, so count the content of this object now.
@@ -577,7 +607,7 @@ register(Graph, name="crdtcache.Graph", encode=list, decode=_read_graph)
 
 def _in_c() -> compiled.Format:
     return new_format(
-        substitute=_substitute,  # the C code calls this for each type that it cannot encode
+        substitute=substitute,  # the C code calls this for each type that it cannot encode
         # The C code calls these for the extension codes that it cannot decode.
         readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},
         **for_extension(),

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from functools import cache, lru_cache
-from typing import Final
+from typing import Any, Final
 
 from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
@@ -134,17 +134,34 @@ def sealed() -> AbstractContextManager[None]:
     return assigned(in_use, _Seal(tuple))
 
 
+class _Pieces(list[bytes]):
+    """A file for the pickler, which stops it at the limit."""
+
+    def __init__(self, limit: int | None) -> None:
+        self._limit = limit
+        self._size = _BODY
+
+    def write(self, piece: Any) -> None:
+        if type(piece) is pickle.PickleBuffer:
+            piece = piece.raw()
+        self._size += len(piece)
+        if self._limit is not None and self._size > self._limit:
+            raise ValueTooLarge.of_value(self._size, self._limit, at_least=True)
+        self.append(piece)
+
+
 def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Packed:
+    pieces = _Pieces(limit)
     try:
-        body = pickle.dumps(value, _PROTOCOL)
-    except MemoryError:
+        pickle.dump(value, pieces, _PROTOCOL)
+    except (MemoryError, ValueTooLarge):
         raise
     except Exception as error:
-        if not fails_again(error, pickle.dumps, value, _PROTOCOL):
+        if not fails_again(error, pickle.dump, value, _Pieces(limit), _PROTOCOL):
             raise
         raise NotPicklable(f"a {home(type(value))} has no encoding and cannot be pickled: {error!r}") from error
-    if limit is not None and _BODY + len(body) > limit:
-        raise ValueTooLarge.of_value(_BODY + len(body), limit)
+    body = b"".join(pieces)
+    pieces.clear()
     return Packed(b"%c%b%b" % (PICKLED, _signature(secret, key, body), body))
 
 

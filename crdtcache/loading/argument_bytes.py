@@ -1,0 +1,181 @@
+"""The bytes that stand for an argument in a key: its encoding with sorted dicts. A large one is hashed in pieces.
+
+The pieces add up to the very bytes of the whole, so a key does not depend on how it was made.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import Any, Final, cast
+
+import msgpack
+
+from crdtcache.core.entry import Key, Packed, key_bytes
+from crdtcache.errors import EncodeError
+from crdtcache.values.format import HALVES, PLAIN, RICH, encode_small, encode_tree, substitute
+from crdtcache.values.object_graphs import writing
+
+#: An argument above this many bytes is not encoded whole. That saves memory, but it must be walked twice.
+LARGE = 8_000_000
+#: The most bytes or characters of a piece. MessagePack gives anything longer a head with a length of 32 bits.
+_PIECE: Final = 1 << 18
+_BYTES_HEAD: Final = b"\xc6"
+_TEXT_HEAD: Final = b"\xdb"
+
+
+class LargeArgument:
+    """Stands in a key for `(in_order(encode_tree(argument)),)`, and gives the bytes of that in pieces."""
+
+    def __init__(self, argument: object) -> None:
+        self._argument = argument
+        self._format = PLAIN
+        self.size = 1 + sum(map(len, self._of_large(argument)))
+
+    def pieces(self) -> Iterator[bytes]:
+        """The bytes of this item of a key."""
+        yield msgpack.Packer().pack_array_header(1) + _BYTES_HEAD + self.size.to_bytes(4) + bytes([self._format])
+        yield from self._of_large(self._argument)
+
+    def _of_large(self, part: Any, *, keeps_order: bool = False) -> Iterator[bytes]:
+        kind = type(part)
+        if kind is str or kind is bytes:
+            yield from _of_scalar(part, HALVES)
+        elif kind is list:
+            yield msgpack.Packer().pack_array_header(len(part))
+            yield from self._of_items(part)
+        elif kind is dict:
+            pairs = list(part.items())
+            if not keeps_order:
+                pairs.sort(key=lambda pair: b"".join(self._of_items([pair[0]])))
+            yield msgpack.Packer().pack_map_header(len(pairs))
+            yield from self._of_items(list(chain.from_iterable(pairs)))
+        else:
+            yield from self._of_object(part)
+
+    def _of_object(self, part: object) -> Iterator[bytes]:
+        with writing(None):
+            plain, is_rich, _ = substitute(part)
+        if is_rich:
+            self._format = RICH
+        if type(part) is OrderedDict:
+            name, items, mark = cast("list[object]", plain)
+            yield msgpack.Packer().pack_array_header(3) + _packed(name)
+            yield from self._of_large(items, keeps_order=True)
+            yield _packed(mark)
+        elif type(plain) is msgpack.ExtType:
+            yield _packed(plain)
+        else:
+            yield from self._of_large(plain)
+
+    def _of_items(self, items: list[object]) -> Iterator[bytes]:
+        """Encode as many items at once as fit into a piece."""
+        start = 0
+        count = 1
+        while run := items[start : start + count]:
+            stored = cast("Packed | None", encode_small(run, _PIECE))
+            if stored is None and len(run) > 1:
+                count = len(run) // 2
+                continue
+            start += len(run)
+            if stored is None:
+                yield from self._of_large(run[0])
+                continue
+            self._format = max(self._format, stored[0])
+            head = msgpack.Packer().pack_array_header(len(run))
+            yield cast("bytes", in_order(stored))[1 + len(head) :]
+            if len(stored) < _PIECE // 8:
+                count *= 2
+
+
+def encoded_argument(argument: object) -> Any:
+    """The result of `encode_tree`, or a `LargeArgument` in place of a large `Packed`. Raises `EncodeError`."""
+    if (stored := encode_small(argument, LARGE)) is not None or argument is None:
+        return stored
+    try:
+        large = LargeArgument(argument)
+    except (TypeError, RecursionError):  # the whole encoding names the part that is at fault
+        return encode_tree(argument)
+    return large if large.size > _PIECE else encode_tree(argument)
+
+
+def is_large(item: Any) -> bool:
+    """Whether this item of a key needs `digest_in_pieces`."""
+    kind = item.__class__
+    return kind is LargeArgument or ((kind is str or kind is bytes) and len(item) > _PIECE)
+
+
+def digest_of(written: bytes) -> bytes:
+    """The digest that replaces the arguments in a long key."""
+    return hashlib.blake2b(written, digest_size=24).digest()
+
+
+def digest_in_pieces(items: Sequence[Any]) -> bytes:
+    """The `digest_of` the `key_bytes` of `items`. Raises `EncodeError` for text that is no valid UTF-8."""
+    digest = hashlib.blake2b(msgpack.Packer().pack_array_header(len(items)), digest_size=24)
+    try:
+        for piece in chain.from_iterable(map(_of_item, items)):
+            digest.update(piece)
+    except UnicodeEncodeError as error:
+        raise EncodeError(error.reason) from None
+    return digest.digest()
+
+
+def _of_item(item: Any) -> Iterator[bytes]:
+    if isinstance(item, LargeArgument):
+        return item.pieces()
+    return _of_scalar(item, "strict") if is_large(item) else iter([key_bytes(item)])
+
+
+def _of_scalar(scalar: str | bytes, errors: str) -> Iterator[bytes]:
+    def pieces() -> Iterator[bytes]:
+        for start in range(0, len(scalar), _PIECE):
+            piece = scalar[start : start + _PIECE]
+            yield piece.encode(errors=errors) if isinstance(piece, str) else piece
+
+    if len(scalar) <= _PIECE:
+        yield _packed(scalar)
+        return
+    head = _TEXT_HEAD if isinstance(scalar, str) else _BYTES_HEAD
+    yield head + sum(map(len, pieces())).to_bytes(4)
+    yield from pieces()
+
+
+def in_order(stored: object) -> Key:
+    """Turn an encoded argument into a part of a key. Dicts are sorted, so that equal dicts give the same key."""
+    if not isinstance(stored, Packed):
+        return f"{stored.__class__.__name__} {stored!r}"  # tells 1, 1.0 and True apart
+    found = msgpack.unpackb(
+        stored[1:],
+        strict_map_key=False,
+        use_list=False,
+        object_pairs_hook=_Sorted,
+        list_hook=_keep_order,
+        unicode_errors=HALVES,
+    )
+    return stored[:1] + _packed(found)
+
+
+class _Sorted(dict[Any, Any]):
+    """A decoded MessagePack map, sorted by its keys. `pairs` keeps the items in their original order."""
+
+    __slots__ = ("pairs",)
+    __hash__ = object.__hash__  # type: ignore[assignment] # the fields of a frozen object may be in the key of a map
+
+    def __init__(self, pairs: list[tuple[Any, Any]]) -> None:
+        super().__init__(sorted(pairs, key=lambda pair: _packed(pair[0])))
+        self.pairs = pairs
+
+
+def _keep_order(array: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Undo the sorting of an `OrderedDict`, whose order is a part of its value."""
+    match array:
+        case (str("collections.OrderedDict") as name, _Sorted(pairs=pairs), msgpack.ExtType() as mark):
+            return name, dict(pairs), mark
+    return array
+
+
+def _packed(part: object) -> bytes:
+    return cast("bytes", msgpack.packb(part, unicode_errors=HALVES))

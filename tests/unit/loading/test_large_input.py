@@ -1,0 +1,93 @@
+"""Large arguments and results are not copied whole."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections import OrderedDict
+from dataclasses import dataclass
+from datetime import date
+from types import SimpleNamespace
+
+import pytest
+
+from crdtcache import Node, register
+from crdtcache.loading import argument_bytes, call_keys
+from crdtcache.values.format import encode_tree
+from tests.extras import needed
+
+
+@dataclass
+class Upload:
+    title: str
+    content: object
+
+
+register(Upload, name="tests.large.Upload")
+
+ARGUMENTS = {
+    "text": lambda size: "x" * size,
+    "accents": lambda size: "é" * size,
+    "bytes": bytes,
+    "messages": lambda size: [{"role": "user", "content": "ü" * size, "at": None}, {"b": 1, "a": 2.5}],
+    "rows": lambda size: [{"text": "x" * 2_000, "id": number} for number in range(size // 2_000)],
+    "late date": lambda size: ["x" * size, date(2030, 1, 2)],
+    "ordered": lambda size: OrderedDict(z=bytes(size), a={"y": 1, "x": 2}),
+    "record": lambda size: (Upload("scan", {(2, 1): {"x" * size}, 1: None}),),
+}
+ODD_TEXT = {"half": lambda size: "\ud800" * size, "half in a list": lambda size: ["\ud800" + "x" * size]}
+
+
+def peak_of(call):
+    tracemalloc.start()
+    try:
+        call()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("other", [7, "\udc80"], ids=["number", "file name"])
+@pytest.mark.parametrize("kind", ARGUMENTS | ODD_TEXT)
+def test_pieces_give_the_key_of_the_whole(kind, other, monkeypatch):
+    monkeypatch.setattr(argument_bytes, "LARGE", 300_000)
+    argument = (ARGUMENTS | ODD_TEXT)[kind](600_000)
+    function = Node().cached(lambda first, second: None)
+    key = function.key(argument, other)
+    monkeypatch.setattr(call_keys, "encoded_argument", encode_tree)
+    monkeypatch.setattr(call_keys, "is_large", lambda _: False)
+    assert key == function.key(argument, other)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("kind", ARGUMENTS)
+def test_a_large_argument_is_not_copied(kind, monkeypatch):
+    monkeypatch.setattr(argument_bytes, "LARGE", 300_000)
+    argument = ARGUMENTS[kind](20_000_000)
+    function = Node().cached(lambda argument: None)
+    assert peak_of(lambda: function(argument)) < 10_000_000
+
+
+def test_a_large_argument_without_an_encoding_is_refused_by_name():
+    cycle = []
+    cycle.append(cycle)
+    function = Node().cached(lambda pages: None)
+    for part in (object(), cycle):
+        with pytest.raises(TypeError, match="the argument pages"):
+            function([bytes(9_000_000), part])
+
+
+RESULTS = {
+    "rows": ARGUMENTS["rows"],
+    "pickle": lambda size: SimpleNamespace(pages=[bytes(size // 100) for _ in range(100)]),
+    "array": lambda size: needed("numpy").zeros(size, "uint8"),
+}
+
+
+@pytest.mark.parametrize("kind", RESULTS)
+def test_a_result_above_the_limit_is_not_encoded_whole(kind):
+    result = RESULTS[kind](20_000_000)
+    cache = Node(max_value_bytes=500_000, pickle_key="k" * 32)
+    export = cache.cached(key="export")(lambda: result)
+    for _ in range(3):  # later misses take the short path
+        assert peak_of(export) < 10_000_000
+    assert export() is result
