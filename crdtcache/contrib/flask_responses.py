@@ -1,26 +1,20 @@
-"""Encodes Flask's responses and Werkzeug's HTTP errors without pickle, with the attributes that views gave them.
-
-Decision: a response without attributes has three parts, and all others have four. Release 0.2.0 reads the first kind,
-and treats the second as a miss.
-"""
+"""Registers Flask's responses and Werkzeug's HTTP errors, under the names by which every release reads them."""
 
 from __future__ import annotations
 
 from copy import copy
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from flask import Response
-from werkzeug.datastructures import Headers
 from werkzeug.exceptions import BadRequestKeyError, HTTPException, default_exceptions
 from werkzeug.wrappers import Response as AnyResponse
 
 from crdtcache import register
 from crdtcache.contrib.adapter import Uncacheable
+from crdtcache.values.libraries.werkzeug_responses import parts_of, response_of
 
 __all__ = ["buffered", "plain_response"]
-
-_NO_ATTRIBUTES: Final = frozenset(("_status", "_status_code", "headers", "response", "direct_passthrough", "_on_close"))
 
 
 def buffered(response: Any, most_bytes: int) -> Any:
@@ -44,22 +38,7 @@ def buffered(response: Any, most_bytes: int) -> Any:
 
 def plain_response(response: Any) -> Any:
     """The same response and attributes, as a `flask.Response`."""
-    return _response(Response, _parts(response))
-
-
-def _parts(response: Any) -> tuple[Any, ...]:
-    attributes = {name: value for name, value in vars(response).items() if name not in _NO_ATTRIBUTES}
-    parts = response.status, response.headers.to_wsgi_list(), response.get_data()
-    return (*parts, attributes) if attributes else parts
-
-
-def _response(kind: Any, parts: tuple[Any, ...]) -> Any:
-    status, headers, body, *attributes = parts
-    response = kind(body, status=status)
-    # Set the headers afterwards, because the constructor would add a Content-Type that the original may not have had.
-    response.headers = Headers(headers)
-    vars(response).update(*attributes)
-    return response
+    return response_of(Response, parts_of(response))
 
 
 def _raised(kind: Any, state: dict[str, Any]) -> Any:
@@ -68,9 +47,9 @@ def _raised(kind: Any, state: dict[str, Any]) -> Any:
     return error
 
 
-register(Response, name="flask.Response", encode=_parts, decode=partial(_response, Response))
+register(Response, name="flask.Response", encode=parts_of, decode=partial(response_of, Response))
 # Werkzeug's own response class is registered too, because `redirect` may return it.
-register(AnyResponse, name="werkzeug.Response", encode=_parts, decode=partial(_response, AnyResponse))
+register(AnyResponse, name="werkzeug.Response", encode=parts_of, decode=partial(response_of, AnyResponse))
 _kinds: list[Any] = [HTTPException, BadRequestKeyError, *default_exceptions.values()]
 for _kind in _kinds:  # Flask-Caching also stores what a view has raised by `abort`
     register(_kind, name=f"werkzeug.{_kind.__name__}", encode=vars, decode=partial(_raised, _kind))

@@ -1,4 +1,4 @@
-"""Recognizes a result that sets a cookie. It belongs to one visitor, so it is neither stored nor shared with others.
+"""Recognizes a result that belongs to one visitor, as one that sets a cookie. It is neither stored nor shared.
 
 The response that an HTTP client has received is no such result: its cookies are not passed on to a visitor.
 """
@@ -20,6 +20,12 @@ def sets_cookie(result: object) -> bool:
     kind: type = type(result)
     check = _check_for(kind)
     return check is not None and check(result)
+
+
+def is_conditional(result: Any) -> bool:
+    """Whether `result` is a response to the Range or If-None-Match header of one request."""
+    kind: type = type(result)
+    return _is_response(kind) and result.status_code in (206, 304)
 
 
 def _in_headers(response: Any) -> bool:

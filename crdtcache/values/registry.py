@@ -19,7 +19,7 @@ import itertools
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -29,7 +29,7 @@ from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import Codec, Layout
-from crdtcache.values.class_names import fingerprint, home, own_name
+from crdtcache.values.class_names import fingerprint, home, own_name, parametrized
 from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
 from crdtcache.values.native_format import handles
 from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
@@ -79,6 +79,13 @@ _NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")
 # True inside `read_data`, where decoding must run no code of registered classes. The flag cannot be passed as an
 # argument, because the decoder may be called through a user's codec.
 _data_only: Final = ContextVar("data_only", default=False)
+# True inside `learning_classes`.
+_is_learning: Final = ContextVar("is_learning", default=False)
+_MOST_LEARNED: Final = 2_000  # a program may make a new class for each call
+
+# The encoders of the classes that are known only from results of cached functions. They stay out of `WRITERS`, because
+# other processes may lack these classes: neither a key nor what `set` writes may depend on what has run here.
+_learned: Final[dict[type, Callable[[Any], object]]] = {}
 
 
 def register(
@@ -151,6 +158,7 @@ def _claim(kind: type, name: str, *, is_explicit: bool) -> str:
             raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder.kind)}; give name=")
         if owns or not (holder.is_explicit or _is_in_module(holder.kind)):
             codec, write = holder.writing
+            _learned.pop(holder.kind, None)
             if WRITERS.get(holder.kind) is write:
                 _enter(holder.kind, _with_suffix(holder.kind, name), codec, is_explicit=False)
             _named[name] = _AMBIGUOUS
@@ -168,14 +176,19 @@ def _with_suffix(kind: type, name: str) -> str:
 
 
 def _enter(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> None:
+    WRITERS[kind] = _name(kind, name, codec, is_explicit=is_explicit)
+    # Forget the cached encoders of unregistered classes. One for a named tuple may use this name, and needs another.
+    _writer_of_family.cache_clear()
+
+
+def _name(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> Callable[[Any], object]:
+    """Let `name` stand for `kind` in stored bytes. Returns the function that encodes its objects under that name."""
     end = _LIKE_END if codec.is_plain else _NAMED_END
     write = _named_writer(name, codec.take_apart, end)
     _named[name] = _Known(kind, codec.rebuild, (codec, write), is_explicit)
-    WRITERS[kind] = write
     if codec.layout is not None and handles(codec.layout.shape):
         _layouts[write] = _layouts[codec.rebuild] = name, end.code, codec.layout
-    # Forget the cached encoders of unregistered classes. One for a named tuple may use this name, and needs another.
-    _writer_of_family.cache_clear()
+    return write
 
 
 def register_result(function: Callable[..., object]) -> None:
@@ -186,6 +199,33 @@ def register_result(function: Callable[..., object]) -> None:
     # Evaluating the function's annotations may raise anything, and must not make its decorator fail.
     with suppress(Exception):
         _register_found(_hints.of_function(function))
+
+
+def learning_classes() -> AbstractContextManager[None]:
+    """Inside the `with`, objects of any record class are encoded, and this process can read that class from then on.
+
+    The classes are those of objects that this process has made. Stored bytes still cannot add one.
+    """
+    return assigned(_is_learning, True)
+
+
+def _learn(kind: type) -> None:
+    """Learn `kind` if it is an unknown record class, and the classes that its fields name."""
+    is_known = kind in WRITERS or kind in _learned
+    if is_known or not is_record(kind) or writer_for(kind) is not None or len(_learned) >= _MOST_LEARNED:
+        return
+    try:
+        codec = codec_of(kind)
+    except ConfigError:
+        return
+    name = home(kind)
+    # A class that a factory has made may share its name with another, which another process has met first.
+    if name in _named or not _is_in_module(parametrized(kind)[0] or kind):
+        name = _with_suffix(kind, name)
+    _learned[kind] = _name(kind, name, codec, is_explicit=False)
+    if not issubclass(kind, enum.Enum):
+        for part in _hints.of_fields(kind):
+            _learn(part)
 
 
 def _register_late(kind: object) -> None:
@@ -232,7 +272,11 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
 
     None if such objects are stored as a built-in type, or cannot be stored.
     """
-    return WRITERS.get(kind) or _writer_of_family(kind)
+    write = WRITERS.get(kind) or _writer_of_family(kind)
+    if _is_learning.get() and kind not in WRITERS:
+        _learn(kind)
+        return _learned.get(kind, write)
+    return write
 
 
 @functools.lru_cache(maxsize=512)
@@ -254,7 +298,8 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
             # plain named tuple, which would lack them.
             return None
         # If a registered class has this name, append "_", so that the tuple is not decoded as that other class.
-        name = home(kind) + "_" * (home(kind) in _named)
+        is_taken = home(kind) in _named and _named[home(kind)].kind is not kind
+        name = home(kind) + "_" * is_taken
         return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)

@@ -19,6 +19,7 @@ from crdtcache.errors import EncodeError
 
 _PREFIX: Final = "lib:"
 _MODULES: Final = {
+    "flask": "werkzeug_responses",
     "ipaddress": "pydantic_fields",
     "numpy": "arrays",
     "pandas": "pandas_frames",
@@ -28,6 +29,7 @@ _MODULES: Final = {
     "pydantic_core": "pydantic_fields",
     "sqlalchemy": "sqlalchemy_rows",
     "starlette": "responses",
+    "werkzeug": "werkzeug_responses",
 }
 """Package -> the module of this folder that has its `ENCODINGS`. Their names begin with the package."""
 

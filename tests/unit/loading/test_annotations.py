@@ -138,7 +138,7 @@ def test_a_result_class_for_type_checkers_is_read_by_a_process_that_never_wrote_
     assert (module.runs, caplog.text) == ([1], "")
 
 
-def test_a_class_that_no_annotation_names_stays_unknown(program):
+def test_a_class_that_no_annotation_names_is_learned_from_a_result(program):
     module = program("""
         @dataclass
         class Unnamed: number: int
@@ -146,7 +146,7 @@ def test_a_class_that_no_annotation_names_stays_unknown(program):
         def load() -> Connection: runs.append(1); return Unnamed(1)
         """)
     assert module.load() == module.load()
-    assert len(module.runs) == 2
+    assert len(module.runs) == 1
 
 
 def test_all_decorators_take_undefined_names(program):

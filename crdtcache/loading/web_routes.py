@@ -1,0 +1,126 @@
+"""Notices what a cached route does besides returning its result, because a hit would not do it.
+
+A route of FastAPI may change its `Response`, `BackgroundTasks` or `Request` argument, and a view of Flask may use the
+global request. Their state is compared before and after the run, so the work of dependencies and hooks does not count:
+those also run before a hit. No framework shows who has read a header, so a key without the request gets a warning.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeAlias
+
+from crdtcache.loading.call_keys import KeyOf
+from crdtcache.loading.loader_api import Loads
+from crdtcache.values.libraries import name_of
+
+State: TypeAlias = dict[str, object]
+"""Values that a run must leave as they are, each under the words that describe its change."""
+Probe: TypeAlias = Callable[[], State]
+
+#: Werkzeug keeps these attributes in the `__dict__` of a request from their first use on.
+_PARSED: Final = frozenset({"args", "form", "stream", "authorization", "accept_languages", "accept_mimetypes"})
+
+
+def probes_of(produce: Callable[[], Any], arguments: Iterable[object], key_of: KeyOf | None) -> list[Probe]:
+    """The functions that read the state of the request which a run of `produce` could change. Mostly there are none."""
+    probes: list[Probe] = []
+    if key_of is None:
+        return probes
+    if "starlette" in sys.modules:
+        for argument in arguments:
+            kind: type = type(argument)
+            if (read := _reader_for(kind)) is not None:
+                probes.append(functools.partial(read, argument))
+    if _is_flask_view(produce):
+        probes.append(functools.partial(_of_flask, key_of))
+    return probes
+
+
+class RouteWatch:
+    """The state of a request at the start of a run."""
+
+    def __init__(self, probes: list[Probe]) -> None:
+        self._before = [(probe, probe()) for probe in probes]
+
+    def side_effect(self) -> str:
+        """What the run has done that a hit would not do, or ""."""
+        for probe, before in self._before:
+            for effect, value in probe().items():
+                if value != before[effect]:
+                    return effect
+        return ""
+
+
+def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: KeyOf | None) -> None:
+    """Log once that a route can read its request, although its key cannot depend on that."""
+    if key_of is None or not key_of.repeats or not isinstance(produce, functools.partial):
+        return
+    requests = [name for name, each in produce.keywords.items() if _reader_for(each.__class__) is _of_request]
+    if requests and not any(map(key_of.depends_on, requests)):
+        cure = f"add {{{requests[0]}.url}} to a template in key="
+    elif _is_flask_view(produce):
+        cure = "write key=lambda **_: request.url"
+    else:
+        return
+    cache.note_once(
+        f"request {key_of.name}",
+        f"the key of the route {key_of.name} leaves out the request, so all queries, headers and users get one answer; "
+        f"if only the URL matters, {cure}, and else cache the function that loads its data",
+    )
+
+
+def _of_response(response: Any) -> State:
+    return {
+        "sets a status on its Response argument": response.status_code,
+        "sets a header or cookie on its Response argument": list(response.raw_headers),
+    }
+
+
+def _of_tasks(tasks: Any) -> State:
+    return {"adds a background task": len(tasks.tasks)}
+
+
+def _of_request(request: Any) -> State:
+    return {"changes the session": repr(request.scope.get("session"))}
+
+
+_READERS: Final[dict[str, Callable[[Any], State]]] = {
+    "starlette.responses:Response": _of_response,
+    "starlette.background:BackgroundTasks": _of_tasks,
+    "starlette.requests:Request": _of_request,
+}
+
+
+@functools.lru_cache(maxsize=256)
+def _reader_for(kind: type) -> Callable[[Any], State] | None:
+    return next((_READERS[name] for name in map(name_of, kind.__mro__) if name in _READERS), None)
+
+
+def _is_flask_view(produce: Callable[[], Any]) -> bool:
+    """Whether `produce` calls the function to which Flask has routed the current request."""
+    flask: Any = sys.modules.get("flask")
+    # Another thread may still be importing Flask.
+    if not (hasattr(flask, "has_request_context") and flask.has_request_context()):
+        return False
+    view = flask.current_app.view_functions.get(flask.request.endpoint)
+    if (kind := getattr(view, "view_class", None)) is not None:
+        view = getattr(kind, flask.request.method.lower(), kind.dispatch_request)
+    return isinstance(produce, functools.partial) and inspect.unwrap(view) is inspect.unwrap(produce.func)
+
+
+def _of_flask(key_of: KeyOf) -> State:
+    # Reading `flask.session` would add "Vary: Cookie" to the response, so the session is taken from the context.
+    proxies = vars(sys.modules["flask.globals"])
+    context = vars(proxies.get("request_ctx", proxies.get("app_ctx")))
+    session = context.get("_session", context.get("session"))
+    state: State = {
+        "uses the session": (getattr(session, "accessed", None), getattr(session, "modified", None)),
+        "calls after_this_request": len(context.get("_after_request_functions", ())),
+    }
+    if key_of.repeats:  # only a key function can read the request
+        state["reads a part of the request that its key lacks"] = _PARSED.intersection(vars(proxies["request"]))
+    return state

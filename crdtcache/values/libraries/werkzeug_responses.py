@@ -1,0 +1,46 @@
+"""Responses of Flask and Werkzeug: status, headers and body, with the attributes that views gave them.
+
+Decision: a response without attributes has three parts, and all others have four. Release 0.2.0 reads the first kind
+from the Flask adapter, and treats the second as a miss.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from crdtcache.errors import EncodeError
+from crdtcache.values.libraries import Encoding, exactly, loaded
+
+_NO_ATTRIBUTES: Final = frozenset(("_status", "_status_code", "headers", "response", "direct_passthrough", "_on_close"))
+
+
+def parts_of(response: Any) -> tuple[Any, ...]:
+    """The storable parts of `response`. A streamed body is read into memory."""
+    attributes = {name: value for name, value in vars(response).items() if name not in _NO_ATTRIBUTES}
+    parts = response.status, response.headers.to_wsgi_list(), response.get_data()
+    return (*parts, attributes) if attributes else parts
+
+
+def response_of(kind: Any, parts: tuple[Any, ...]) -> Any:
+    """The response of the class `kind` that has these `parts`."""
+    status, headers, body, *attributes = parts
+    response = kind(body, status=status)
+    # Set the headers afterwards, because the constructor would add a Content-Type that the original may not have had.
+    response.headers = loaded("werkzeug.datastructures").Headers(headers)
+    vars(response).update(*attributes)
+    return response
+
+
+def _write(response: Any) -> object:
+    if response.is_streamed or response.direct_passthrough:
+        raise EncodeError("a stream or file makes its body while it is sent: return a Response with the bytes")
+    if vars(response).get("_on_close"):
+        raise EncodeError("the call_on_close function of a response would not run for a cached copy")
+    return parts_of(response)
+
+
+def _encoding(module: str) -> Encoding:
+    return Encoding(exactly(module, "Response"), _write, lambda parts: response_of(loaded(module).Response, parts))
+
+
+ENCODINGS: Final = {"flask.Response": _encoding("flask"), "werkzeug.Response": _encoding("werkzeug.wrappers")}
