@@ -12,7 +12,6 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import get_type_hints
 
 import pytest
 
@@ -24,8 +23,8 @@ TOP = USE.parents[2]
 
 
 def test_from_env_takes_the_arguments_of_the_constructor():
-    of_constructor = get_type_hints(Node.__init__)
-    of_overrides = get_type_hints(NodeArguments)
+    of_constructor = dict(Node.__init__.__annotations__)
+    of_overrides = {name: kind.__forward_arg__ for name, kind in NodeArguments.__annotations__.items()}
     del of_constructor["return"]
     del of_constructor["loader"], of_overrides["loader"]  # only the constructor infers the types of keys and values
     assert of_overrides == of_constructor
