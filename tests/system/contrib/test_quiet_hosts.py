@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import NoAnswer, Node
+from crdtcache.contrib.sessions import Sessions
+from tests.ports import free_port
 from tests.system.contrib.support import script
 
 FLASK = """
@@ -72,3 +74,22 @@ def test_it_joins_without_a_call_of_the_cache(application):
 def test_a_node_that_cannot_start_fails_nothing_that_does_not_use_it(application, monkeypatch):
     monkeypatch.setenv("CRDTCACHE_LISTEN", "0.0.0.0:0")  # which is refused without a secret
     assert script(application + REPORT) == "False\n"
+
+
+def test_an_unready_node_does_not_vouch_for_a_session_from_its_old_disk(tmp_path):
+    with Node(listen="127.0.0.1:0") as other:
+        address = other.status()["address"]
+        with Node(address, listen=None, path=tmp_path) as host:
+            assert host.wait_ready(30)
+            ended, kept = map(Sessions(host).log_in, ["ada", "bob"])
+            host["page"] = "text"
+        Sessions(other).log_out(ended)
+
+        with Node(f"127.0.0.1:{free_port()}", listen=None, path=tmp_path, join_timeout="1d") as cut_off:
+            assert cut_off.fetch("page") == "text"
+            with pytest.raises(NoAnswer):
+                Sessions(cut_off, outage_timeout=0.2).get(ended)
+
+        with Node(address, listen=None, path=tmp_path) as host:
+            assert Sessions(host).get(ended) is None
+            assert Sessions(host).get(kept) == {"user": "bob"}
