@@ -87,9 +87,12 @@ int table_put(Table *table, PyObject *key, Record *current, const Entry *entry, 
     if (annex != NULL)
         attach_annex(record, annex);
 
-    if (current != NULL)
-        mirror_drop(table, current);
     bool was_live = current != NULL && current->state == LIVE;
+    if (current != NULL && current->is_mirrored) {
+        mirror_drop(table, current);
+        /* Followers will want the value that is loaded next (`share_again`), but not each one of a stream of writes. */
+        current->is_mirrored = !was_live || entry->state != LIVE || entry->as_of != entry->stamp;
+    }
     int64_t of_key = weight(record->key), of_old = weight(record_value(record)), of_new = weight(entry->value);
     *grown = budget_count(table, entry->state, of_key + of_new, 1);
     if (current != NULL)
