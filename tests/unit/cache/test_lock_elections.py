@@ -92,3 +92,21 @@ def test_a_lock_that_waits_for_an_ordinary_value_says_so_once(caplog, value, pin
         with pytest.raises(LockError), cache.lock("a", timeout=0):
             pass
     assert caplog.text.count("ordinary value") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cut_s", [0, 3])
+@pytest.mark.parametrize("caller", [0, 1])
+def test_an_election_waits_again_for_a_member_without_a_link_that_is_back(caller, cut_s):
+    with MemoryCluster(3) as cluster:
+        cluster.cut(0, 1)
+        cluster.advance(5)
+        cluster.cut(0, 2)
+        assert cluster[caller].add("in the cut", True, confirm="region")
+        cluster.advance(cut_s)
+        cluster.heal(0, 2)
+        cluster.advance(6)
+        cluster.latency("20ms")
+        assert cluster[caller].add("after it", True, confirm="region")
+        assert "after it" in cluster[1 - caller]
+        assert not cluster[caller]._assembly.state.cluster._stalled
