@@ -2,6 +2,7 @@
 
 The protocol can clear everything, or one prefix. So each prefix that is in use is cleared with one write, and keys
 without a prefix are deleted. A clear of `FENCE` stops the running loads, whatever their keys are (`Loads.spared`).
+The replicas end the entries that were still on their way (`core.map.sparing_clears`).
 
 Decision: no new kind of clear. Nodes of earlier releases would ignore it, and keep serving the values.
 """
@@ -15,9 +16,12 @@ from typing import Any, Final
 from crdtcache import Node
 from crdtcache.cache.special_marks import SHARED
 from crdtcache.contrib.internals import Internals
-from crdtcache.core.map.internal_keys import TAG, named, space_of
+from crdtcache.core.entry import key_bytes
+from crdtcache.core.map.internal_keys import TAG, named, space_key, space_of
+from crdtcache.core.map.sparing_clears import sparing_name
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.loading.loader_api import FENCE
+from crdtcache.tuning import LONGEST_KEY
 
 __all__: list[str] = []
 
@@ -35,7 +39,7 @@ def clear_outside(node: Node[Any, Any], spared: Collection[str], own_key: str) -
     some may be on their way.
     """
     internals = Internals(node)
-    internals.clear_below(FENCE)
+    internals.clear_below(*_for_late_entries(spared), FENCE)
     kept = {*spared, *_OF_TAGS, FENCE}
     counts = _counted_prefixes(internals.entry_keys())
     kept.update(name for name in counts if name.partition(":")[0] in spared)  # as of the key ("sessions:eu", 42)
@@ -46,6 +50,12 @@ def clear_outside(node: Node[Any, Any], spared: Collection[str], own_key: str) -
     done = {*kept, *cleared}
     if not done.issuperset(counts):
         node.delete_many([key for key in internals.known_keys("") if _prefix_of(key) not in done])
+
+
+def _for_late_entries(spared: Collection[str]) -> list[str]:
+    """The name whose clear ends the entries that are on their way, unless it is too long for a key."""
+    name = sparing_name({*spared, *_OF_TAGS})
+    return [name] if len(key_bytes(space_key(name))) <= LONGEST_KEY else []
 
 
 def _counted_prefixes(keys: Iterable[Any]) -> Counter[str]:
