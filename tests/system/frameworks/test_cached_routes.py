@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.extras import needed
 from tests.system.followers.support import Worker, eventually
 
 # The hits among two requests: in the first process, in the second, and again in both.
@@ -60,6 +61,7 @@ ROUTES = [
 
 @pytest.fixture(scope="module")
 def processes():
+    needed("httpx")
     with (
         tempfile.TemporaryDirectory() as folder,
         Worker(Path(folder), one_copy_per_host=False) as first,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 
-import httpx
 import pytest
 from pydantic import HttpUrl, TypeAdapter
 from starlette.datastructures import URL
@@ -12,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from crdtcache import Node
+from tests.extras import needed
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually
 
@@ -19,6 +19,10 @@ from tests.waiting import eventually
 class Account:
     def __init__(self, number):
         self.id = number
+
+
+def client_url(text):
+    return needed("httpx").URL(text)
 
 
 def request_for(page):
@@ -48,7 +52,9 @@ def test_the_advice_for_a_request_is_its_url(key):
     assert "ignore=" not in str(refusal.value)
 
 
-@pytest.mark.parametrize("kind", [URL, httpx.URL, TypeAdapter(HttpUrl).validate_python], ids=["web", "client", "field"])
+@pytest.mark.parametrize(
+    "kind", [URL, client_url, TypeAdapter(HttpUrl).validate_python], ids=["web", "client", "field"]
+)
 def test_a_template_takes_a_url(kind):
     page = Node().cached(key="page:{url}")(lambda url: None)
     assert page.key(kind("https://example.org/a?b=1")) == "page:https://example.org/a?b=1"
