@@ -32,6 +32,66 @@ def test_a_session_lasts_while_it_is_used():
         sessions.save(token, {})
 
 
+@pytest.mark.parametrize("ttl", [60, 30 * 86_400])
+def test_a_session_keeps_its_own_ttl_through_reads_and_saves(ttl):
+    clock = FakeClock()
+    node = Node(clock=clock)
+    sessions = Sessions(node)
+    sessions.log_in(42)
+    token = Sessions(node).log_in(42, ttl=ttl)
+    for visits in range(4):
+        sessions.log_in(42)  # it shares the tag of the user
+        clock.tick(0.99 * ttl)
+        sessions.save(token, {"visits": visits})
+        clock.tick(0.99 * ttl)
+        assert sessions.get(token) == {"user": 42, "visits": visits}
+    clock.tick(1.04 * ttl)
+    assert sessions.get(token) is None
+
+
+async def test_a_log_out_everywhere_ends_a_remembered_session_for_good():
+    clock = FakeClock()
+    sessions = Sessions(Node(clock=clock))
+    token = await sessions.alog_in(42, ttl="30d")
+    await sessions.alog_out_everywhere(42)
+    for _ in range(3):
+        assert await sessions.aget(token) is None
+        clock.tick("5d")
+        await sessions.alog_in(42)
+
+
+@pytest.mark.slow
+def test_a_short_session_beyond_a_partition_does_not_shorten_a_remembered_one():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        one, other = map(Sessions, cluster)
+        short = other.log_in(42)
+        cluster.advance("2m")
+        cluster.cut(*cluster)
+        token = one.log_in(42, ttl="30d")
+        for _ in range(6):  # until the other side extends the tag of the user
+            cluster.clock.tick("20m")
+            assert other.get(short)
+        cluster.heal()
+        assert cluster.converged()
+        cluster.clock.tick("5d")
+        assert cluster.converged()
+        assert one.get(token) == other.get(token) == {"user": 42}
+
+
+def test_a_client_cannot_choose_the_ttl():
+    sessions = Sessions(Node())
+    assert sessions.get(sessions.log_in(42, ttl=60).replace("60000ms", "99999999ms")) is None
+    assert sessions.get(sessions.log_in(42) + ".ttl999999999999999ms") is None
+
+
+@pytest.mark.parametrize("ttl", [0, -1, "a month"])
+def test_an_invalid_ttl_begins_no_session(ttl):
+    node = Node()
+    with pytest.raises(ConfigError, match="ttl"):
+        Sessions(node).log_in(42, ttl=ttl)
+    assert len(node) == 0
+
+
 async def test_the_async_versions():
     sessions = Sessions(Node())
     phone, laptop = [await sessions.alog_in("ada") for _ in range(2)]
