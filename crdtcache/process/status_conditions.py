@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 import sys
 import time
+from collections import deque
 from collections.abc import Iterator
 from math import inf
 
@@ -25,6 +26,8 @@ from crdtcache.process.conditions import Condition
 
 PASSING_S = 60.0  # a past event is shown for this long, so that a health check can see it
 _MOST_CASES = 16  # the number of recent cases that are kept of each kind
+_FLAPS = 3  # a link that breaks this often within `PASSING_S` is reported
+_MOST_BREAKS = 1_024
 _QUIET_S = 60.0  # the least time between two warnings of one kind
 
 _log = logging.getLogger("crdtcache")
@@ -50,6 +53,7 @@ class Conditions:
 
     def __init__(self) -> None:
         self._kinds: dict[str, _Kind] = {}
+        self._breaks: deque[tuple[int, float]] = deque(maxlen=_MOST_BREAKS)  # the peer's origin, and the time
 
     def current(self) -> list[Condition]:
         """One condition for each kind: its latest case, whose text says how many more there are."""
@@ -125,6 +129,19 @@ class Conditions:
     def note_failure(self, error: BaseException) -> None:
         """Report that the driver has raised `error`."""
         self.begin("network", "the network of this node failed and is started again", lasts_s=PASSING_S, error=error)
+
+    def note_break(self, origin: int, name: str) -> None:
+        """Count the loss of the link to a process. A link that always returns at once would else look healthy."""
+        now = time.monotonic()
+        self._breaks.append((origin, now))
+        count = sum(each == origin and now - at_s < PASSING_S for each, at_s in list(self._breaks))
+        if count >= _FLAPS:
+            self.begin(
+                f"flapping {name}",
+                f"the link to {name} keeps breaking ({count} times in a minute), so writes may not cross it: check "
+                "the path for packet loss, resets or an MTU below 1280, and both processes for stalls",
+                lasts_s=PASSING_S,
+            )
 
     def note_clock(self, suspicion: str) -> None:
         """Report once when the clock becomes suspect, and when its peers agree with it again."""

@@ -97,6 +97,9 @@ class Timeouts:
     port_release_s: float = 0.5
     """A node that ends does not answer any more, and frees its port within this time."""
 
+    settings_check_s: float = 4.0
+    """How long a worker may have other settings than its replica before it warns. A reload replaces that sooner."""
+
     confirm_s: float = 10.0
     """How long a command waits for the other nodes to confirm a change, or to send their writes before a backup."""
 

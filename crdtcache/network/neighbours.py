@@ -1,0 +1,56 @@
+"""What a starting replica does about the other replicas of its user on its machine."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import Any
+
+import trio
+
+from crdtcache.core.replica import Replica
+from crdtcache.network import tcp_sockets
+from crdtcache.network.control_client import nodes
+from crdtcache.process.status_conditions import Conditions
+
+
+async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
+    """The replicas that have a control socket here. There are none if the folder is unusable, or no thread starts."""
+    if tcp_sockets.REPLACEMENT.get() is None:  # no other process can dial a test's transport in memory
+        with suppress(OSError, ValueError, RuntimeError):
+            found = await trio.to_thread.run_sync(nodes, cluster, abandon_on_cancel=True)
+            return [node for _, node in found if not node.get("follows")]
+    return []
+
+
+async def warn_if_apart(conditions: Conditions) -> None:
+    """For a node without peers: warn of another process's replica. A shell may lack the variables of that service."""
+    for node in await _replicas(None):
+        if node["pid"] != os.getpid() and not node.get("private"):
+            who = f"{node['name']} of cluster {node['cluster']!r}" if "cluster" in node else f"pid {node['pid']}"
+            conditions.begin(
+                "apart",
+                f"{who} runs a node on this machine, but without peers= the two do not share their cache: "
+                "no write, delete or clear of this process reaches it. Give both the same "
+                "CRDTCACHE_ variables, at least CRDTCACHE_PEERS=localhost, or listen=None for a cache of one process",
+            )
+            return
+
+
+@trio.lowlevel.enable_ki_protection
+async def await_neighbours(replica: Replica, lock: AbstractContextManager[object], wake: Callable[[], None]) -> None:
+    """Keep `replica` from founding a cluster until the other nodes of this machine have connected, or had the time to.
+
+    With `peers=["localhost"]`, the owner of the port is the only seed. When it ends, the next process to start gets the
+    port, and its seed is itself. It is empty, and the other workers have the entries.
+    """
+    names = {node["name"] for node in await _replicas(replica.profile.cluster)} - {replica.name}
+    with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):
+        while names and not replica.joining.ready:
+            await trio.sleep(0.01)
+            with lock:
+                names -= {peer.name for peer in replica.report.peers() if peer.connected}
+    with lock:
+        replica.joining.doubt("neighbours", holds=False)
+    wake()

@@ -1,0 +1,25 @@
+"""Keeps packets small enough for a tunnel that drops large ones without an ICMP error.
+
+Behind such a tunnel a link connects, and then stalls at its first large frame. Neither `TCP_USER_TIMEOUT` nor the
+kernel's MTU probing helps before the link counts as silent.
+"""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from crdtcache.config.addresses import Address
+
+if TYPE_CHECKING:
+    import trio
+
+_SEGMENT_BYTES: Final = 1_220  # fits an MTU of 1,280 bytes, the least that IPv6 allows
+
+
+def limit_segments(sock: socket.socket | trio.socket.SocketType, host: str) -> None:
+    """Call it before connecting to `host`. The SYN then limits the other direction too, whatever release runs there."""
+    if hasattr(socket, "TCP_MAXSEG") and not Address(host, 0).loopback:
+        with suppress(OSError):  # some systems only let a program read the option
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _SEGMENT_BYTES)
