@@ -11,11 +11,14 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
+from crdtcache.config.settings import Settings
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.host_settings import SettingsCheck
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.process.platforms import now, other_user
+from crdtcache.process.status_conditions import Conditions
 
 FIRST_PAUSE_S: Final = 0.002
 """The pause between the first two attempts to connect. Later pauses are longer."""
@@ -58,6 +61,9 @@ class Source:
         """A connection to use from now on, if there is a new one. It may also end the present one."""
         raise NotImplementedError
 
+    def review(self, conditions: Conditions) -> None:
+        """Report the problems that only this kind of source can see."""
+
     def has_tried(self) -> bool:
         """Whether the first attempt to find an upstream has ended."""
         return bool(self.failure) or self._connection.is_current()
@@ -77,9 +83,14 @@ class Source:
 class HostSource(Source):
     """Connects a follower to the replica of its host. If the follower gets the host lock, it becomes that replica."""
 
-    def __init__(self, connection: Connection, lock: HostLock) -> None:
+    def __init__(self, connection: Connection, lock: HostLock, settings: Settings) -> None:
         super().__init__(connection)
         self._lock, self._pause_s = lock, FIRST_PAUSE_S
+        self._settings_check = SettingsCheck(connection, settings)
+
+    def review(self, conditions: Conditions) -> None:
+        """Report the settings of this process that the replica does not have."""
+        self._settings_check.review(conditions)
 
     def poll(self) -> FramedSocket | None:
         """Connect to the host's replica if there is no connection, and return the new socket.

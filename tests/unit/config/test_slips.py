@@ -74,6 +74,6 @@ def test_an_option_of_serve_means_the_same_as_its_variable(monkeypatch):
     settings = {}
     monkeypatch.setenv("CRDTCACHE_TTL", "1h")
     monkeypatch.setattr(serve.logging, "basicConfig", lambda **_: None)
-    monkeypatch.setattr(serve.trio, "run", lambda _, node, _socket: settings.update(node.status()["settings"]))
+    monkeypatch.setattr(serve.trio, "run", lambda _, node, *_rest: settings.update(node.status()["settings"]))
     assert commands.main(["serve", "--ttl", "none", "--max-bytes", "None", "--listen", "off"]) == 0
     assert settings["ttl"] is settings["max_bytes"] is settings["listen"] is None

@@ -1,0 +1,78 @@
+"""`crdtcache serve` as the replica of its host, for workers with `one_copy_per_host="process"`.
+
+While it restarts, the workers start a replica of their own (`cli.replica`), so that no request waits. The new command
+follows that one at first, and asks to succeed it. So the replica returns to the unit and settings of the command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from crdtcache import Node
+from crdtcache.cli.worker_reports import WorkerReports
+from crdtcache.core.waits import Done, Until, Wait
+from crdtcache.errors import ConfigError
+from crdtcache.followers.host_settings import answer_settings
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.node import assembly_of
+
+_CALL_S: Final = 30.0
+
+
+class HostService:
+    """Serves the workers from `node`, which is not started yet. `overridden`: the settings from the command line."""
+
+    def __init__(self, node: Node, overridden: Collection[str]) -> None:
+        self._node = node
+        self._roles = assembly_of(node).roles
+        self._lock = assembly_of(node).state.lock
+        self._overridden = overridden
+        self._reports = WorkerReports(node)
+        self._request: Call | None = None
+        self._is_refused = False
+        services = {"join": self._join, "leave": self._leave, "settings": self._settings}
+        self._roles.serve_as_process(services, is_lasting=True)
+
+    def open(self) -> None:
+        """Let the workers connect, now that the node has read its disk. Raises `ConfigError`."""
+        if self._roles.replica is not None and not self._roles.sharing_failure:
+            try:
+                self._roles.open_to_host()
+            except OSError as error:
+                raise ConfigError(f"the workers of this host cannot be served: {error}") from None
+
+    def has_taken_over(self) -> bool:
+        """Whether the former replica has left the workers and the disk to this one, or refuses to."""
+        if self._roles.replica is None:
+            return self._is_refused
+        return not any(peer.connected and peer.origin == self._roles.predecessor for peer in self._node.peers)
+
+    def review(self) -> None:
+        """Report to the workers. While another process is their replica, ask it to hand over."""
+        with self._lock:
+            self._reports.send()
+        connection = self._roles.connection
+        if connection is None or (self._request is not None and not self._request.done):
+            return
+        # A worker, another `crdtcache serve` or an earlier release keeps its role until it ends.
+        self._is_refused = self._request is not None and bool(self._request.error)
+        self._request = connection.call("succeed", (), _CALL_S)
+        connection.flush()
+
+    def _join(self, follower: FollowerState, *_: object) -> Wait[object]:
+        self._reports.joined[follower] = None
+        self._reports.send()
+        return Done(True)
+
+    def _leave(self, follower: FollowerState, *_: object) -> Wait[object]:
+        """Reply once the writes of the closing worker are on disk."""
+        self._reports.joined.pop(follower, None)
+        self._reports.send()
+        disk = self._roles.disk
+        return Done(True) if disk is None else Until(disk.commit())
+
+    def _settings(self, follower: FollowerState, *_: object) -> Wait[object]:
+        keeper = f"`crdtcache serve` ({self._node.name})"
+        return answer_settings(follower, self._roles.settings, [keeper], self._overridden)

@@ -1,0 +1,49 @@
+"""What a replica in a process of its own tells the workers of its host: its status, and the duties of one of them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Any
+
+from crdtcache import Node
+from crdtcache.followers.protocol import messages
+from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.node import assembly_of
+from crdtcache.process.conditions import conditions_json
+
+
+class WorkerReports:
+    """The workers that have joined the replica `node`. Call its methods under the lock of that node."""
+
+    def __init__(self, node: Node) -> None:
+        self._assembly = assembly_of(node)
+        #: Each worker with the report that it was last sent, so that only changes are sent.
+        self.joined: dict[FollowerState, object] = {}
+
+    def send(
+        self,
+        notes: Mapping[str, Any] | None = None,
+        duties: Mapping[str, Any] | None = None,
+        records: deque[tuple[int, str]] | None = None,
+    ) -> None:
+        """Send the status, the conditions and `notes`. The deputy also gets `duties`, and takes the log `records`.
+
+        The deputy is the oldest worker that listens for events, or else the oldest of all.
+        """
+        if not self.joined:
+            return
+        roles = self._assembly.roles
+        self.joined = {each: self.joined[each] for each in roles.upstream.followers.values() if each in self.joined}
+        facts = {**roles.replica_status(), **conditions_json(self._assembly.conditions.current()), **(notes or {})}
+        deputy = max(self.joined, key=lambda worker: worker.listens, default=None)
+        for worker, last_report in self.joined.items():
+            report = facts
+            taken = []
+            if worker is deputy:
+                report = {**facts, "deputy": True, **(duties or {})}
+                while records:
+                    taken.append(records.popleft())
+            if taken or report != last_report:
+                self.joined[worker] = report
+                roles.upstream.notify(worker, (messages.HOST, report, taken))

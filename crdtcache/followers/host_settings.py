@@ -1,0 +1,100 @@
+"""Tells a worker which of its settings are not in force, because the replica of its host runs with others."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from math import inf
+from typing import Any, Final
+
+from crdtcache.config.settings import Settings
+from crdtcache.core.waits import Done, Wait
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.process.platforms import now
+from crdtcache.process.status_conditions import Conditions
+from crdtcache.process.timeouts import TIMEOUTS
+
+_OF_THE_REPLICA: Final = (
+    *("peers", "listen", "advertise", "secret", "tls", "compress", "join_timeout", "resp", "http"),
+    *("maxsize", "max_bytes", "max_value_bytes", "policy", "path", "max_disk_bytes", "overflow"),
+)
+_CALL_S: Final = 30.0
+
+
+def _compared(settings: Settings) -> dict[str, tuple[str, str]]:
+    """Each setting that only the replica applies: the text to show, and what that text leaves out."""
+    shown = settings.shown()
+    values = {name: shown[name] for name in _OF_THE_REPLICA}
+    values["release"] = sys.modules["crdtcache"].__version__
+    values["peers"] = "a function" if callable(settings.peers) else sorted(settings.peers or ())
+    values["path"] = settings.path and os.path.realpath(settings.path)
+    values["tls"] = settings.tls and [*map(os.path.abspath, settings.tls.paths), *settings.tls.names]
+    hidden = {
+        "secret": [each.hex() for each in settings.secret],
+        "overflow": settings.overflow,
+        "resp": settings.resp and (settings.resp.password, settings.resp.confirms),
+        "http": settings.http and (settings.http.password, settings.http.confirms),
+    }
+    return {name: (repr(value), repr(hidden.get(name))) for name, value in values.items()}
+
+
+def answer_settings(
+    follower: FollowerState, settings: Settings, keepers: Sequence[str], overridden: Collection[str] = ()
+) -> Wait[object]:
+    """A replica's reply to the call "settings". It has passwords, so only processes of this user and host get it.
+
+    `keepers` name the processes that must restart for new settings. Those in `overridden` differ on purpose.
+    """
+    if not follower.same_host:
+        return Done(None)
+    return Done(({name: each for name, each in _compared(settings).items() if name not in overridden}, keepers))
+
+
+class SettingsCheck:
+    """Compares the settings of a worker with those of each replica of its host, and again while they differ."""
+
+    def __init__(self, connection: Connection, settings: Settings) -> None:
+        self._connection = connection
+        self._own = _compared(settings)
+        self._replica = 0  # the origin of the replica that is compared
+        self._call: Call | None = None
+        self._due_s = inf
+
+    def review(self, conditions: Conditions) -> None:
+        """Ask the replica if that is due, and report its answer. It never waits."""
+        attachment = self._connection.attachment
+        peers = attachment.peers
+        if not (attachment.welcomed and peers) or attachment.retiring:
+            return
+        if peers[0].origin != self._replica:
+            self._replica = peers[0].origin
+            self._call = None
+            self._due_s = now() + TIMEOUTS.settings_check_s
+            conditions.end("settings", "the replica with other settings has ended")
+        if self._call is not None and self._call.done:
+            if self._call.result:  # releases up to 0.7 do not know the call
+                self._report(conditions, *self._call.result[:2])
+            self._call = None
+        elif now() >= self._due_s:
+            self._due_s = inf
+            self._call = self._connection.call("settings", (), _CALL_S)
+            self._connection.flush()
+
+    def _report(self, conditions: Conditions, theirs: Mapping[str, Any], keepers: Sequence[str]) -> None:
+        differing = [
+            f"{name}={own[0]} (the host has {theirs[name][0]})"
+            for name, own in self._own.items()
+            if name in theirs and tuple(theirs[name]) != own
+        ]
+        if not differing:
+            return
+        self._due_s = now() + TIMEOUTS.settings_check_s
+        if keepers:  # without any, the replica is about to be replaced
+            conditions.begin(
+                "settings",
+                f"settings of this process are not in force: {', '.join(differing)}. Those of the host come from "
+                f"{', '.join(keepers)}: give all processes the same variables, and restart those with old ones",
+            )
