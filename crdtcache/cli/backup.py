@@ -44,7 +44,7 @@ def run_backup(options: argparse.Namespace) -> int:
 
     def accept(copies: Copies) -> None:
         for cluster, source in sources.items():
-            problems.extend(f"{cluster / ENTRIES}: {problem}" for problem in source.problems)
+            problems.extend(f"{cluster / ENTRIES}: {problem}" for problem in source.problems_of(copies[cluster]))
             if copies[cluster].places[Place.UNKNOWN]:
                 problems.append(f"{_line(cluster, copies[cluster])}: {source.cure}")
         _refuse(problems, options)

@@ -17,10 +17,10 @@ from crdtcache.process.platforms import is_root, lock_for_file, unix_user
 from crdtcache.process.socket_folder import directory
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import wait_until
-from crdtcache.storage.backup_cluster import unasked
+from crdtcache.storage.backup_cluster import Copied, unasked
 from crdtcache.storage.backup_contents import ANY_SIZE, Place
 from crdtcache.storage.change_log_file import ENTRIES
-from crdtcache.storage.disk_format import decode_changes, encode_changes
+from crdtcache.storage.disk_format import decode_accounted, decode_changes, encode_changes
 from crdtcache.storage.sqlite_file import is_of_cluster
 
 _ANSWER_S: Final = 600.0
@@ -69,6 +69,21 @@ class FolderSource:
         self._replicas = replicas
         savers = (each for each in replicas if each.folder == folder.resolve() and each.status["disk"] != "standby")
         self._node = next(savers, None)
+        self._is_found = self._node is not None
+
+    def problems_of(self, copied: Copied) -> list[str]:
+        """`problems`, or that the peers of the folder's node could not be asked for later writes."""
+        if self.problems or self._is_found or not copied.context:
+            return self.problems
+        saved = decode_accounted(copied.context)
+        if saved.isolated:
+            return []
+        has_other_writers = len(saved.rows) > 1  # releases up to 0.7 do not save the number of hosts
+        if _is_locked(self._folder) and (saved.hosts or has_other_writers):
+            return [f"{self.checked}: {_AS_THE_SERVICE}"]
+        if saved.hosts:
+            return [f"{self.checked}, although it is that of a cluster: start its node, or back up another host"]
+        return []
 
     def save(self) -> None:
         """Bring the folder up to date, or note why it is not."""

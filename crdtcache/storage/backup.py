@@ -89,7 +89,7 @@ def clusters_in(folder: Path) -> list[Path]:
 
 def _check_list(backup: Path, progress: Progress) -> None:
     lines = os.fsdecode((backup / _LIST).read_bytes()).removeprefix("\ufeff").splitlines()
-    listed = {line[66:]: line[:64].lower() for line in lines if line.strip()}
+    listed = {line[66:].rstrip(): line[:64].lower() for line in lines if line.strip()}
     if missing := [name for name in listed if not (backup / name).is_file()]:
         raise BadCopy(f"the backup in {backup} is incomplete: {_LIST} names {missing[0]!r}, which is missing")
     for name, digest in _digests(backup, list(listed), progress):

@@ -40,6 +40,7 @@ class Copied(NamedTuple):
     size: int
     places: Counter[Place]
     damaged: int
+    context: bytes  # for `decode_accounted`; empty if nothing was saved
 
 
 def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Progress) -> Copied:
@@ -62,7 +63,7 @@ def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Pr
         raise BadCopy(f"the copy cannot be written to {target}: {error}") from None
     if is_empty:
         remove_values(target)
-    return Copied(sum(file.stat().st_size for file in target.rglob("*") if file.is_file()), places, damaged)
+    return Copied(sum(file.stat().st_size for file in target.rglob("*") if file.is_file()), places, damaged, context)
 
 
 def _complete(

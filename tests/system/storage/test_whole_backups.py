@@ -163,3 +163,24 @@ def test_root_restores_for_the_owner_of_an_old_backup_or_for_the_named_user(save
         assert main([RESTORE, str(saved), "--path", str(volume), *flags]) == 0
         assert {path.stat().st_uid for path in [volume, *volume.rglob("*")]} == {user}
     assert main([RESTORE, str(saved), "--path", str(tmp_path / "new"), "--owner", "no such user"]) == 2
+
+
+def test_the_folder_of_a_member_that_cannot_be_asked_needs_the_flag(tmp_path, capsys):
+    live, backup = tmp_path / "live", tmp_path / "backup"
+    with Node(listen="127.0.0.1:0", control=False) as peer:
+        with Node([peer.status()["address"]], listen=None, control=False, path=live) as node:
+            assert node.wait_ready(60)
+            node["key"] = 1
+            assert run(COPY, live, backup) == 1
+            assert "with its TMPDIR" in capsys.readouterr().err
+        assert run(COPY, live, backup) == 1
+        assert "start its node" in capsys.readouterr().err
+    assert main([COPY, str(backup), "--path", str(live), "--partial"]) == 0
+    assert "in part" in capsys.readouterr().out
+
+
+def test_spaces_after_the_lines_of_the_checksums_are_ignored(saved, tmp_path):
+    assert run(COPY, saved, tmp_path / "backup") == 0
+    sums = tmp_path / "backup/SHA256SUMS"
+    sums.write_text(sums.read_text().replace("\n", " \t\n"))
+    assert run(RESTORE, tmp_path / "new", tmp_path / "backup") == 0
