@@ -190,6 +190,11 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
     # Copy caches with sessions last, because several caches may share a full Redis.
     for title in sorted(caches, key=lambda title: any(map(caches[title].ours.is_session, names[title][-1:]))):
         outcomes = _run(f"{title}: to Redis", partial(copying.copy_back, evicted=evicted), caches[title], names[title])
+        if unreadable := outcomes[copying.UNREADABLE]:
+            yield (
+                f"{title}: this process cannot read {unreadable:,} values of crdtcache, so Redis keeps what it had for "
+                "them. Run this with the site's code and SECRET_KEY. If the site cannot read them either, delete them."
+            )
         if undecided := outcomes[copying.UNDECIDED]:
             why = caches[title].evidence.history.doubt() or "it has evicted values, or cannot reach their nodes"
             yield (

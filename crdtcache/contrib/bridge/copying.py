@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -27,6 +28,7 @@ _WAIT_S: Final = 30.0
 _PROVEN: Final = 100
 
 LOST: Final = "lost"
+UNREADABLE: Final = "unreadable in crdtcache"
 UNDECIDED: Final = "missing in crdtcache"
 
 
@@ -40,22 +42,44 @@ def check(caches: Sequence[Both], *, back: bool, in_part: bool = False) -> None:
     With `in_part`, it need reach only those that are up.
     """
     for both in caches:
-        if both.reads_redis and back:
-            raise CopyFailed("--back would overwrite Redis, which these settings read")
-        if not both.reads_redis and not back:
-            raise CopyFailed("the copy would overwrite crdtcache, which these settings read; --back copies to Redis")
-        if back and (why := next(OwnKeys(both.redis, both.ours, both.neighbours).why_not_back(), None)):
-            raise CopyFailed(why)
-        if any(_would_mix(both, other) for other in caches):
-            raise CopyFailed(
-                "two Redis databases move into one cluster, where their keys would mix: "
-                "give each alias a NAMESPACE, or name two clusters"
-            )
+        _check_settings(both, caches, back=back)
         if not both.ours.node.wait_ready(_WAIT_S):
             raise CopyFailed("this process has not got the entries of the cluster: are its peers up?")
         if not in_part and (problems := reach(both).problems):
             raise CopyFailed(f"{'. '.join(problems)}. Nothing was copied; to copy all the same, add --partial")
         _confirm(both)
+        if not (back or in_part) and _has_own_replica(both):
+            raise CopyFailed(
+                "no process of the site uses the replica of this command, so nothing would show what the site has "
+                "kept: run it on a host of the site, as its user and with its TMPDIR, or add --partial"
+            )
+
+
+def _check_settings(both: Both, caches: Sequence[Both], *, back: bool) -> None:
+    if both.reads_redis and back:
+        raise CopyFailed("--back would overwrite Redis, which these settings read")
+    if not both.reads_redis and not back:
+        raise CopyFailed("the copy would overwrite crdtcache, which these settings read; --back copies to Redis")
+    if back and (why := next(OwnKeys(both.redis, both.ours, both.neighbours).why_not_back(), None)):
+        raise CopyFailed(why)
+    if any(_would_mix(both, other) for other in caches):
+        raise CopyFailed(
+            "two Redis databases move into one cluster, where their keys would mix: "
+            "give each alias a NAMESPACE, or name two clusters"
+        )
+    if both.evidence.history.has_other_signer():
+        raise CopyFailed(
+            "the site has another SECRET_KEY or pickle_key than this process, so neither could read the other's "
+            "objects: run this with the site's variables. Nothing was copied"
+        )
+
+
+def _has_own_replica(both: Both) -> bool:
+    """Whether this command has started the replica process that it follows, and is its only worker."""
+    node = both.ours.node
+    replica = (node.status()["host"] or {}).get("full_node", "")
+    is_starter = replica.startswith(f"{node.name.removesuffix(f'-{os.getpid()}')}-replica-")
+    return is_starter and not any(peer.indirect and not peer.address for peer in node.peers)
 
 
 def reach(both: Both) -> Confirmation:
@@ -245,24 +269,31 @@ def _copy_back(both: Both, names: Sequence[str], unexplained: list[str] | None) 
             continue
         value, ttl = both.ours.value_and_ttl(name)
         new = Record() if value is MISSING else Record(both.redis.encoded(value), ttl)
-        if not (old.data or new.data):
+        if value is MISSING and both.ours.is_unreadable(name):
+            outcomes[UNREADABLE] += 1
+        elif not (old.data or new.data):
             outcomes["in neither cache"] += 1
         elif value is MISSING and unexplained is not None and not both.ours.has_ended(name):
             unexplained.append(name)
-        elif both.redis.replace(name, old, new):
-            outcomes["copied" if new.data else "deleted"] += 1
-            if not old.data:
-                created[name] = new
-        elif old.data and new.data and both.redis.replace(name, Record(), new):
-            outcomes["copied"] += 1
-            created[name] = new
         else:
-            outcomes["changed meanwhile"] += 1
+            outcomes[_replace(both, name, old, new, created)] += 1
     time.sleep(TIMEOUTS.bridge_lag_s if created else 0)
     for name, record in created.items():
         if not both.ours.has(name):
             both.redis.replace(name, record, Record())
     return outcomes
+
+
+def _replace(both: Both, name: str, old: Record, new: Record, created: dict[str, Record]) -> str:
+    """Change one key of Redis from `old` to `new`, and return the outcome. A key that it lacked goes to `created`."""
+    if both.redis.replace(name, old, new):
+        if not old.data:
+            created[name] = new
+        return "copied" if new.data else "deleted"
+    if old.data and new.data and both.redis.replace(name, Record(), new):
+        created[name] = new
+        return "copied"
+    return "changed meanwhile"
 
 
 def _batches(names: Sequence[str], size: int) -> Iterator[Sequence[str]]:

@@ -22,6 +22,7 @@ _KEPT_S: Final = 400 * 86_400
 # The fields of the hash. Each other field is an origin, with the stamp of its last write.
 _BEGAN: Final = b"began"
 _COMPLETE: Final = b"complete"
+_SIGNER: Final = b"signer"
 _SKIPPED: Final = b"skipped"
 
 
@@ -51,6 +52,14 @@ class History:
         stamp, origin = self._ours.last_version()
         client.hset(self._hash, str(origin), stamp)
         client.expire(self._hash, _KEPT_S)
+
+    def note_signer(self, client: Any) -> None:
+        """Record which key signs the pickles of the site."""
+        client.hset(self._hash, _SIGNER, self._ours.signer())
+
+    def has_other_signer(self) -> bool:
+        """Whether the site is known to sign its pickles with another key than this process."""
+        return self._client.hget(self._hash, _SIGNER) not in (None, self._ours.signer().encode())
 
     def skipped(self) -> list[str]:
         """The patterns that the last copy has left out."""

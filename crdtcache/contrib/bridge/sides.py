@@ -5,6 +5,7 @@ A *name* is a stored key without the prefix that all keys of its cache have. A k
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -12,11 +13,11 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from crdtcache import Node
+from crdtcache import EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.adapter import Adapter, time_to_live
 from crdtcache.contrib.internals import Internals
-from crdtcache.core.entry import EXPIRES, GHOST, LOADING, ORIGIN, STATE, Value, Version
+from crdtcache.core.entry import EXPIRES, GHOST, LIVE, LOADING, ORIGIN, STATE, Value, Version
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 
 # Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
@@ -145,6 +146,21 @@ class NodeSide:
         if entry is None:
             return False
         return entry[STATE] not in (GHOST, LOADING) or 0 < entry[EXPIRES] <= 1_000 * self.internals.now()
+
+    def is_unreadable(self, name: str) -> bool:
+        """Whether the key has a value that this process cannot decode, as for another signing key or class."""
+        if not self.has(name) or self.value_and_ttl(name)[0] is not MISSING:
+            return False
+        entry = self.internals.trace(self.prefix + name).entry
+        return entry is not None and entry[STATE] == LIVE
+
+    def signer(self) -> str:
+        """A short fingerprint of the key that signs this process's pickles. This does not start the node."""
+        with suppress(EncodeError), self.adapter._signing():  # noqa: SLF001
+            signed = self.adapter._first_use.internals.encoded("", len)  # noqa: SLF001 - a function needs a pickle
+            if isinstance(signed, bytes):
+                return hashlib.sha256(signed).hexdigest()[:6]
+        return "none"
 
     def writer(self, name: str) -> int | None:
         """The origin of the process that has written the entry, if there is one."""

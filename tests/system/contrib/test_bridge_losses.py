@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from crdtcache import Node
 from crdtcache.contrib.bridge.__main__ import copy
-from tests.system.contrib.test_bridge import bridge, nodes, sent, server  # noqa: F401
+from crdtcache.contrib.bridge.copying import CopyFailed
+from tests.system.contrib.test_bridge import bridge, nodes, sent, server, settings  # noqa: F401
 from tests.system.contrib.test_bridge_checks import SESSION, flask_cache, verdict_on
 from tests.waiting import eventually
 
@@ -118,3 +120,35 @@ def test_the_verdict_sees_keys_that_nobody_reads_but_not_skipped_ones(bridge, ca
     assert "1 of 1 sampled sessions of Redis differ" in verdict_on(caches, capsys)
     cache.new.delete(f"{SESSION}idle")
     assert "lacks 1 of 1 sampled sessions" in verdict_on(caches, capsys)
+
+
+@pytest.mark.parametrize("read", ["redis", "crdtcache"])
+def test_no_copy_begins_with_another_secret_key_than_the_sites(bridge, read):
+    cache = bridge(read)
+    cache.set("row", SimpleNamespace(id=1))
+    cache._both.evidence.send()
+    settings.SECRET_KEY = "the fallback of a shell"
+    with pytest.raises(CopyFailed, match="another SECRET_KEY"):
+        run(cache, back=read != "redis")
+
+
+@pytest.mark.parametrize("evicted", [None, "delete"])
+def test_a_rollback_does_not_take_an_unreadable_value_for_a_deleted_one(bridge, capsys, evicted):
+    with worker_of_site() as worker:
+        cache = bridge("crdtcache", worker)
+        for side in cache.old, cache.new:
+            side.set_many({"row": SimpleNamespace(id=1), "logged-out": 1})
+        cache.new.delete("logged-out")
+        settings.SECRET_KEY = "the fallback of a shell"
+        assert run(cache, back=True, evicted=evicted) == 1
+    assert list(cache.old.get_many(["row", "logged-out"])) == ["row"]
+    assert "cannot read 1 values" in capsys.readouterr().err
+
+
+def test_a_copy_does_not_read_back_from_a_replica_of_its_own(bridge):
+    with (
+        Node(listen="127.0.0.1:0", control=False) as site,
+        Node([site.status()["address"]], listen=None, one_copy_per_host="process") as command,
+        pytest.raises(CopyFailed, match="with its TMPDIR"),
+    ):
+        run(bridge(node=command))
