@@ -67,6 +67,9 @@ class KeyResource:
             response = await self._respond(Request(scope, receive), path.removeprefix(_PATH))
         await response(scope, receive, send)
 
+    def _too_large(self) -> Response:
+        return _said(413, f"a value has at most {self._space.largest} bytes")
+
     async def _respond(self, request: Request, key: str) -> Response:
         if "\N{REPLACEMENT CHARACTER}" in key:
             return _said(400, "a key in a URL is UTF-8 with %xx for all but letters and digits")
@@ -74,12 +77,14 @@ class KeyResource:
         if request.method == "PUT":
             if (refusal := _unusable_body(fields)) is not None:
                 return refusal
+            if _announced_bytes(fields) > self._space.largest:
+                return self._too_large()
             try:
                 async with aclosing(request.stream()) as parts:
                     async for part in parts:
                         body += part
                         if len(body) > self._space.largest:
-                            return _said(413, f"a value has at most {self._space.largest} bytes")
+                            return self._too_large()
             except ClientDisconnect:
                 return _said(400, "the connection ended before the body")
 
@@ -160,6 +165,11 @@ class KeyResource:
 
 def _said(status: int, text: str, headers: dict[str, str] | None = None) -> Response:
     return PlainTextResponse(f"{text}\n", status, headers)
+
+
+def _announced_bytes(fields: dict[str, str]) -> float:
+    length = fields.get("content-length", "")
+    return float(length) if length.isdecimal() else 0
 
 
 def _unusable_body(fields: dict[str, str]) -> Response | None:
