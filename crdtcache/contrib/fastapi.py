@@ -58,7 +58,10 @@ async def current(connection: HTTPConnection) -> Node[Any, Any]:
     """
     node: Node[Any, Any] | None = getattr(connection.state, "crdtcache", None)
     if node is None:
-        raise StateError("this app has no node: make it with FastAPI(lifespan=lifespan(node))")
+        raise StateError(
+            "this app has no node: make it with FastAPI(lifespan=lifespan(node)). If it has that lifespan, it has not "
+            "run: in a test, write `with TestClient(app) as client:`"
+        )
     return node
 
 

@@ -77,3 +77,9 @@ def test_an_option_of_serve_means_the_same_as_its_variable(monkeypatch):
     monkeypatch.setattr(serve.trio, "run", lambda _, node, *_rest: settings.update(node.status()["settings"]))
     assert commands.main(["serve", "--ttl", "none", "--max-bytes", "None", "--listen", "off"]) == 0
     assert settings["ttl"] is settings["max_bytes"] is settings["listen"] is None
+
+
+def test_a_join_timeout_of_none_is_said_not_to_be_unlimited(monkeypatch, caplog):
+    monkeypatch.setenv("CRDTCACHE_JOIN_TIMEOUT", "none")
+    assert Node.from_env().status()["settings"]["join_timeout"] == 30
+    assert "means the default of 30 s" in caplog.text
