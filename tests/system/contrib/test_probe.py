@@ -98,13 +98,13 @@ def test_an_alias_of_django_with_wrong_settings_fails_it(options, status):
 
 def test_the_recipes_of_the_manual_share_one_set_up():
     page = PAGES["docs/production.md"]
-    variables, *recipes = re.findall(r"```(?:sh|yaml|ini)\n(.*?)```", page, re.DOTALL)
-    assert len(recipes) == 3
+    variables = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]  # the units of systemd read these very lines
+    recipes = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
+    assert len(recipes) == page.count("EnvironmentFile=/etc/shop.env") == 2
     for recipe in recipes:
-        assert re.search(r"ONE_COPY_PER_HOST(=|: |, value: )process", recipe)
+        assert re.search(r"ONE_COPY_PER_HOST(: |, value: )process", recipe)
         assert "/readyz" in recipe
-        in_file = {"PEERS", "SECRET"} if "EnvironmentFile" in recipe else set()
-        assert {*re.findall(r"CRDTCACHE_(\w+)", recipe), *in_file} >= set(re.findall(r"CRDTCACHE_(\w+)", variables))
+        assert {*re.findall(r"CRDTCACHE_(\w+)", recipe)} >= set(re.findall(r"CRDTCACHE_(\w+)", variables))
 
 
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")

@@ -1,4 +1,7 @@
-"""Deploy three hosts with a full cache, kill one and scale in, while users log in and out. It needs root."""
+"""Deploy three hosts with a full cache and lose some of them, while users log in and out. It needs root.
+
+`one-unit` is the service under systemd without a unit for the replica, so that its workers start one.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,14 @@ import argparse
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 from tests.system.drill import recipes
 from tests.system.drill.hosts import ISOLATED, MAXSIZE, Host, Site
+from tests.system.drill.units import CACHE, WEB, Machine, boot
 from tests.system.drill.users import Users, get, open_request
+from tests.waiting import eventually
 
 _CARTS = 30
 
@@ -59,12 +65,7 @@ def deploy(site, users):
         assert int(get(users.hosts[-1], carts).text) == _CARTS, f"values in use have ended with {old.name}"
 
 
-def drill(site):
-    hosts = [Host(site) for _ in range(3)]
-    for host in hosts:
-        host.start()
-    for host in hosts:
-        host.await_ready()
+def fill(hosts):
     users = Users(hosts)
     for _ in range(45):
         users.log_in()
@@ -74,6 +75,16 @@ def drill(site):
     time.sleep(2)
     for host in hosts:
         crawl(host, "first", MAXSIZE)
+    return users
+
+
+def drill(site):
+    hosts = [Host(site) for _ in range(3)]
+    for host in hosts:
+        host.start()
+    for host in hosts:
+        host.await_ready()
+    users = fill(hosts)
     with users.coming_and_going():
         deploy(site, users)
         for host in users.hosts:
@@ -85,14 +96,57 @@ def drill(site):
         stop(users.hosts[0], users)
 
 
+def raise_limit(machine, users):
+    """The replica's unit restarts while its host gets requests."""
+    machine.configure(CRDTCACHE_MAXSIZE=MAXSIZE + 100)
+    with ThreadPoolExecutor(1) as pool:
+        restart = pool.submit(machine.restart, CACHE)
+        while wait([restart], 1).not_done:
+            users.visit(f"while the replica of {machine.name} restarts")
+        restart.result()
+    users.take_out(machine)
+    machine.restart(WEB)
+    users.hosts.append(machine)
+    status = machine.replica_status()
+    assert (status["host"]["role"], status["settings"]["maxsize"]) == ("full", MAXSIZE + 100)
+
+
+def delete_from_a_shell(machine, other):
+    get(machine, "/write/price/1")
+    eventually(lambda: get(other, "/read/price/1").text == "1")
+    machine.shell("python", "manage.py", "price:0")
+    eventually(lambda: get(other, "/read/price/1").text == "0")
+
+
+def drill_units(site):
+    seed, *others = machines = [Machine(site) for _ in range(3)]
+    boot(machines)
+    users = fill(machines)
+    with users.coming_and_going():
+        for machine in others:
+            raise_limit(machine, users)
+        if site.recipe.command[0] == "gunicorn":
+            seed.reload()
+        delete_from_a_shell(*others)
+    users.visit("before the power cut")
+    for machine in others:  # it returns when the disk has all earlier changes
+        machine.shell("python", "-m", "crdtcache", "del", "nothing")
+    for machine in machines:
+        machine.power_off()
+    users.take_out(seed)
+    boot(others)
+    users.visit(f"after a power cut, without {seed.name}")
+
+
 def run_inside(chosen):
     checkout = chosen.checkout.resolve()
     page = (checkout / "docs/production.md").read_text()
-    recipe = getattr(recipes, chosen.supervisor)(page, chosen.framework)
-    site = Site(recipe, checkout, has_pods=chosen.supervisor == "kubernetes")
-    recipes.write_service(page, site.directory)
+    has_pods = chosen.supervisor == "kubernetes"
+    recipe = (recipes.kubernetes if has_pods else recipes.systemd)(page, chosen.framework)
+    site = Site(recipe, checkout, has_pods=has_pods)
+    recipes.write_service(page, chosen.framework, site.directory)
     try:
-        drill(site)
+        (drill_units if chosen.supervisor == "systemd" else drill)(site)
     except Exception:
         for host in site.hosts:
             print(f"---- {host.name}", *host.log.read_text().splitlines()[-15:], sep="\n")
@@ -101,7 +155,7 @@ def run_inside(chosen):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("supervisor", choices=["kubernetes", "systemd"])
+    parser.add_argument("supervisor", choices=["kubernetes", "systemd", "one-unit"])
     parser.add_argument("framework", choices=["django", "fastapi"])
     parser.add_argument("--times", type=int, default=1)
     parser.add_argument("--checkout", type=Path, default=Path(__file__).parents[3], help="its package and manual")

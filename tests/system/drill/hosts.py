@@ -21,7 +21,7 @@ from tests.system.drill.users import request
 USER = 65_534
 MAXSIZE = 600
 ISOLATED = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
-_START_S = 180
+START_S = 180
 _ENTER = 'hostname "$1" && shift && exec "$@"'
 
 
@@ -106,21 +106,27 @@ class Host:
 
     def start(self):
         """Start the server. In a pod it is the first process, whose end kills all others."""
-        site = self._site
+        self.server = self._spawn([sys.executable, "-m", *self._site.recipe.command], self._variables())
+        self._site.publish()
+
+    def _as_service(self):
         command = ["nsenter", f"--net=/run/netns/{self.name}", "unshare", "--uts"]
-        if site.has_pods:
+        if self._site.has_pods:
             command += ["--pid", "--fork", "--mount-proc"]
         command += ["sh", "-c", _ENTER, "sh", self.name]
-        command += ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
-        command += [sys.executable, "-m", *site.recipe.command]
+        return [*command, "setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
+
+    def _variables(self):
         temporary = str(self._root / "tmp")
-        variables = {**site.variables, "CRDTCACHE_PATH": self._state, "TMPDIR": temporary, "HOME": temporary}
+        return {**self._site.variables, "CRDTCACHE_PATH": self._state, "TMPDIR": temporary, "HOME": temporary}
+
+    def _spawn(self, command, variables):
         with self.log.open("a") as log:
-            self.server = subprocess.Popen(command, env=variables, cwd=site.directory, stdout=log, stderr=log)
-        site.publish()
+            command = [*self._as_service(), *command]
+            return subprocess.Popen(command, env=variables, cwd=self._site.directory, stdout=log, stderr=log)
 
     def await_ready(self):
-        end_s = time.monotonic() + _START_S
+        end_s = time.monotonic() + START_S
         while time.monotonic() < end_s and self.server.poll() is None:
             with suppress(OSError):
                 if request(self, "/readyz").status == 200:
@@ -134,7 +140,7 @@ class Host:
         pids = self._pids()
         if self._site.has_pods:
             pids = [min(pid for pid in pids if pid != self.server.pid)]
-        _signal(pids, signal.SIGTERM)
+        send_signal(pids, signal.SIGTERM)
         end_s = time.monotonic() + self._site.recipe.stop_s
         while (left := self._pids()) and time.monotonic() < end_s:
             time.sleep(0.2)
@@ -142,16 +148,21 @@ class Host:
         return not left
 
     def power_off(self):
-        """Lose the host and its disk. Its peers get no packet that would tell them."""
+        """Lose the host. Its peers get no packet that would tell them."""
         self.unplug()
         self._end()
+
+    def plug_in(self):
+        _ip(f"link set {self.name} up")
+        _ip("neighbour flush all")
+        self._site.publish()
 
     def unplug(self):
         _ip(f"link set {self.name} down")
 
     def _end(self):
         while pids := self._pids():
-            _signal(pids, signal.SIGKILL)
+            send_signal(pids, signal.SIGKILL)
             time.sleep(0.05)
         self.server.wait()
         self.server = None
@@ -161,7 +172,7 @@ class Host:
         return [int(pid) for pid in _ip(f"netns pids {self.name}").split()]
 
 
-def _signal(pids, number):
+def send_signal(pids, number):
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)

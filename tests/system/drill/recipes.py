@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import re
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 WORKERS = 2  # fewer than in the manual, to save the CPU of their starts
+_CACHES = {
+    "django": "from shop.site_django import cache",
+    "fastapi": "from shop.web import cache\ncache.start().wait_ready()",
+}
 
 
 @dataclass(frozen=True)
@@ -18,6 +22,9 @@ class Recipe:
     variables: dict[str, str]
     pre_stop_s: int
     stop_s: int  # from SIGTERM to SIGKILL
+    units: dict[str, dict[str, str]] = field(default_factory=dict)
+    file: str = ""  # the text of the units' file of variables
+    wrapper: str = ""  # the script that runs a command with them
 
 
 def _find(pattern, text):
@@ -44,13 +51,18 @@ def kubernetes(page, framework):
 
 
 def systemd(page, framework):
-    unit = _block(page, "[Service]").replace("%S", "/var/lib")
-    variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", unit))
-    variables["CRDTCACHE_PEERS"] = _find(r"CRDTCACHE_PEERS=(\S+)", page)
-    return Recipe(_command(page, framework), variables, 0, int(_find(r"TimeoutStopSec=(\d+)", unit)))
+    units = {
+        name: dict(re.findall(r"(?m)^(\w+)=(.*)", text))
+        for name, text in re.findall(r"# /etc/systemd/system/([\w-]+)\.service\n(.*?)```", page, re.DOTALL)
+    }
+    units["shop-celery"] = {**units["shop"], "PartOf": _find(r"`PartOf=([\w.]+)`", page)}
+    file = _block(page, "CRDTCACHE_PEERS=")
+    variables = dict(re.findall(r"(?m)^(\w+)=(.*)", file))
+    stop_s = min(int(unit["TimeoutStopSec"]) for unit in units.values())
+    return Recipe(_command(page, framework), variables, 0, stop_s, units, file, _block(page, "set -a"))
 
 
-def write_service(page, directory):
+def write_service(page, framework, directory):
     """Write the package `shop`: the start-up code of the manual, with the views of the drill."""
     shop = directory / "shop"
     shop.mkdir()
@@ -59,3 +71,4 @@ def write_service(page, directory):
     (shop / "wsgi.py").write_text("import shop.site_django\n" + _block(page, "ProbeWSGI"))
     views = "from shop.site_fastapi import add_views\nadd_views(app, cache)\n"
     (shop / "web.py").write_text(_block(page, "FastAPI(") + views)
+    (directory / "manage.py").write_text(f"import sys\n{_CACHES[framework]}\ncache.delete(sys.argv[1])\n")

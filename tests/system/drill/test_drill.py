@@ -23,7 +23,8 @@ def has_namespaces():
 
 
 @pytest.mark.parametrize(
-    ("supervisor", "server", "framework"), [("kubernetes", "gunicorn", "django"), ("systemd", "uvicorn", "fastapi")]
+    ("supervisor", "server", "framework"),
+    [("kubernetes", "gunicorn", "django"), ("systemd", "gunicorn", "django"), ("one-unit", "uvicorn", "fastapi")],
 )
 def test_no_deploy_kill_or_scale_in_logs_a_user_out_or_in(supervisor, server, framework):
     needed(server)
