@@ -1,7 +1,8 @@
 """V5: takes the values of members that leave, while they were used later than the own values that they displace.
 
 The receiver notes when its own values were used, answers the batches of all senders, and then sorts its values by their
-last use, here or there. Each step handles one batch. `drain_sender` shows the conversation.
+last use, here or there. Each step handles one batch, and a value that is used between two steps is never demoted.
+`drain_sender` shows the conversation.
 
 In a large table it answers before it has noted all times, as long as the earliest own values make enough room.
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import MS, NEVER, Reading
@@ -59,6 +60,8 @@ class Selection:
         self.is_stuck = False  # nothing more can be decided before that
         self.taken: dict[Key, int] = {}  # the values that a sender has used later than this replica, with its times
         self.is_stale = False  # a taken value should give way next, so the table must be sorted first
+        self.fresh: dict[Key, int] = {}  # the values that were used here during the drain, the latest last
+        self._coming: set[Key] = set()  # the requested values, whose arrival looks like a use
         self._oldest_taken = NEVER
         self._victims: list[Key] = []
         self._displaced = 0  # the own values before this position have made room
@@ -78,16 +81,35 @@ class Selection:
         self._count.share -= len(values)
         self._bytes.share -= table.budget.index_bytes * len(values) + weights(run.keys) + weights(values)
 
+    def note_uses(self, count: int, now_ms: int) -> None:
+        """Note that the latest `count` values were used since the last step."""
+        table = self._map.table
+        for key in filter(table.is_used, reversed(table.recent(count))):
+            if key in self._coming:
+                self._coming.remove(key)
+            else:
+                self.fresh.pop(key, None)
+                self.fresh[key] = now_ms
+
+    def last_use(self, key: Key, now_ms: int) -> int:
+        """When a value was last used, here or at a sender. One that is unknown is new."""
+        if key in self.fresh:
+            return self.fresh[key]
+        if key in self.taken:
+            return max(self.taken[key], self.own.get(key, 0))
+        return self.own.get(key, now_ms)
+
     def choose(self, message: Drain, reading: Reading) -> DrainReply:
         """Decide on the keys of a batch in their order, until one is not worth its room."""
         reply = self._choose(message, reading)
+        self._coming.update(reply.keys)
         if not self.is_complete:
             self.is_stuck = reply.decided < len(message.keys)
             return reply._replace(full=False)
         # Taken values have moved past the own ones. Those that are earlier than the next victim must go before it.
         victim_ms = NEVER if (victim := self._next_victim()) is None else self.own[victim]
         for key in message.keys[: reply.decided]:
-            if self.taken.get(key, NEVER) < victim_ms:
+            if self.taken.get(key, NEVER) < victim_ms and key not in self.fresh:
                 self._map.table.demote(key)
         return reply
 
@@ -200,21 +222,37 @@ class DrainReceiver:
             self._uses.catch_up(self._now)
             self._uses.pause()
             selection = Selection(self._map)
-            for run in self._uses.walk():
-                selection.learn(run)
-                if len(selection.own) > _FIRST_STEPS * self._uses.step:
-                    if self._batches and not selection.is_stuck:
-                        self._choose(selection)
-                    self._follow_senders()
-                yield 0
-            selection.is_complete = True
-            while (may_choose := self._batches and not selection.is_stale) or self._fetching or self._sending:
-                if may_choose:
+            for wait_ns in self._select_and_sort(selection):
+                yield from self._watch_uses(selection, wait_ns)
+
+    def _watch_uses(self, selection: Selection, wait_ns: int) -> Iterator[int]:
+        """Release the lock between two steps, and note the values that are used meanwhile."""
+        table = self._map.table
+        if table.young:  # the step may have moved other values past the fresh ones
+            latest = list(islice(reversed(selection.fresh), self._uses.step))
+            for key in reversed(latest):
+                table.promote(key)
+            table.age(len(table.young))  # a hit on a young value would leave no trace
+        promotions = table.promotions
+        yield wait_ns
+        selection.note_uses(table.promotions - promotions, self._now.wall_ms)
+
+    def _select_and_sort(self, selection: Selection) -> Iterator[int]:
+        for run in self._uses.walk():
+            selection.learn(run)
+            if len(selection.own) > _FIRST_STEPS * self._uses.step:
+                if self._batches and not selection.is_stuck:
                     self._choose(selection)
                 self._follow_senders()
-                yield 0 if may_choose else _POLL_NS
-            if selection.taken:
-                self._uses.resume((yield from self._sort(selection)))
+            yield 0
+        selection.is_complete = True
+        while (may_choose := self._batches and not selection.is_stale) or self._fetching or self._sending:
+            if may_choose:
+                self._choose(selection)
+            self._follow_senders()
+            yield 0 if may_choose else _POLL_NS
+        if selection.taken:
+            self._uses.resume((yield from self._sort(selection)))
 
     def _choose(self, selection: Selection) -> None:
         """Decide on the waiting batch with the latest values, and begin to fetch its large ones."""
@@ -246,55 +284,51 @@ class DrainReceiver:
 
     def _sort(self, selection: Selection) -> Generator[int, None, dict[Key, int]]:
         """Put the used values into the order of their last use, here or at a sender. Returns the times of a few."""
-        table, uses, runs, since = self._map.table, self._uses, [], 0
-        fresh: dict[Key, None] = {}  # the values that this process uses meanwhile, which must end up as the latest
+        uses = self._uses
+        fresh = selection.fresh
+        runs = []
         for keys in uses.used():
-            times = []
-            for key in keys:
-                if (time := selection.taken.get(key)) is None:
-                    time = selection.own.get(key, -1)
-                    # A value that is new, or no longer in its place, was used during the drain.
-                    time, since = (time, time) if time >= since else (self._now.wall_ms, since)
-                else:
-                    time = max(time, selection.own.get(key, 0))
-                times.append(time)
+            times = [selection.last_use(key, self._now.wall_ms) for key in keys]
             runs.append(Run(keys, times).sorted(latest_first=False))
-            yield from self._note_uses(fresh)
-        order, marks, count = list[Key](), dict[Key, int](), sum(len(run.keys) for run in runs)
+            yield 0
+        order: list[Key] = []
+        marks: dict[Key, int] = {}
+        count = sum(len(run.keys) for run in runs)
         for batch in uses.batches(merged(runs, latest_first=False)):
             order += [key for key, _ in batch]
             marks.update(batch[:: count // _MARKS + 1])
-            yield from self._note_uses(fresh)
+            yield 0
         yield from self._reorder(order, fresh)
-        for key in fresh:
-            table.promote(key)
-            marks.pop(key, None)
+        for keys in uses.batches(iter(list(fresh))):
+            for key in keys:
+                self._map.table.promote(key)
+                marks.pop(key, None)
+            marks[keys[0]] = fresh[keys[0]]
+            yield 0
         return marks
 
-    def _reorder(self, order: list[Key], fresh: dict[Key, None]) -> Iterator[int]:
+    def _reorder(self, order: list[Key], fresh: dict[Key, int]) -> Iterator[int]:
         """Give the table this order, by moving each value to the head, the least recently used first.
 
         Between two steps, the values that have yet to move would be evicted first, and they are the latest. So the
         earliest ones are kept at the tail, and more follow when half of them are gone.
         """
-        table, step = self._map.table, self._uses.step
+        table = self._map.table
+        step = self._uses.step
+
+        def demote(keys: list[Key]) -> None:
+            for key in reversed(keys):
+                if key not in fresh:
+                    table.demote(key)
+
         reserve = at_tail = min(len(order) // 16 + 2, 8 * step)
         table.rest()
-        for key in reversed(order[:at_tail]):
-            table.demote(key)
+        demote(order[:at_tail])
         for start in range(reserve, len(order), step):
             for key in order[start : start + step]:
                 table.promote(key)
-            if at_tail + reserve <= min(start + step, len(order)) and not table.is_used(order[at_tail - reserve // 2]):
-                for key in reversed(order[at_tail : at_tail + reserve]):
-                    table.demote(key)
+            have_moved = at_tail + reserve <= min(start + step, len(order))
+            if have_moved and not table.is_used(order[at_tail - reserve // 2]):
+                demote(order[at_tail : at_tail + reserve])
                 at_tail += reserve
-            yield from self._note_uses(fresh)
-
-    def _note_uses(self, fresh: dict[Key, None]) -> Iterator[int]:
-        """Release the lock between two steps, and add to `fresh` the keys that were used meanwhile."""
-        table = self._map.table
-        before = frozenset(table.recent(16))
-        yield 0
-        moved = takewhile(lambda key: key not in before and key in table.young, table.recent(self._uses.step))
-        fresh.update(dict.fromkeys(reversed(list(moved))))
+            yield 0
