@@ -94,6 +94,7 @@ class Batches:
         # `MemoryLimits` frees expired entries, and an excess of tombstones or counters. While there are any, the fast
         # path must leave it to Python to stay within `max_bytes`.
         others_go_first = lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
+        needs_python = (alone and spills) or lwwmap.protected  # for each eviction
         return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,
@@ -101,7 +102,7 @@ class Batches:
             shift=COUNTER_BITS,
             counters=lwwmap.counters.registers,
             watched=journal.watched,
-            evictions=_MOST_EVICTIONS if evicts and not (alone and spills) else 0,
+            evictions=_MOST_EVICTIONS if evicts and not needs_python else 0,
             # Only a value that no other process has may be forgotten (`eviction.only_here`).
             oldest_victim=lwwmap.shared + 1 if alone else 0,
             newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is spared

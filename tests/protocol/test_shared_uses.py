@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.entry import EXPIRES
+from crdtcache.core.map.protected_values import PROTECTED_MS
 from crdtcache.core.spread.shared_uses import SHARE_MS
 from tests.protocol.following import WorldWithFollowers
 
@@ -189,3 +190,41 @@ def test_a_value_that_a_worker_gives_back_is_found_by_a_member_that_has_missed_i
     assert world["b"].operations.fetch_value("session", world.reading("b"))
     world.carry()
     assert world.get("b", "session") == SESSION
+
+
+@pytest.mark.parametrize("use", ["shared", "touch"])
+def test_a_used_value_outlasts_a_turnover_that_its_user_does_not_see(use):
+    world = full_pair("us")
+    world.put("a", "session", SESSION)
+    if use == "shared":
+        share(world, "a")
+    else:
+        world.touch("a", "session", 900_000)
+    world.run(50)
+    world.cut_off("a")
+    world.step(SHARE_MS)
+    pages(world, "b", 60)
+    assert has_session(world, "b")
+    assert not world["b"].batches.permit(evicts=True).evictions
+    world.step(PROTECTED_MS - SHARE_MS)
+    pages(world, "b", 30)
+    assert not has_session(world, "b")
+    assert world["b"].batches.permit(evicts=True).evictions
+
+
+@pytest.mark.parametrize("limit", [{"maxsize": 20}, {"max_bytes": 60_000}])
+@pytest.mark.parametrize("policy", ["lru", "sieve"])
+def test_the_uses_of_others_leave_room_for_the_own_values(limit, policy):
+    world = WorldWithFollowers("ab", policy=policy, **limit)
+    world.link_all()
+    for number in range(40):
+        world.put("a", number, "s" * 1_500)
+        world.touch("a", number, 900_000)
+        world.run(10)
+    for number in range(40, 70):
+        world.put("b", number, "p" * 1_500)
+        world.run(10)
+    table = world["b"].table
+    assert not table.budget.over()
+    assert all(map(table.shown, range(35, 40)))
+    assert sum(table.shown(number) is not None for number in range(40, 70)) >= 5

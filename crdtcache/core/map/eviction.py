@@ -29,6 +29,9 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
     while count and table.budget.evicts():
         count -= 1
         key = table.oldest()
+        if lwwmap.protected and lwwmap.protected.spares(key, reading.mono_ns):
+            table.promote(key)
+            continue
         entry = table.entries[key]
         unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
         # Skip a value that no other node has yet, by making it the most recently used one. Do so for only a few,

@@ -84,6 +84,7 @@ class SharedUses:
             entry = table.entries.get(key)
             if entry is None or order_of(entry) != base or is_shared(key, entry):  # an evicted tag still works
                 continue
+            self._map.protected.add(key, reading.mono_ns)
             is_touch = latest <= entry[TOUCH]
             if not is_touch:
                 self._fetches.forget_denial(key)  # a follower may have given the value back (N10)
