@@ -16,7 +16,7 @@ leads      stamp minus `as_of`; may be left out if all are 0
 =========  ====================================================================================================
 
 The forgotten keys may be followed by a list of keys whose values were in use, the least recently used first. Later rows
-continue that order. That list may be followed by a piece of the horizon: `[size, base, gaps, offsets]` (`Piece`).
+continue that order. That list may be followed by a piece of the horizon, with the fields of `Piece`.
 
 Regional values stand in the columns as ghosts without size and hash. Their whole entries follow the columns, as
 `[indexes, columns]`. Releases before 0.4.0 do not read that item: they would send such values to other regions.
@@ -104,9 +104,9 @@ def decode_changes(
             if more and used is not None:
                 used += more[0]
             if len(more) > 1 and horizon is not None:
-                size, base, gaps, offsets, *_ = more[1]
+                size, base, *lists = more[1][:5]  # releases up to 0.7.0 wrote no filters
                 # Arrays take less memory than tuples while the pieces wait to be merged into the horizon.
-                horizon.append(Piece(size, base, array("Q", gaps), array("Q", offsets)))
+                horizon.append(Piece(size, base, *[array("Q", each) for each in lists]))
             return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None

@@ -58,7 +58,11 @@ def test_items_that_a_later_release_appends_are_ignored():
 
 
 def test_an_earlier_release_reads_a_file_with_a_horizon():
-    piece, records, pieces = Piece(100, 26_562_500_000, [7, 9], [0, 16]), released.module("storage.records"), []
+    piece, records, pieces = (
+        Piece(100, 26_562_500_000, [7, 9], [0, 16], [5, 1 << 63]),
+        released.module("storage.records"),
+        [],
+    )
     assert records.decode_changes(encode_horizon(piece), records.Limits(1_000, 1_000)) == []
     assert records.decode_accounted(encode_accounted(CONTEXT._replace(since=5, hosts=3))) == CONTEXT[:-2]
     assert decode_changes(encode_horizon(piece), 1_000, None, pieces) == []

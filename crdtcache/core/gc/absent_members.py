@@ -130,4 +130,4 @@ class Absences:
         for member in self._members.in_use(now_ns):
             origin = member.row.origin
             if member.link is None and reach(origin) and origin not in missing:
-                horizon.since = min(horizon.since, reach(origin) - (self._tuning.load_ms() << COUNTER_BITS))
+                horizon.extend_back(reach(origin) - (self._tuning.load_ms() << COUNTER_BITS))

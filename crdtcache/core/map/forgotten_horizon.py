@@ -1,11 +1,13 @@
 """F5: the times of entries that were forgotten early, so that no older write replaces one.
 
 A full cache cannot wait for a member that is cut off. So it notes, for each share of the keys (a range of key hashes),
-the time of the latest entry that it has forgotten. The keys of a share cannot be told apart, so some writes from beyond
-a partition are refused without need. That is a miss.
+the time of the latest entry that it has forgotten. A Bloom filter of 64 bits beside it says which keys those were,
+because a write that is refused without need is deleted everywhere, and may be a session.
 
-Decision: an array of times. Refused: one time for all keys, which drops every key that the other side of a partition
-has written.
+A filter begins anew when its share's time is below the watermark, so it holds only the keys of the present partition.
+A write that is so old all the same is judged by the time alone.
+
+Decision: filters, which never let an outdated write in. Refused: to exempt sessions, which could undo a log-out.
 
 Writes from before the start of this process are not refused. The process may have started without a network, and would
 otherwise empty the cluster that it joins. Once it has all writes of its peers, that limit (`since`) moves back to the
@@ -19,7 +21,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, chain
+from itertools import accumulate
 from operator import sub
 from typing import Final, NamedTuple
 
@@ -32,7 +34,10 @@ _TICK_BITS: Final = COUNTER_BITS + 6
 _LAST_TICK: Final = (1 << 32) - 1
 # Tick 0 lies this many ticks (half a year) before the start of the process, to leave room for inherited times.
 _EARLIER: Final = 1 << 28
-_SHARE: Final = 16  # the array takes 1/_SHARE of `max_bytes` once it is first used
+_SHARE: Final = 16  # the arrays take 1/_SHARE of `max_bytes` once they are first used
+_RANGE_BYTES: Final = 12  # a time and a filter
+_ANY_KEY: Final = (1 << 64) - 1  # the filter of a share whose keys are unknown
+_TWO_BITS: Final = [1 << (number >> 6) | 1 << (number & 63) for number in range(1 << 12)]
 _SCANNED: Final = 16_384  # the number of hash ranges that one step of `export` reads
 
 
@@ -45,6 +50,13 @@ class Piece(NamedTuple):
     gaps: Sequence[int]
     # The time of each of these hash ranges, minus `base`.
     offsets: Sequence[int]
+    # The filter of each of these hash ranges. Without them, as from releases up to 0.7.0, a time holds for any key.
+    filters: Sequence[int] = ()
+
+
+def _bits_of(keyhash: int) -> int:
+    """The up to six bits that stand for a key in a filter. They come from the end of its hash, unlike its share."""
+    return _TWO_BITS[keyhash & 0xFFF] | _TWO_BITS[keyhash >> 12 & 0xFFF] | _TWO_BITS[keyhash >> 24 & 0xFFF]
 
 
 class Horizon:
@@ -59,25 +71,35 @@ class Horizon:
         # writes even if they are older than `since`.
         self.once_covered: dict[int, int] = {}
         self.latest = 0  # the `as_of` of the newest forgotten entry; later writes are never refused
+        self.watermark = 0  # as last computed (G1); filters need not keep the keys of older entries
         self.refused = 0  # the number of refused writes
         # The hash ranges whose times were updated since the last checkpoint. It is None without a disk.
         self.unsaved: list[int] | None = None
         # The time for each range of key hashes (a "share"), in ticks of 64 ms. The ranges are contiguous, so the array
         # of a peer can be merged into this one even if its size differs.
         self._ticks = array("I")
+        self._filters = array("Q")
+        self._unfiltered = 0  # the filters may lack the keys of entries up to this tick
         self._zero = 0  # the Unix time of tick 0, in units of 64 ms
 
     @property
     def bytes(self) -> int:
-        """The bytes that the array of times takes. They count against `max_bytes`."""
-        return len(self._ticks) * self._ticks.itemsize
+        """The bytes that the times and filters take. They count against `max_bytes`."""
+        return len(self._ticks) * _RANGE_BYTES
 
     def restart(self, wall_ms: int) -> None:
         """Empty the horizon, because the process has started at `wall_ms` or its clock was set back to that time."""
         self._table.budget.reserve(-self.bytes)
-        self._ticks, self.unsaved = array("I"), None if self.unsaved is None else []
+        self._ticks = array("I")
+        self._filters = array("Q")
+        self._unfiltered = self.watermark = 0
+        self.unsaved = None if self.unsaved is None else []
         self.born = self.since = wall_ms << COUNTER_BITS
         self._zero, self.latest = (self.born >> _TICK_BITS) - _EARLIER, 0
+
+    def extend_back(self, stamp: int) -> None:
+        """Apply the horizon to all writes after `stamp`, because a partition may have hidden them since."""
+        self.since = min(self.since, stamp)
 
     def allocate(self) -> None:
         """Allocate the array of times, if it does not exist yet.
@@ -86,24 +108,33 @@ class Horizon:
         """
         if not self._ticks:
             most = self._table.budget.max_bytes or 2 * self._table.budget.bytes
-            self._ticks = array("I", [0]) * max(1, most // _SHARE // self._ticks.itemsize)
+            shares = max(1, most // _SHARE // _RANGE_BYTES)
+            self._filters = array("Q", [0]) * shares
+            self._ticks = array("I", [0]) * shares
             self._table.budget.reserve(self.bytes)
 
     def note(self, hashes: Sequence[int], entries: Sequence[Entry]) -> None:
         """Record the times of forgotten `entries`, so that older writes are refused. `hashes` are their key hashes."""
         self.allocate()
-        shares, times = len(self._ticks), [entry[AS_OF] for entry in entries]
-        self.latest = max(self.latest, *times, 0)
-        self._raise([keyhash * shares >> 64 for keyhash in hashes], [as_of >> _TICK_BITS for as_of in times])
+        size = len(self._ticks)
+        self.latest = max(self.latest, *[entry[AS_OF] for entry in entries], 0)
+        settled = self._tick_of(self.watermark)
+        for keyhash, entry in zip(hashes, entries, strict=True):
+            share = keyhash * size >> 64
+            if self._ticks[share] < settled:
+                self._unfiltered = max(self._unfiltered, self._ticks[share])
+                self._filters[share] = 0
+            self._raise(share, entry[AS_OF] >> _TICK_BITS, _bits_of(keyhash))
 
-    def _raise(self, shares: list[int], times: list[int]) -> None:
+    def _raise(self, share: int, time: int, bits: int) -> None:
         if self.unsaved is not None:
-            self.unsaved += shares
-        ticks, zero = self._ticks, self._zero
-        for share, time in zip(shares, times, strict=True):
-            tick = time - zero
-            if tick > ticks[share]:
-                ticks[share] = tick if tick < _LAST_TICK else _LAST_TICK  # noqa: FURB136 - `min` doubles the time
+            self.unsaved.append(share)
+        self._filters[share] |= bits
+        if (tick := time - self._zero) > self._ticks[share]:
+            self._ticks[share] = tick if tick < _LAST_TICK else _LAST_TICK  # noqa: FURB136 - `min` doubles the time
+
+    def _tick_of(self, stamp: int) -> int:
+        return min((stamp >> _TICK_BITS) - self._zero, _LAST_TICK)
 
     def refuses(self, key: Key, entry: Entry) -> bool:
         """Whether `entry` must be refused, because a newer one may have been forgotten. Pinned entries never are."""
@@ -111,8 +142,16 @@ class Horizon:
             return False
         if self.once_covered.get(entry[ORIGIN], 0) < entry[STAMP] <= self.since:
             return False
-        noted = self._ticks[self._table.digest.keyhash64(key) * len(self._ticks) >> 64]
-        return noted > 0 and min((entry[AS_OF] >> _TICK_BITS) - self._zero, _LAST_TICK) <= noted
+        keyhash = self._table.digest.keyhash64(key)
+        share = keyhash * len(self._ticks) >> 64
+        tick = self._tick_of(entry[AS_OF])
+        if self._ticks[share] < max(1, tick):
+            return False
+        return tick <= self._unfiltered or self._may_have(share, keyhash)
+
+    def _may_have(self, share: int, keyhash: int) -> bool:
+        bits = _bits_of(keyhash)
+        return self._filters[share] & bits == bits
 
     def export(self, watermark: int, most: int) -> Iterator[Piece]:
         """Encode the horizon's times above `watermark` for a peer or a disk, in pieces of up to `most` times.
@@ -120,12 +159,12 @@ class Horizon:
         Below the watermark no unknown write can arrive. So a cluster without absent members has little to hand on.
         Times only rise, so the iterator may be used later, and without the lock.
         """
-        return _pieces(self._ticks, self._zero, range(len(self._ticks) * (self.latest > watermark)), watermark, most)
+        return self._pieces(range(len(self._ticks) * (self.latest > watermark)), watermark, most)
 
     def take_unsaved(self, watermark: int, most: int) -> Iterator[Piece]:
         """Like `export`, but only for the hash ranges that were updated since the last call, for a checkpoint."""
         shares, self.unsaved = self.unsaved or [], []
-        return _pieces(self._ticks, self._zero, shares if self.latest > watermark else [], watermark, most)
+        return self._pieces(shares if self.latest > watermark else [], watermark, most)
 
     def merge(self, piece: Piece, limit: int, first: int = 0) -> int:
         """Raise our times to those in a piece from a peer or a disk, capped at the stamp `limit`.
@@ -135,27 +174,39 @@ class Horizon:
         A piece that starts before the hash range `first` is ignored, so that a peer cannot make us process a range
         twice. Returns the `first` to pass with the next piece.
         """
-        size, base, gaps, offsets = piece
+        size, base, gaps, offsets, filters = piece
         theirs = list(accumulate(gaps))
         if not theirs or len(theirs) != len(offsets) or theirs[0] < first or theirs[-1] >= size or 0 in gaps[1:]:
             return first
         self.allocate()
-        shares, own, most = theirs, len(self._ticks), limit >> _TICK_BITS
-        times = [time if (time := base + offset) < most else most for offset in offsets]
+        own = len(self._ticks)
+        times = [min(base + offset, limit >> _TICK_BITS) for offset in offsets]
         self.latest = max(self.latest, min((max(times) + 1 << _TICK_BITS) - 1, limit))
-        if size != own:
-            spans = [range(share * own // size, ((share + 1) * own - 1) // size + 1) for share in theirs]
-            shares = list(chain.from_iterable(spans))
-            times = [time for time, span in zip(times, spans, strict=True) for _ in span]
-        self._raise(shares, times)
+        if len(filters) != len(theirs):
+            filters = [_ANY_KEY] * len(theirs)
+        for their_share, time, bits in zip(theirs, times, filters, strict=True):
+            for share in range(their_share * own // size, ((their_share + 1) * own - 1) // size + 1):
+                self._raise(share, time, bits)
         return theirs[-1] + 1
 
+    def _pieces(self, among: Sequence[int], watermark: int, most: int) -> Iterator[Piece]:
+        # `restart` may replace the arrays before the iterator is used.
+        ticks = self._ticks
+        filters = self._filters
+        zero = self._zero
+        least = max(1, self._tick_of(watermark))
 
-def _pieces(ticks: array[int], zero: int, among: Sequence[int], watermark: int, most: int) -> Iterator[Piece]:
-    least = max(1, (watermark >> _TICK_BITS) - zero)
-    for start in range(0, len(among), _SCANNED):
-        shares = sorted({share for share in among[start : start + _SCANNED] if ticks[share] >= least})
-        for first in range(0, len(shares), most):
-            some = shares[first : first + most]
-            base = min(times := [ticks[share] for share in some])
-            yield Piece(len(ticks), base + zero, list(map(sub, some, [0, *some])), [time - base for time in times])
+        def piece_of(shares: list[int]) -> Piece:
+            times = [ticks[share] for share in shares]
+            base = min(times)
+            gaps = list(map(sub, shares, [0, *shares]))
+            bits = [filters[share] for share in shares] if self._unfiltered < least else []
+            return Piece(len(ticks), base + zero, gaps, [time - base for time in times], bits)
+
+        def pieces() -> Iterator[Piece]:
+            for start in range(0, len(among), _SCANNED):
+                shares = sorted({share for share in among[start : start + _SCANNED] if ticks[share] >= least})
+                for first in range(0, len(shares), most):
+                    yield piece_of(shares[first : first + most])
+
+        return pieces()

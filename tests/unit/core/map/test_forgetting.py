@@ -14,7 +14,7 @@ from tests.unit.core.map.test_checkpoint import Disk
 
 
 def test_a_horizon_of_another_size_raises_only_the_shares_that_overlap():
-    horizon, tick = World("a", max_bytes=64_000)["a"].map.horizon, WALL_MS // 64
+    horizon, tick = World("a", max_bytes=192_000)["a"].map.horizon, WALL_MS // 64
     horizon.merge(Piece(500, tick, [10], [0]), 1 << 63)
     (piece,) = horizon.export(0, 100)
     assert (piece.size, piece.base, list(piece.gaps)) == (1_000, tick, [20, 1])
