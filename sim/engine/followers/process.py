@@ -83,7 +83,8 @@ class Process:
         self.follower = Follower(table, machine.queue_bytes, correction, self._rng, node.tuning)
         self.follower.listening = machine.listening and slot % 2 == 0
         self.attachment = Attachment(
-            self.follower, Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", 0)
+            self.follower,
+            Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", plain.wall_ms),
         )
         self._asking: list[tuple[Call, int, Op]] = []
         self._loads: dict[Key, tuple[int, int]] = {}  # key -> as of, and true time when its load began

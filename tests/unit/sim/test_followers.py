@@ -38,5 +38,10 @@ def test_a_planted_bug_is_found(bug, check):
         assert next(result.violation.invariant for result in results if result.violation) == check.name
 
 
+@pytest.mark.slow
+def test_a_follower_that_becomes_a_replica_in_a_partition_takes_back_no_older_write():
+    assert run(find("outgrown-nodes").draw(105481744038, None)).violation is None
+
+
 def test_every_check_has_a_bug_to_find():
     assert {*followers.FOLLOWERS} <= {*FOUND_BY.values()}
