@@ -228,3 +228,29 @@ def test_the_uses_of_others_leave_room_for_the_own_values(limit, policy):
     assert not table.budget.over()
     assert all(map(table.shown, range(35, 40)))
     assert sum(table.shown(number) is not None for number in range(40, 70)) >= 5
+
+
+@pytest.mark.parametrize("maxsize", [2, 3, 4])
+def test_the_uses_of_others_never_displace_the_newest_write(maxsize):
+    world = WorldWithFollowers("ab", maxsize=maxsize)
+    world.link_all()
+    for number in range(4):
+        world.put("a", number, "session")
+        world.touch("a", number, 900_000)
+        world.run(10)
+    pages(world, "a", 1)
+    world.put("b", "own", "x")
+    assert world["b"].table.shown("own")
+
+
+def test_many_small_sessions_stay_among_few_large_pages():
+    world = WorldWithFollowers("ab", max_bytes=100_000)
+    world.link_all()
+    for number in range(50):
+        world.put("a", number, "session")
+        world.touch("a", number, 900_000)
+        world.run(10)
+    world.cut_off("a")
+    for number in range(50, 80):
+        world.put("b", number, bytes(10_000))
+    assert all(map(world["b"].table.shown, range(50)))

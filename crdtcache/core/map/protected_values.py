@@ -9,16 +9,17 @@ from collections import OrderedDict
 from typing import Final
 
 from crdtcache.core.clock import MS
-from crdtcache.core.entry import VALUE, Key
-from crdtcache.core.table.budget import weight
+from crdtcache.core.entry import Key
 from crdtcache.core.table.table import Table
 
 PROTECTED_MS: Final = 120_000
 """Twice the interval at which the reads of a session are shared, because the next read may come late."""
 
+_OTHERS: Final = 2  # even a tiny table needs room for its newest value, and for the last unused one, which stays (V1)
+
 
 class ProtectedValues:
-    """The protected values of `table`. They take at most half of its values and of their bytes."""
+    """The protected values of `table`. They take at most half of the limit that it has reached."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -44,7 +45,7 @@ class ProtectedValues:
         return key in self._uses
 
     def _record(self, key: Key, end_ns: int) -> None:
-        size = weight(self._table.entries[key][VALUE])
+        size = self._table.budget.size_of(key, self._table.entries[key])
         _, former_size = self._uses.get(key, (0, 0))
         self._uses[key] = end_ns, size
         self._bytes += size - former_size
@@ -59,7 +60,7 @@ class ProtectedValues:
 
     def _are_too_many(self) -> bool:
         budget = self._table.budget
-        if 2 * len(self._uses) > budget.live - budget.pins:
-            return True
-        size = self._bytes + budget.index_bytes * len(self._uses)
-        return budget.crowded() and 2 * size > budget.value_bytes - budget.pin_bytes
+        evictable = budget.live - budget.pins - len(self._table.sums) - _OTHERS
+        if not budget.crowded():
+            return 2 * len(self._uses) > evictable
+        return len(self._uses) >= evictable or 2 * self._bytes > budget.value_bytes - budget.pin_bytes
