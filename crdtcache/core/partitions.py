@@ -1,6 +1,6 @@
 """B1 to B4: whose invalidations this replica may be missing, and when it has missed some, for `partition_ttl`.
 
-Decision: a member is unreachable as soon as its writes are `silent_ms` behind (`members.arrivals`). The failure
+Decision: a member is unreachable as soon as its writes are `silent_ms` behind (`spread.arrivals`). The failure
 detector takes up to four times as long to suspect it, because its mistakes cost more than a few needless loads.
 """
 
@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.arrivals import Arrival, last_heard_ms, unix_ms
 from crdtcache.core.members.member_list import Member, Standing
 from crdtcache.core.members.readiness import Joining
 from crdtcache.core.members.redial import host_of, is_localhost
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.arrivals import Arrival, last_heard_ms, unix_ms
 from crdtcache.core.wire.messages import Doubts
 
 # A name with several addresses may list that of an ended pod for so long: DNS caches it, and lookups become rarer.
