@@ -145,7 +145,7 @@ class DiskCopy:
         region = self._replica.profile.region
         with self._lock:
             keys = self._replica.table.snapshot()
-        runs = []
+        runs: list[Run] = []
         while True:
             with self._lock:
                 some = list(islice(keys, _STEP_KEYS))

@@ -13,6 +13,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.cli.backup_source import FolderSource
 from crdtcache.cli.commands import main
+from crdtcache.core.value_transfer.warm_up import WarmUp
 from crdtcache.node import assembly_of
 from crdtcache.process.platforms import is_root, lock_for_file
 from crdtcache.process.timeouts import TIMEOUTS
@@ -28,8 +29,9 @@ VALUES = {f"cart:{number}": os.urandom(50_000 if number % 50 == 0 else 300) for 
 
 
 @pytest.fixture
-def joined(tmp_path):
-    """A full cache, and a host that has joined it."""
+def joined(tmp_path, monkeypatch):
+    """A full cache, and a host that has joined it but has not copied its evicted values."""
+    monkeypatch.setattr(WarmUp, "_oldest_source", lambda _: None)
     with Node(listen="127.0.0.1:0", path=tmp_path / "old", maxsize=50) as old:
         old.set_many(VALUES)
         with Node([old.status()["address"]], listen="127.0.0.1:0", path=tmp_path / "live", maxsize=50) as new:
