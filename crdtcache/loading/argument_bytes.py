@@ -178,4 +178,6 @@ def _keep_order(array: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _packed(part: object) -> bytes:
+    if type(part) is str and part.isascii():
+        return key_bytes(part)  # the same bytes, without the cost of a new packer
     return cast("bytes", msgpack.packb(part, unicode_errors=HALVES))

@@ -163,9 +163,10 @@ static int is_empty(PyObject *variable)
 static int is_due(const CachedCall *cached, PyObject *key)
 {
     FastPath *fast = (FastPath *)cached->parts[FAST_PATH];
-    if (!cached->stale_ms && cached->share == 1.0 && !cached->checks_saves)
-        return 0;
     bool is_first = cached->checks_saves && !cached->hits; /* Python then finds out whether that check is needed */
+    bool may_be_saved = cached->checks_saves && fast->loaded_key != key;
+    if (!cached->stale_ms && cached->share == 1.0 && !is_first && !may_be_saved)
+        return 0;
     if (!is_first && fast_is_fresh(fast, key, cached->stale_ms, cached->share, cached->checks_saves))
         return 0;
     PyObject *answer = PyErr_Occurred() ? NULL : PyObject_CallOneArg(cached->parts[IS_DUE], key);
@@ -203,6 +204,7 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
         Py_CLEAR(key); /* the lookup could block the event loop, so Python awaits the upstream */
     if (key == NULL)
         return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, keywords);
+    ((FastPath *)parts[FAST_PATH])->loaded_key = NULL; /* an earlier key may have had the same address */
     PyObject *lookup[] = {parts[MAPPING], key, parts[ABSENT]};
     PyObject *value = PyObject_VectorcallMethod(parts[GET_NAME], lookup, Py_ARRAY_LENGTH(lookup), NULL);
     int must_load = value == NULL ? -1 : value == parts[ABSENT] ? 1 : is_due(cached, key);
