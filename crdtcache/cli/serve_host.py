@@ -7,6 +7,7 @@ follows that one at first, and asks to succeed it. So the replica returns to the
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 from typing import Final
 
 from crdtcache import Node
@@ -17,8 +18,10 @@ from crdtcache.followers.host_settings import answer_settings
 from crdtcache.followers.protocol.calls import Call
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.node import assembly_of
+from crdtcache.process.platforms import now
 
 _CALL_S: Final = 30.0
+_DISK_S: Final = 60.0  # the longest wait for the disk, which some other process may keep for ever
 
 
 class HostService:
@@ -32,6 +35,7 @@ class HostService:
         self._reports = WorkerReports(node)
         self._request: Call | None = None
         self._is_refused = False
+        self._alone_since_s = inf
         services = {"join": self._join, "leave": self._leave, "settings": self._settings}
         self._roles.serve_as_process(services, is_lasting=True)
 
@@ -47,7 +51,11 @@ class HostService:
         """Whether the former replica has left the workers and the disk to this one, or refuses to."""
         if self._roles.replica is None:
             return self._is_refused
-        return not any(peer.connected and peer.origin == self._roles.predecessor for peer in self._node.peers)
+        if any(peer.connected and peer.origin == self._roles.predecessor for peer in self._node.peers):
+            return False
+        self._alone_since_s = min(self._alone_since_s, now())
+        disk = self._roles.disk
+        return disk is None or disk.state != "standby" or now() - self._alone_since_s > _DISK_S
 
     def review(self) -> None:
         """Report to the workers. While another process is their replica, ask it to hand over."""
