@@ -155,7 +155,8 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
 def _is_squeezed(budget: Budget) -> bool:
     """Whether the memory is full, and the keys of evicted values take more than two thirds of `max_bytes`.
 
-    That leaves unusually little room for values, since key GC aims to keep such keys within half of the limit.
+    That leaves unusually little room for values, since key GC aims to keep such keys within half of the limit, unless
+    a disk has their values.
     """
     most = budget.max_bytes or 0
-    return not budget.has_room(0) and 3 * budget.sizes[GHOST] > 2 * most
+    return not budget.has_room(0) and not budget.indexes_disk and 3 * budget.sizes[GHOST] > 2 * most

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
 from crdtcache.core.components import Components
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
+from crdtcache.core.map.forgetting import most_for_ghosts
 from crdtcache.core.replica_state import ReplicaState, recovering
 
 _ANY: Final = (1 << 64) - 1  # the greatest 64-bit stamp; a permit uses it to mean "no limit"
@@ -107,8 +108,8 @@ class Batches:
             oldest_victim=lwwmap.shared + 1 if alone else 0,
             newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is spared
             largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
-            # Once ghosts fill half of `max_bytes`, writes take the slow path, where each advances a key GC round.
-            most_ghost_bytes=most // 2,
+            # Once ghosts fill their share, writes take the slow path, where each advances a key GC round.
+            most_ghost_bytes=most_for_ghosts(budget, most),
             forgets=alone,
             frees_bytes=not others_go_first,
             keeps_values=spills,
@@ -171,11 +172,17 @@ class Batches:
         if batch.evicted:
             self._settle_evictions(batch)
         if journal.unsaved is not None:
-            changed = batch.keys + batch.evicted_keys
+            changed = batch.keys + self._unsaved_evictions(batch)
             journal.unsaved.update(zip(changed, map(lwwmap.table.entries.get, changed), strict=True))
         journal.replaced += len(batch.keys) + len(batch.evicted)
         journal.note_evicted(batch.evicted_keys)
         self._is_interrupted = False
+
+    def _unsaved_evictions(self, batch: Batch) -> list[Key]:
+        is_on_disk = self._map.journal.is_on_disk
+        if is_on_disk is None or self._forgets:
+            return batch.evicted_keys
+        return [key for key, entry in zip(batch.evicted_keys, batch.evicted, strict=True) if not is_on_disk(key, entry)]
 
     def _settle_evictions(self, batch: Batch) -> None:
         """Do the bookkeeping of `eviction.make_room` for values that the batch has evicted."""

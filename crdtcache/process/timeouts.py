@@ -126,20 +126,14 @@ class Timeouts:
     hung_disk_s: float = 20.0
     """A save without progress for this long is reported as a disk failure."""
 
-    values_save_s: float = 3.0
-    """The interval between saves of evicted values to their file. Until then, the change log has them."""
-
     values_retry_s: float = 5.0
     """The pause after such a save has failed."""
 
     silent_disk_s: float = 3.0
     """A disk that has kept its thread from answering lookups for this long is not waited for by further ones."""
 
-    earlier_round_s: float = 0.5
-    """The interval between checks of the values that a folder had before `overflow=` was added."""
-
-    earlier_pass_s: float = 1_800.0
-    """A check of all those values for outdated ones is spread over this time."""
+    erase_s: float = 3_600.0
+    """How long a deleted value may stay in the files of `path=`."""
 
     store_answer_s: float = 1.0
     """How long a connection or a command waits for the Redis store."""

@@ -9,17 +9,19 @@ from __future__ import annotations
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing, nullcontext
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.wire.regional import home_of
 from crdtcache.storage.backup_contents import Contents, Place
-from crdtcache.storage.backup_files import BadCopy, Progress, copy_entries, copy_evicted
-from crdtcache.storage.overflow_file import ValueFile, remove_values
+from crdtcache.storage.backup_files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted
+from crdtcache.storage.old_values import OldValues, has_values
+from crdtcache.storage.value_log import VALUES, ValueLog
 
 _PASSES: Final = 3
+_LOG_BYTES: Final = 1_000_000_000  # the copy gets segments of the size that suits the default `max_disk_bytes`
 _BATCH_KEYS: Final = 256
 _BATCH_BYTES: Final = 2_000_000  # of large values, whose ghosts know their size
 
@@ -47,33 +49,48 @@ def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Pr
     """Copy the files of `folder` into `target`. Raises OSError."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
-        with closing(Contents(target / "contents.db")) as contents, ValueFile(target, nullcontext(), 0) as values:
+        with ExitStack() as files:
+            contents = files.enter_context(closing(Contents(target / "contents.db")))
+            values = files.enter_context(closing(ValueLog(target, _LOG_BYTES)))
+            old = files.enter_context(OldValues(target, nullcontext())) if has_values(folder) else None
             for _ in range(_PASSES):
                 if source is not None:
                     source.save()
                 contents.begin()
-                # The entries come first. Each value that they name as evicted is then in the other file already.
-                context = copy_entries(folder, target, contents.take, progress)
-                damaged = copy_evicted(folder, values, progress)
-                places = _complete(contents, context, values, source, progress)
+                with closing(HeldSegments(folder)) as segments:
+                    # The entries come first. Each value that they name is then in the other files already.
+                    context = copy_entries(folder, target, contents.take, segments, progress)
+                    damaged = 0 if old is None else copy_evicted(folder, old, progress)
+                    segments.hold()
+                    damaged += segments.copy_to(values, progress)
+                places = _complete(contents, context, values, old, source, progress)
                 if not places[Place.CHANGED]:
                     break
-            is_empty = not values.count()
     except sqlite3.Error as error:
         raise BadCopy(f"the copy cannot be written to {target}: {error}") from None
-    if is_empty:
-        remove_values(target)
+    if contents.has_value_log:
+        (target / VALUES).mkdir(mode=0o700, exist_ok=True)
+        if not (folder / VALUES).exists():
+            damaged += places[Place.UNKNOWN]
     return Copied(sum(file.stat().st_size for file in target.rglob("*") if file.is_file()), places, damaged, context)
 
 
 def _complete(
-    contents: Contents, context: bytes, values: ValueFile, source: Source | None, progress: Progress
+    contents: Contents,
+    context: bytes,
+    values: ValueLog,
+    old: OldValues | None,
+    source: Source | None,
+    progress: Progress,
 ) -> Counter[Place]:
     """Add the values that the copy lacks to `values`, and count all keys."""
     places: Counter[Place] = Counter()
 
+    def has(key: Key, entry: Entry) -> bool:
+        return values.has(key, entry) or (old is not None and old.has(key, entry))
+
     def lacking() -> Iterator[tuple[Key, Entry]]:
-        for key, entry, place in contents.places(context, values, progress):
+        for key, entry, place in contents.places(context, has, progress):
             if place is Place.UNKNOWN:
                 yield key, entry
             else:
@@ -84,7 +101,7 @@ def _complete(
         pairs = list(zip(ghosts, answers, strict=True))
         found = [(key, answer) for (key, _), answer in pairs if not isinstance(answer, Place)]
         absent = [(ghost, answer) for (_, ghost), answer in pairs if isinstance(answer, Place)]
-        values.write(found)
+        values.add(found)
         contents.note_absent(absent)
         places.update(Place.EVICTED if values.read(key, entry) else Place.UNKNOWN for key, entry in found)
         places.update(place for _, place in absent)

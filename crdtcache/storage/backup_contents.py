@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
@@ -20,8 +20,7 @@ from xxhash import xxh32_intdigest
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LOADING, STATE, VALUE, Entry, Key, cleared, is_guard, pack
 from crdtcache.core.map.internal_keys import is_tag, named, space_of, text_of
 from crdtcache.storage.backup_files import Progress
-from crdtcache.storage.disk_format import decode_accounted, decode_changes
-from crdtcache.storage.overflow_file import ValueFile
+from crdtcache.storage.disk_format import decode_accounted, decode_row
 
 ANY_SIZE: Final = 1 << 62
 """The `max_value_bytes` with which a backup decodes rows."""
@@ -41,7 +40,7 @@ class Place(StrEnum):
     """Where the value of a key is. The names cross the control socket, and the texts are for the report."""
 
     ENTRIES = "in the entries of the copy"
-    EVICTED = "among the evicted values of the copy"
+    EVICTED = "among the values of the copy"
     NOWHERE = "evicted by every node"
     STORE = "left in the overflow store"
     REGION = "left in their own region"
@@ -54,6 +53,7 @@ class Contents:
 
     def __init__(self, scratch: Path) -> None:
         scratch.touch(0o600)
+        self.has_value_log = False  # whether a row says that a value was written there
         self._scratch = scratch
         self._database = sqlite3.connect(scratch)
         self._database.executescript(_SETUP)
@@ -72,10 +72,11 @@ class Contents:
     def take(self, row: bytes) -> bool:
         """Apply the next row of the change log. Returns whether a node could read it."""
         try:
-            changes = decode_changes(row, ANY_SIZE)
+            decoded = decode_row(row, ANY_SIZE)
         except ValueError:
             return False
-        for key, entry in changes:
+        self.has_value_log |= bool(decoded.in_memory)
+        for key, entry in decoded.changes():
             if entry is None or entry[STATE] in (DEAD, LOADING):
                 kept = None
                 if entry is not None and (space := space_of(key)) is not None:
@@ -88,7 +89,9 @@ class Contents:
                 self._flush(bucket)
         return True
 
-    def places(self, context: bytes, values: ValueFile, progress: Progress) -> Iterator[tuple[Key, Entry, Place]]:
+    def places(
+        self, context: bytes, has: Callable[[Key, Entry], bool], progress: Progress
+    ) -> Iterator[tuple[Key, Entry, Place]]:
         """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
         mark = decode_accounted(context).clear_mark if context else (0, 0)
         now_ms = 1_000 * time.time()
@@ -110,7 +113,7 @@ class Contents:
                 if entry[STATE] != GHOST:
                     yield key, entry, Place.ENTRIES
                 else:
-                    yield key, entry, Place.EVICTED if values.has(key, entry) else self._noted(entry)
+                    yield key, entry, Place.EVICTED if has(key, entry) else self._noted(entry)
             progress("checking values", bucket + 1, _BUCKETS)
 
     def note_absent(self, places: Iterable[tuple[Entry, Place]]) -> None:

@@ -1,4 +1,4 @@
-"""Copies the two SQLite files of one cluster while its node writes to them, and checks each copy by its checksums.
+"""Copies the files of one cluster while its node writes to them, and checks each copy by its checksums.
 
 Decision: the copy needs no help from the node. So it works for a stopped node and for one of an earlier release, and it
 delays no save. Refused: SQLite's backup API, which relies on locks that the node does not take (`sqlite_file`).
@@ -10,13 +10,15 @@ import os
 import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
 from crdtcache.storage.change_log_file import ENTRIES, Database, Unreadable
-from crdtcache.storage.overflow_file import StoredRow, ValueFile, has_values, rows_after
+from crdtcache.storage.old_values import OldValues, StoredRow, has_values, rows_after
+from crdtcache.storage.segment_file import Segment, segments_in
 from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.storage.value_log import VALUES, ValueLog
 
 Progress: TypeAlias = Callable[[str, int, int], None]
 """Gets the name of a step, how much of it is done, and how much there is in all."""
@@ -37,15 +39,54 @@ class _AnyDatabase(Database):
         """Accept the file of any cluster, and keep its mark."""
 
 
-def copy_entries(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
+class HeldSegments:
+    """The segments of `folder`, which stay readable here when their node deletes them."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder / VALUES
+        self._segments: dict[Path, Segment] = {}
+
+    def hold(self) -> None:
+        """Open the segments that are there now."""
+        for _ in range(_ATTEMPTS):
+            with suppress(FileNotFoundError):  # the values of that segment have moved, perhaps to a new one
+                for path in segments_in(self._folder):
+                    if path not in self._segments:
+                        self._segments[path] = Segment(path, os.O_RDONLY)
+                return
+
+    def copy_to(self, target: ValueLog, progress: Progress) -> int:
+        """Copy the undamaged records that `target` lacks, and return the number of the damaged ones."""
+        damaged = 0
+        for done, (_, segment) in enumerate(sorted(self._segments.items()), 1):
+            if any(size and record_id not in target.index for record_id, _, size in segment.read_slots()):
+                for page in segment.pages():
+                    new = [stored for stored in page if stored.id not in target.index]
+                    whole = [(stored.id, stored.record) for stored in new if stored.record is not None]
+                    target.append(whole)
+                    damaged += len(new) - len(whole)
+            damaged += segment.is_damaged
+            progress("copying values", done, len(self._segments))
+        return damaged
+
+    def close(self) -> None:
+        """Close all segments."""
+        for segment in self._segments.values():
+            segment.file.close()
+
+
+def copy_entries(
+    source: Path, target: Path, read: Callable[[bytes], bool], segments: HeldSegments, progress: Progress
+) -> bytes:
     """Copy `cache.db` as a crash would have left it, merge its journal into the copy, and return its context.
 
-    `read` gets each row of the copy, and returns whether it is readable.
+    `read` gets each row of the copy, and returns whether it is readable. `segments` then has their values.
     """
     for _ in range(_ATTEMPTS):
         before = _generation(source)
         for name in (ENTRIES, _JOURNAL):
             _copy(source / name, target / name, progress)
+            segments.hold()
         if _generation(source) == before:
             return _verify(source, target, read, progress)
         time.sleep(_PAUSE_S)
@@ -84,7 +125,7 @@ def _copy(source: Path, target: Path, progress: Progress) -> None:
 def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
     size, done = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*")), 0
 
-    def take(row: bytes) -> bool:
+    def take(_number: int, row: bytes) -> bool:
         nonlocal done
         done += len(row)
         progress("checking entries", done, size)
@@ -103,13 +144,11 @@ def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress:
     raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
 
 
-def copy_evicted(source: Path, target: ValueFile, progress: Progress) -> int:
-    """Copy the evicted values that have a valid checksum, and return the number of the others.
+def copy_evicted(source: Path, target: OldValues, progress: Progress) -> int:
+    """Copy the undamaged evicted values of a release up to 0.7.0, and return the number of the others.
 
     A full cache changes this file all the time. So it is read in short portions, and not as a whole.
     """
-    if not has_values(source):
-        return 0
     rows, end = _portion(source, 0)
     start = rows[0].number if rows else 0
     damaged = 0
@@ -125,6 +164,8 @@ def _portion(source: Path, after: int) -> tuple[list[StoredRow], int]:
     """As `rows_after`. A read during a commit may fail or skip rows, so a second one must find no other rows."""
     problem = "they change faster than they can be read"
     for attempt in range(_ATTEMPTS):
+        if not has_values(source):  # its node has moved them to the value log
+            return [], 0
         try:
             (first, _), (rows, end) = rows_after(source, after), rows_after(source, after)
             shorter = min(len(first), len(rows))

@@ -14,10 +14,10 @@ import sqlite3
 import struct
 import time
 from array import array
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
@@ -25,6 +25,7 @@ from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.table.table import Table
 from crdtcache.process.platforms import DURABLE_COMMITS
+from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage.disk_format import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 
@@ -32,19 +33,17 @@ ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
 _SPARE_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
-_COMPACT_S = 3_600.0  # a changed log is compacted at least this often, which erases deleted values from the file
+_TRIM_BYTES = 2_000_000  # the least that one save deletes of the rows that a compaction has outdated
 # The head of row 0: the sum of the other rows' hashes, and the log's size after the last compaction.
 _head = struct.Struct(">QQ")
 _SETUP = (
     "PRAGMA journal_mode = WAL",
     *DURABLE_COMMITS,
     "PRAGMA secure_delete = ON",
+    "PRAGMA temp_store = MEMORY",  # so that `VACUUM` writes no entry outside the folder
     "PRAGMA journal_size_limit = 0",
     "CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, data BLOB NOT NULL)",
 )
-
-_FORGOTTEN: Final = object()
-_NO_NUMBERS: Final = (0,) * VALUE
 
 
 class Unreadable(Exception):
@@ -70,11 +69,11 @@ class Database(SqliteFile):
     ) -> None:
         self._path = folder / ENTRIES
         super().__init__(self._path, fork_lock, writes=writes)
-        self._next = 1  # the number of the next row; none is used twice
+        self.next_row = 1  # the number of the next row; none is used twice
         self._sum = 0
         self._bytes = self._compacted_bytes = 0  # the log's size now, and after the last compaction
         # The Unix time of the last compaction. It is saved in the file, because each process may be too short-lived to
-        # reach `_COMPACT_S`.
+        # reach `erase_s`.
         self._compacted_s: float | None = None
         try:
             self._inode = self._path.stat().st_ino
@@ -101,13 +100,13 @@ class Database(SqliteFile):
     def needs_compaction(self) -> bool:
         """Whether the log should be compacted: half of it is out of date, or it has had deleted values for long."""
         added = self._bytes - self._compacted_bytes
-        old = self._compacted_s is not None and abs(time.time() - self._compacted_s) > _COMPACT_S
+        old = self._compacted_s is not None and abs(time.time() - self._compacted_s) > TIMEOUTS.erase_s
         return added > self._compacted_bytes + _SPARE_BYTES or (old and added > 0)
 
     # ---- reading --------------------------------------------------------------------------------------------------
 
-    def load(self, take: Callable[[bytes], bool]) -> Contents:
-        """Call `take` with each undamaged row, oldest first. It returns whether it could read the row."""
+    def load(self, take: Callable[[int, bytes], bool], *, latest_first: bool = False) -> Contents:
+        """Call `take` with the number and data of each undamaged row. It returns whether it could read the row."""
         context, expected, whole = b"", 0, True
         try:
             numbers = [number for (number,) in self._run("SELECT id FROM log ORDER BY id")]
@@ -115,8 +114,10 @@ class Database(SqliteFile):
             return Contents(b"", whole=False)
         with suppress(sqlite3.DatabaseError, ValueError):  # the files of releases up to 0.3.0 lack this table
             [[self._compacted_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
+        if latest_first:
+            numbers.reverse()
         for number in numbers:
-            data = self._row(number)
+            data = self.row(number)
             if data is None:
                 whole = False
             elif number == 0:
@@ -124,10 +125,10 @@ class Database(SqliteFile):
                 context = data[_head.size :]
             else:
                 self._count(number, data)
-                whole = take(data) and whole
+                whole = take(number, data) and whole
         return Contents(context, whole and self._sum == expected)
 
-    def _row(self, number: int) -> bytes | None:
+    def row(self, number: int) -> bytes | None:
         """The data of a row; None if it is damaged."""
         try:
             [[found]] = self._run("SELECT data FROM log WHERE id = ?", number)
@@ -140,28 +141,57 @@ class Database(SqliteFile):
 
     # ---- writing --------------------------------------------------------------------------------------------------
 
-    def save(self, rows: Iterable[bytes], context: bytes, *, anew: bool) -> None:
-        """Add `rows` and replace the context, in one transaction. Returns when the disk has it.
+    def save(self, rows: Iterable[bytes], context: Callable[[], bytes], outdated_below: int, *, anew: bool) -> bool:
+        """Add `rows` and then replace the context, in one transaction. Returns when the disk has it.
 
+        It deletes some of the rows below the number `outdated_below`, and returns whether those were the last ones.
         `anew`: the new rows replace all others. After an exception, the file is as before. Then close this object.
         """
         self._run("BEGIN IMMEDIATE")
         if anew:
             self._run("DELETE FROM log")
             self._sum = self._bytes = 0
+        before = self._bytes
         for data in rows:
-            self._write(self._next, data)
-            self._count(self._next, data)
-        if anew:
-            self._compacted_bytes = self._bytes
-        if anew or self._compacted_s is None:
+            self._write(self.next_row, data)
+            self._count(self.next_row, data)
+        is_compact = outdated_below > 0 and self._trim(outdated_below, _TRIM_BYTES + 4 * (self._bytes - before))
+        self._commit(context())
+        return is_compact
+
+    def _trim(self, below: int, size: int) -> bool:
+        """Delete about `size` bytes of the oldest rows. Returns whether none is left below that number."""
+        goal = self._bytes - size
+        while self._bytes > goal:
+            [[number]] = self._run("SELECT min(id) FROM log WHERE id > 0")
+            if number is None or number >= below:
+                return True
+            data = self.row(number)
+            if data is None:
+                raise Unreadable("a part of it is damaged")
+            self._run("DELETE FROM log WHERE id = ?", number)
+            self._sum = (self._sum - xxh3_64_intdigest(data, seed=number)) % (1 << 64)
+            self._bytes -= len(data) + _ROW_BYTES
+        return False
+
+    def end_compaction(self, context: bytes, *, is_exact: bool) -> None:
+        """Record that the log is compact. Unless it `is_exact`, it has changes that a later compaction must erase."""
+        self._compacted_bytes = self._bytes if is_exact else max(0, self._bytes - 1)
+        self._compacted_s = None
+        self._run("BEGIN IMMEDIATE")
+        self._commit(context)
+        if self._path.stat().st_size > 4 * (self._bytes + 2 * _SPARE_BYTES):  # as after its values have moved out
+            with suppress(sqlite3.OperationalError):  # without room for that, the file stays large
+                self._run("VACUUM")
+        self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values
+
+    def _commit(self, context: bytes) -> None:
+        if self._compacted_s is None:
             self._compacted_s = time.time()
             self._run("CREATE TABLE IF NOT EXISTS compacted (id INTEGER PRIMARY KEY, unix_s REAL)")
             self._run("INSERT OR REPLACE INTO compacted VALUES (0, ?)", self._compacted_s)
         self._write(0, _head.pack(self._sum, self._compacted_bytes) + context)
         self._run("COMMIT")
-        if anew:
-            self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values
 
     def check_path(self) -> None:
         """Raise `Removed` if the file was deleted or replaced. Writes would still succeed, but be lost."""
@@ -176,7 +206,7 @@ class Database(SqliteFile):
         self._run("INSERT OR REPLACE INTO log VALUES (?, ?)", number, xxh3_64_digest(data, seed=number) + data)
 
     def _count(self, number: int, data: bytes) -> None:
-        self._next = number + 1
+        self.next_row = max(self.next_row, number + 1)
         self._sum = (self._sum + xxh3_64_intdigest(data, seed=number)) % (1 << 64)
         self._bytes += len(data) + _ROW_BYTES
 
@@ -196,7 +226,7 @@ def set_aside(folder: Path) -> Path:
 
 
 class _Columns:
-    """A compact dict from keys to entries or None, which holds all entries while the file is loaded or rewritten.
+    """A compact dict from keys to entries, which holds the entries in use while the file is loaded.
 
     The native table holds no Python object for an entry besides its key and value. A dict of tuples would take 260
     bytes more for each, and the allocator would keep most of that afterwards. So the numbers are staged in one array.
@@ -207,34 +237,18 @@ class _Columns:
         self._numbers = array("Q")
         self._values: list[Any] = []
 
-    def __len__(self) -> int:
-        return len(self._places)
+    def update(self, entries: Iterable[tuple[Key, Entry]], /) -> None:
+        for key, entry in entries:
+            self._places[key] = len(self._values)
+            self._numbers.extend(entry[:VALUE])
+            self._values.append(entry[VALUE])
 
-    def update(self, changes: Iterable[tuple[Key, Entry | None]], /) -> None:
-        places, numbers, values = self._places, self._numbers, self._values
-        for key, entry in changes:
-            fields, value = (_NO_NUMBERS, _FORGOTTEN) if entry is None else (entry[:VALUE], entry[VALUE])
-            place = places.setdefault(key, len(values))
-            if place == len(values):
-                numbers.extend(fields)
-                values.append(value)
-            else:
-                numbers[VALUE * place : VALUE * (place + 1)] = array("Q", fields)
-                values[place] = value
-
-    def pop(self, key: Key, default: None, /) -> Entry | None:
+    def pop(self, key: Key, default: None, /) -> Any:
         place = self._places.pop(key, None)
-        return default if place is None else self._entry(place)
-
-    def items(self) -> Iterator[tuple[Key, Entry | None]]:
-        yield from zip(self._places, map(self._entry, self._places.values()), strict=True)
-
-    def _entry(self, place: int) -> Any:
-        value = self._values[place]
-        return None if value is _FORGOTTEN else (*self._numbers[VALUE * place : VALUE * (place + 1)], value)
+        return default if place is None else (*self._numbers[VALUE * place : VALUE * (place + 1)], self._values[place])
 
 
-Staged: TypeAlias = "dict[Key, Entry | None] | _Columns"
+Staged: TypeAlias = "dict[Key, Entry] | _Columns"
 
 
 def staging_for(table: Table) -> Staged:

@@ -21,6 +21,9 @@ continue that order. That list may be followed by a piece of the horizon, with t
 Regional values stand in the columns as ghosts without size and hash. Their whole entries follow the columns, as
 `[indexes, columns]`. Releases before 0.4.0 do not read that item: they would send such values to other regions.
 
+That item, or nil, may be followed by one byte for each key. 1 says that the entry stands as a ghost only because its
+value is in the value log (`segment_file`), and was in memory. Releases before 0.8.0 take such a value for evicted.
+
 The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated, since]`. The last
 item is optional.
 
@@ -35,8 +38,9 @@ from __future__ import annotations
 
 import struct
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
@@ -46,6 +50,7 @@ from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.regional import exported, home_of
 
+T = TypeVar("T")
 E = TypeVar("E", bound="Entry | None")
 
 FORMAT: Final = 1
@@ -59,16 +64,34 @@ Change = tuple[Key, "Entry | None"]
 """A key with its new entry; None: the key was forgotten."""
 
 
-def encode_changes(changes: Sequence[Change]) -> bytes:
-    """The row for `changes`."""
+class Row(NamedTuple):
+    """A decoded row. `entries` belong to `keys`, and so does `in_memory` unless it is empty."""
+
+    keys: Sequence[Key]
+    entries: list[Entry]
+    in_memory: bytes
+    forgotten: Sequence[Key]
+    used: Sequence[Key]
+    horizon: list[Piece]
+
+    def changes(self) -> list[Change]:
+        """The stored and the forgotten keys."""
+        return [*zip(self.keys, self.entries, strict=True), *((key, None) for key in self.forgotten)]
+
+
+def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -> bytes:
+    """The row for `changes`. `in_memory` has the keys whose ghosts stand for values in memory."""
     keys = [key for key, entry in changes if entry is not None]
     entries = [entry for _, entry in changes if entry is not None]
     forgotten = [key for key, entry in changes if entry is None]
     indexes = [index for index, key in enumerate(keys) if home_of(key) is not None] if tuple in map(type, keys) else []
-    regional = [(indexes, _columns([entries[index] for index in indexes]))] if indexes else []
+    regional = (indexes, _columns([entries[index] for index in indexes])) if indexes else None
     for index in indexes:
         entries[index] = exported(keys[index], entries[index], home="")
-    row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(entries), *regional), (_FORGOTTEN, 0, forgotten)))
+    more: list[object] = [regional] if regional or in_memory else []
+    if in_memory:
+        more.append(bytes(map(in_memory.__contains__, keys)))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(entries), *more), (_FORGOTTEN, 0, forgotten)))
     return row
 
 
@@ -84,33 +107,37 @@ def encode_horizon(piece: Piece) -> bytes:
     return row
 
 
-def decode_changes(
-    row: bytes, max_value_bytes: int, used: list[Key] | None = None, horizon: list[Piece] | None = None
-) -> list[Change]:
-    """Decode the changes in `row`, or raise ValueError. Values above `max_value_bytes` become ghosts.
+def decode_changes(row: bytes, max_value_bytes: int) -> list[Change]:
+    """The changes of `decode_row`."""
+    return decode_row(row, max_value_bytes).changes()
 
-    If the row has keys in LRU order, they are appended to `used`. If it has a piece of the horizon, that is appended to
-    `horizon`. Only the shape is checked, because `Database` has verified the row's checksum.
+
+def decode_row(row: bytes, max_value_bytes: int) -> Row:
+    """Decode `row`, or raise ValueError. Values above `max_value_bytes` become ghosts.
+
+    Only the shape is checked, because `Database` has verified the row's checksum.
     """
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
-        first, _, _, keys, columns, *regional = stored
-        if (first, second) == (_STORED, _FORGOTTEN):
-            entries = _entries(columns, max_value_bytes)
-            if regional and regional[0]:
-                indexes, whole, *_ = regional[0]
-                for index, entry in zip(indexes, _entries(whole, max_value_bytes), strict=True):
-                    entries[index] = entry
-            if more and used is not None:
-                used += more[0]
-            if len(more) > 1 and horizon is not None:
-                size, base, *lists = more[1][:5]  # releases up to 0.7.0 wrote no filters
-                # Arrays take less memory than tuples while the pieces wait to be merged into the horizon.
-                horizon.append(Piece(size, base, *[array("Q", each) for each in lists]))
-            return [*zip(keys, entries, strict=True), *((key, None) for key in forgotten)]
+        first, _, _, keys, columns, regional, marks, *_ = chain(stored, (None, None))
+        entries = _entries(columns, max_value_bytes)
+        if regional:
+            indexes, whole, *_ = regional
+            for index, entry in zip(indexes, _entries(whole, max_value_bytes), strict=True):
+                entries[index] = entry
+        horizon = list(map(_piece, more[1:2]))
+        if (first, second) == (_STORED, _FORGOTTEN) and len(keys) == len(entries):
+            in_memory = marks if isinstance(marks, bytes) else b""
+            return Row(keys, entries, in_memory, forgotten, more[0] if more else (), horizon)
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None
     raise ValueError("not a row of changes")
+
+
+def _piece(items: Sequence[Any]) -> Piece:
+    size, base, *lists = items[:5]  # releases up to 0.7.0 wrote no filters
+    # Arrays take less memory than tuples while the pieces wait to be merged into the horizon.
+    return Piece(size, base, *[array("Q", each) for each in lists])
 
 
 def _columns(entries: list[Entry]) -> list[object]:
@@ -158,7 +185,10 @@ def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
     elif encoded:
         values = [Packed(value) if mark else value for value, mark in zip(values, encoded, strict=True)]
     entries = zip(stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values, strict=True)
-    if not states and {*map(type, values)} <= {*_SIZED, Packed} and max(map(len, values), default=0) <= max_value_bytes:
+    kinds = {*map(type, values)}
+    if kinds.isdisjoint((*_SIZED, Packed)):
+        return list(entries)
+    if not states and kinds <= {*_SIZED, Packed} and max(map(len, values), default=0) <= max_value_bytes:
         return list(entries)
     return [_within(entry, max_value_bytes) if isinstance(entry[VALUE], _SIZED) else entry for entry in entries]
 
@@ -210,3 +240,10 @@ def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tupl
             portion, size = [], 0
     if portion:
         yield portion
+
+
+def batches(items: Iterable[T], count: int) -> Iterator[list[T]]:
+    """The items, up to `count` together."""
+    source = iter(items)
+    while some := list(islice(source, count)):
+        yield some

@@ -1,4 +1,4 @@
-"""A backup that one release has made is restored by the other."""
+"""A backup that one release has made is restored by the other. An earlier one misses the value log."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ with Node(path="live/pages", cluster="pages", max_disk_bytes=0, **settings) as n
 RESTORE = """
 assert main(["restore", "backup", "--path", "new"]) == 0
 with Node(path="new", **settings) as node:
-    assert {key: node.fetch(key) for key in values} == values
+    assert {key: node.fetch(key) for key in values} == (values if is_upgrade else dict.fromkeys(values))
     assert (node.fetch("visits"), node.fetch("deleted"), node.status()["conditions"]) == (7, None, [])
 """
 
@@ -43,5 +43,5 @@ def test_a_backup_crosses_between_release_0_6_0_and_this_one(is_upgrade, tmp_pat
     trees = (old, TOP) if is_upgrade else (TOP, old)
     for tree, program in zip(trees, (BACK_UP, RESTORE), strict=True):
         variables = {**os.environ, "PYTHONPATH": str(tree), "TMPDIR": tempfile.mkdtemp()}
-        command = [sys.executable, "-c", NODE + program]
+        command = [sys.executable, "-c", f"is_upgrade = {is_upgrade}" + NODE + program]
         subprocess.run(command, cwd=tmp_path, env=variables, check=True, timeout=120)

@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+from contextlib import closing
+from types import SimpleNamespace
 
 import msgpack
 import pytest
 
 from crdtcache import Node
-from crdtcache.core.entry import GHOST
+from crdtcache.core.entry import GHOST, live_entry
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced
+from crdtcache.storage import segment_file
 from crdtcache.storage.disk_format import (
     decode_accounted,
     decode_changes,
+    decode_row,
     encode_accounted,
     encode_changes,
     encode_horizon,
 )
+from crdtcache.storage.segment_file import encode_record, id_of
+from crdtcache.storage.value_log import ValueLog
 from sim.engine import released
 from tests.compat import contents
-from tests.compat.golden import SETTINGS, has_kinds_of_0_4_0
+from tests.compat.golden import SETTINGS, WRITTEN_AT, has_kinds_of_0_4_0
 from tests.compat.release import DATA
 from tests.compat.rows import CHANGES, CONTEXT
 from tests.compat.service import running
@@ -43,6 +50,20 @@ def test_a_golden_row_is_read_and_written_byte_for_byte(name):
     assert encode_changes(CHANGES[name]) == GOLDEN[name]
 
 
+def test_the_golden_segment_is_read_and_written_byte_for_byte(tmp_path, monkeypatch):
+    monkeypatch.setattr(segment_file, "time", SimpleNamespace(time=lambda: WRITTEN_AT))
+    golden = bytes.fromhex((DATA / "segment-0.8.0.txt").read_text())
+    values = [*CHANGES["plain"], *CHANGES["mixed"][:4], (("text", b"key"), live_entry(64, 1, 0, "ascii"))]
+    (tmp_path / "values").mkdir()
+    segment = segment_file.Segment(tmp_path / "values/10000001", os.O_RDWR | os.O_CREAT)
+    segment.begin(8)
+    segment.append([(id_of(key, entry), encode_record(key, entry[:2], entry[-1])) for key, entry in values])
+    segment.file.close()
+    assert segment.path.read_bytes() == golden
+    with closing(ValueLog(tmp_path, 0)) as log:
+        assert typed((key, log.read(key, (*entry[:6], GHOST, None))) for key, entry in values) == typed(values)
+
+
 def test_the_golden_context_is_read_and_written_with_its_fields_in_place():
     assert decode_accounted(GOLDEN["context"]) == CONTEXT
     fields = msgpack.unpackb(GOLDEN["context"])
@@ -51,21 +72,19 @@ def test_the_golden_context_is_read_and_written_with_its_fields_in_place():
 
 def test_items_that_a_later_release_appends_are_ignored():
     row = msgpack.unpackb(GOLDEN["mixed"])
-    row[1].append(None)  # no regional values
+    row[1] += [None, None]  # no regional values, and none in the value log
     for items in (row[1][4], row[1], row[2], row):
         items.append("later")
     assert decode_changes(msgpack.packb(row), 1_000) == CHANGES["mixed"]
 
 
 def test_an_earlier_release_reads_a_file_with_a_horizon():
-    piece, records, pieces = (
-        Piece(100, 26_562_500_000, [7, 9], [0, 16], [5, 1 << 63]),
-        released.module("storage.records"),
-        [],
-    )
+    piece = Piece(100, 26_562_500_000, [7, 9], [0, 16], [5, 1 << 63])
+    records = released.module("storage.records")
     assert records.decode_changes(encode_horizon(piece), records.Limits(1_000, 1_000)) == []
-    assert records.decode_accounted(encode_accounted(CONTEXT._replace(since=5, hosts=3))) == CONTEXT[:-2]
-    assert decode_changes(encode_horizon(piece), 1_000, None, pieces) == []
+    assert records.decode_accounted(encode_accounted(CONTEXT._replace(since=5, hosts=3))) == CONTEXT[:6]
+    assert decode_changes(encode_horizon(piece), 1_000) == []
+    pieces = decode_row(encode_horizon(piece), 1_000).horizon
     assert [(*each[:2], *map(list, each[2:])) for each in pieces] == [piece]
 
 
@@ -84,7 +103,7 @@ def test_other_bytes_are_refused(row):
 @pytest.mark.parametrize("packed", sorted(DATA.glob("*.zip")), ids=lambda path: path.stem)
 def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
     shutil.unpack_archive(packed, tmp_path)
-    assert any((tmp_path / "evicted").iterdir()), "the folder should have large evicted values"
+    assert any(tmp_path.glob("*/*")), "the folder should have large evicted values, or segments"
     for _ in range(2):  # the second time as this version has left it
         with opened(tmp_path, maxsize=maxsize) as node:
             assert contents.faults(node) == []
@@ -94,9 +113,27 @@ def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_release_opens_a_folder_of_this_version(each_release, tmp_path):
+def test_a_rollback_misses_the_value_log_and_serves_nothing_wrong(each_release, tmp_path):
+    keys = ["small", "large", "overwritten", "deleted", "counter", "changed there", "deleted there"]
+    with running(each_release, path=str(tmp_path), **SETTINGS) as before:
+        before("[node.set(key, 'old' * 99) for key in ('overwritten', 'deleted', *range(200))] and None")
     with opened(tmp_path) as node:
-        contents.fill(node)
+        node.delete("deleted")
+        node.incr("counter", 7)
+        node.update(dict.fromkeys(["large", "overwritten", "changed there", "deleted there"], "new" * 99), small="new")
     with running(each_release, path=str(tmp_path), **SETTINGS) as rolled_back:
+        assert rolled_back(f"[node.fetch(key) for key in {keys}]") == ["new", None, None, None, 7, None, None]
+        rolled_back("(node.set('changed there', 'newest'), node.delete('deleted there')) and None")
+    with opened(tmp_path) as node:
+        assert [node.fetch(key) for key in keys] == ["new", "new" * 99, "new" * 99, None, 7, "newest", None]
+    assert not (tmp_path / "aside.db").exists()
+
+
+@pytest.mark.slow
+def test_the_release_opens_a_folder_whole_after_a_run_without_the_value_log(each_release, tmp_path):
+    with opened(tmp_path, maxsize=None) as node:
+        contents.fill(node)
+    opened(tmp_path, maxsize=None, max_disk_bytes=0).start().close()
+    with running(each_release, path=str(tmp_path), **SETTINGS | {"maxsize": None}) as rolled_back:
         assert rolled_back("contents.faults(node)") == []
     assert not (tmp_path / "aside.db").exists()

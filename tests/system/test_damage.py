@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -25,7 +26,6 @@ _SCHEMA = range(4_096 - 90, 4_096, 6)  # the text that defines the table
 @pytest.fixture(autouse=True)
 def _quick_retries(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.01)
-    monkeypatch.setattr(TIMEOUTS, "values_save_s", 0.01)
     for retry in "log_retry_s", "values_retry_s":  # damage is repaired at once, not by the retry for a failing disk
         monkeypatch.setattr(TIMEOUTS, retry, 600)
 
@@ -35,11 +35,11 @@ def node(folder, **settings):
 
 
 def damaged(intact, name, folder, place, bits):
-    folder.mkdir()
-    for file in intact.glob("*.db"):
-        data = bytearray(file.read_bytes())
-        data[place] ^= bits * (file.name == name)
-        (folder / file.name).write_bytes(data)
+    shutil.copytree(intact, folder)
+    [file] = folder.glob(name)
+    data = bytearray(file.read_bytes())
+    data[place] ^= bits
+    file.write_bytes(data)
     return folder
 
 
@@ -58,18 +58,22 @@ def test_no_damaged_byte_of_the_header_or_the_schema_stops_the_saving(tmp_path):
     assert {18, 68, 71} <= kept  # the write version and the mark of the cluster cost no entry
 
 
-@pytest.mark.parametrize("place", [0, 18, 47, 70])
+@pytest.mark.parametrize("place", [0, 8, 11, 18, 35, 36, -1])
 def test_a_damaged_file_of_evicted_values_is_replaced(tmp_path, place):
     settings = {"maxsize": 2, "max_disk_bytes": 10**7}
     with node(tmp_path / "intact", **settings) as cache:
         cache.set_many(dict.fromkeys("abcd", "old"))
-    with node(damaged(tmp_path / "intact", "evicted.db", tmp_path / "damaged", place, 0x41), **settings) as cache:
+    with node(damaged(tmp_path / "intact", "values/*", tmp_path / "damaged", place, 0x41), **settings) as cache:
 
         def keeps_evicted_values():
             cache.set_many(dict.fromkeys("wxyz", "new"))
-            return cache.fetch("w") == "new" and not cache.status()["conditions"]
+            return cache.fetch("w") == "new" and cache.status()["disk"] == "saving"
 
+        assert {cache.fetch(key) for key in "abcd"} <= {"old", None}
         eventually(keeps_evicted_values)
+    with node(tmp_path / "damaged", **settings) as cache:
+        assert [cache.fetch(key) for key in "wxyz"] == ["new"] * 4
+        assert not cache.status()["conditions"]
 
 
 def test_a_disk_that_hangs_is_a_condition_until_it_answers(tmp_path, monkeypatch):

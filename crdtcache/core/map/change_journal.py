@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import islice
 from typing import Final
 
-from crdtcache.core.entry import Entry, Key, Version
+from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Version
 from crdtcache.core.events import Change
 
 _MOST_LACKING: Final = 65_536
@@ -29,6 +30,8 @@ class Journal:
         # The keys that followers cache. Plain writes and evictions of other keys need not reach `on_change`.
         self.watched: dict[Key, int] = {}
         self.spill: Callable[[Key, Entry], bool] | None = None  # keeps an evicted value for the disk, if it has room
+        #: Whether the disk has the value of an entry. Its eviction and its return are then no changes to save.
+        self.is_on_disk: Callable[[Key, Entry], bool] | None = None
         #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
         # The keys of newly stored entries that start or answer a key GC round. `gc.evicted_keys` has yet to read them.
@@ -47,6 +50,12 @@ class Journal:
         """Collect a change for the event handlers, if there are any."""
         if self.listening:
             self.changes.append(Change(kind, key, entry, previous, remote))
+
+    def is_saved(self, key: Key, entry: Entry | None, old: Entry | None) -> bool:
+        """Whether replacing `old` by `entry` only moves a value that the disk has, out of memory or back."""
+        if self.is_on_disk is None or entry is None or old is None or entry[:STATE] != old[:STATE]:
+            return False
+        return {entry[STATE], old[STATE]} == {LIVE, GHOST} and self.is_on_disk(key, entry)
 
     def note_all(self, entries: Collection[tuple[Key, Entry | None]]) -> None:
         """Report a batch of changes to the disk and the followers. An entry of None means that its key is forgotten."""
@@ -67,3 +76,7 @@ class Journal:
         """Queue `key` for a later fetch, because its write came without its value. `most` raises the queue's limit."""
         if len(self.lacking) < max(most, _MOST_LACKING):
             self.lacking[key] = None
+
+    def note_missing_values(self, keys: Iterable[Key]) -> None:
+        """`note_missing_value` for many keys."""
+        self.lacking.update(dict.fromkeys(islice(keys, max(0, _MOST_LACKING - len(self.lacking)))))

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.map.bulk import take_new
+from crdtcache.core.map.bulk import take_ghosts, take_new
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import Row
 
@@ -67,7 +67,7 @@ def restore(
     unsaved, listening = journal.unsaved, journal.listening
     journal.unsaved, journal.listening = None, False  # restored entries need no saving and cause no events
     try:
-        for key, entry in take_new(lwwmap, entries, reading)[1]:
+        for key, entry in take_new(lwwmap, take_ghosts(lwwmap, entries, reading), reading)[1]:
             lwwmap.offer(key, entry, reading, None)
         coming, lwwmap.large.news = lwwmap.large.news, []
         # The map now waits for the large values of restored ghosts, but no peer is about to send them. End each wait,

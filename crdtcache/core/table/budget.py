@@ -58,6 +58,7 @@ class Budget(ABC):
     bytes: int
     overhead: int
     sizes: dict[int, int]
+    indexes_disk = False  # whether a disk has room for the values of most ghosts
 
     def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int) -> None:
         self.maxsize = maxsize

@@ -38,7 +38,7 @@ def alone(monkeypatch):
 def saved(tmp_path):
     """A folder with two clusters, the second one in a subfolder and with evicted values."""
     with node_in(tmp_path / "live") as pages:
-        pages["page"] = "home" * 5_000
+        pages["page"] = "home" * 10
     with node_in(tmp_path / "live/cluster-sessions", cluster="sessions", maxsize=2) as sessions:
         sessions.set_many(SESSIONS)
     return tmp_path / "live"
@@ -50,7 +50,7 @@ def run(command, folder, backup) -> int:
 
 def assert_restored(folder):
     with node_in(folder) as pages, node_in(folder / "cluster-sessions", cluster="sessions", maxsize=2) as sessions:
-        assert dict(pages) == {"page": "home" * 5_000}
+        assert dict(pages) == {"page": "home" * 10}
         assert {key: sessions.fetch(key) for key in SESSIONS} == SESSIONS
 
 
@@ -214,7 +214,7 @@ def test_a_full_disk_leaves_no_half_backup(saved, tmp_path, monkeypatch):
     def fill(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(backup_files.ValueFile, "add_rows", fill)
+    monkeypatch.setattr(backup_files.ValueLog, "append", fill)
     assert run(COPY, saved, tmp_path / "backup") == 1
     assert not (tmp_path / "backup").exists()
 

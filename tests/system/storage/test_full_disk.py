@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import subprocess
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from crdtcache import Node
-from crdtcache.core.entry import live_entry
 from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import overflow_file
 from tests.waiting import eventually
 
 
@@ -49,7 +47,7 @@ def test_a_full_disk_is_one_warning_and_one_condition_until_there_is_room(small_
         for number in range(500):
             node[f"page {number}"] = f"{number}" * 1_000
         eventually(lambda: node.status()["disk"] == "failing")
-        eventually(lambda: any("disk is full" in text for text in node.status()["conditions"]))
+        eventually(lambda: any(re.search("disk is full|No space left", text) for text in node.status()["conditions"]))
         assert len(node.status()["conditions"]) == 1
         assert node["page 499"] == "499" * 1_000
         assert len(node) == 300
@@ -82,30 +80,23 @@ def test_evicted_values_leave_room_for_the_entries(small_disk):
         assert node.fetch("page 190") is not None
 
 
-def values_in(folder: Path) -> overflow_file.ValueFile:
-    folder.mkdir(exist_ok=True)
-    return overflow_file.ValueFile(folder, threading.RLock(), 1 << 30)
-
-
-def fill_with_evicted_values(folder: Path, size: int) -> list[tuple]:
-    """14 MB of them, as an earlier process has left them."""
-    values = [(f"old {number}", live_entry(1, 1, 0, bytes(size))) for number in range(14_000_000 // size)]
-    with values_in(folder) as file:
-        file.write(values)
-    return values
+def fill_with_evicted_values(folder: Path, size: int) -> range:
+    """12 MB of them, as an earlier process has left them."""
+    keys = range(12_000_000 // size)
+    with Node(listen=None, path=folder, maxsize=1) as node:
+        node.update(dict.fromkeys(keys, bytes(size)))
+    return keys
 
 
 @pytest.mark.parametrize("small_disk", [16], indirect=True)
-@pytest.mark.parametrize("case", ["rows", "files", "a file that cannot shrink", "max_disk_bytes=0", "no byte is free"])
-def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, case, monkeypatch):
+@pytest.mark.parametrize("case", ["small", "large", "max_disk_bytes=0", "no byte is free"])
+def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, case):
     folder = small_disk / "cache"
-    with monkeypatch.context() as before:
-        if case == "a file that cannot shrink":
-            before.setattr(overflow_file, "_NEW_FILE", ())
-        fill_with_evicted_values(folder, 100_000 if case == "files" else 8_000)
-    settings = {"max_disk_bytes": 0} if case == "max_disk_bytes=0" else {}
+    fill_with_evicted_values(folder, 100_000 if case == "large" else 8_000)
+    settings = {"maxsize": 20, "max_disk_bytes": 0 if case == "max_disk_bytes=0" else "1GB"}
     new = {f"new {number}": bytes(250_000) for number in range(20)}
     with Node(listen=None, path=folder, durability="safe", **settings) as node:
+        eventually(lambda: len(node) == 20 or case == "max_disk_bytes=0")  # the memory is filled from the disk
         if case == "no byte is free":
             node["first"] = 1
             fill(small_disk / "other_program.log")
@@ -116,19 +107,18 @@ def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, c
 
 @pytest.mark.parametrize("small_disk", [16], indirect=True)
 def test_only_the_oldest_evicted_values_give_way(small_disk):
-    values = fill_with_evicted_values(small_disk / "cache", 8_000)
-    with Node(listen=None, path=small_disk / "cache", durability="safe") as node:
-        node.update({f"new {number}": bytes(150_000) for number in range(20)})
+    keys = fill_with_evicted_values(small_disk / "cache", 8_000)
+    with Node(listen=None, path=small_disk / "cache", durability="safe", maxsize=20) as node:
+        node.update({f"new {number}": bytes(350_000) for number in range(20)})
         assert node.status()["conditions"] == []
-    with values_in(small_disk / "cache") as file:
-        kept = [file.read(*value) is not None for value in values]
+        kept = [node.fetch(key) is not None for key in keys]
     assert kept == sorted(kept)
     assert 0.3 < sum(kept) / len(kept) < 0.9
 
 
 def test_evicted_values_that_still_wait_do_not_crowd_the_entries_out_of_their_own_file(small_disk, monkeypatch):
     """They filled the journal, which could then never be copied into the file."""
-    monkeypatch.setattr(TIMEOUTS, "values_save_s", 60.0)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 60.0)
     with Node(listen=None, path=small_disk / "cache", maxsize=100, durability="safe") as node:
         for turn in range(2):
             node.update({f"page {turn} {number}": bytes(3_000) for number in range(600)})

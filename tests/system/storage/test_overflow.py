@@ -6,8 +6,7 @@ import os
 import time
 
 from crdtcache import Node, Tuning
-from crdtcache.storage import overflow_thread
-from crdtcache.storage.overflow_file import ValueFile
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.unit.storage.test_overflow import (
     _COUNT,
     _SMALL,
@@ -19,7 +18,7 @@ from tests.waiting import eventually
 
 def test_a_node_of_another_cluster_deletes_no_evicted_values(tmp_path, monkeypatch):
     """It found none of their keys in its own map, so it took all of them for outdated."""
-    monkeypatch.setattr(overflow_thread, "_SWEEPS", 1)
+    monkeypatch.setattr(TIMEOUTS, "erase_s", 0.1)
     filled(tmp_path).close()
     with Node(path=tmp_path, cluster="admin", **_SMALL) as other:
         assert other.status()["disk"] == "failing"
@@ -31,9 +30,8 @@ def test_a_node_of_another_cluster_deletes_no_evicted_values(tmp_path, monkeypat
 def test_values_that_memory_has_no_room_for_are_kept_while_the_entries_are_loaded(tmp_path, monkeypatch):
     with Node(listen=None, path=tmp_path) as node:
         node.update({f"key {number}": f"value {number}" for number in range(_COUNT)})
-    opened = ValueFile._find_large
-    monkeypatch.setattr(ValueFile, "_find_large", lambda file: (time.sleep(0.3), opened(file)))  # there are many
-    with Node(path=tmp_path, **_SMALL) as node:
+    monkeypatch.setattr("crdtcache.storage.evicted_values._WAITING_BYTES", 5_000)
+    with Node(path=tmp_path, tuning=Tuning(step_entries=16), **_SMALL) as node:
         assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
 
 
@@ -44,8 +42,8 @@ def test_other_nodes_are_asked_for_what_the_disk_does_not_have(tmp_path):
         peer = large.status()["address"]
         with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
             assert small.wait_ready(30)
-            eventually((tmp_path / "evicted.db").exists)
-        for file in tmp_path.glob("evicted.db*"):
+            eventually((tmp_path / "values").exists)
+        for file in tmp_path.glob("values/*"):
             file.write_bytes(b"damaged" * 1_000)
         with Node(peer, listen="127.0.0.1:0", maxsize=50, path=tmp_path, tuning=tuning) as small:
             assert small.wait_ready(30)

@@ -90,12 +90,10 @@ def test_with_a_disk_values_outlive_a_restart_and_a_change_of_the_secret(server,
         fill(node)
     with lone(server, path=tmp_path, secret=[NEW, OLD]) as node:
         assert [node.fetch(f"key:{number}") for number in range(10)] == [f"value {number}" for number in range(10)]
-    assert not (tmp_path / "evicted.db").exists()
+    assert not (tmp_path / "values").exists()
 
 
-def test_values_that_the_disk_had_before_the_store_stay_until_they_are_deleted(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(TIMEOUTS, "earlier_round_s", 0.02)
-    monkeypatch.setattr(TIMEOUTS, "earlier_pass_s", 0.02)
+def test_values_that_the_disk_had_before_the_store_stay_until_they_are_deleted(server, tmp_path):
     values = {number: os.urandom(50_000 if number % 2 else 50) for number in range(10)}
     with lone(server, path=tmp_path, overflow=None) as node:
         node.update(values)
@@ -109,7 +107,7 @@ def test_values_that_the_disk_had_before_the_store_stay_until_they_are_deleted(s
         fill(node)
         assert node.fetch(0) == "new"
         node.clear()
-        eventually(lambda: not list(tmp_path.glob("evicted.db")) + list(tmp_path.glob("evicted/*")))
+        eventually(lambda: not list(tmp_path.glob("values/*")))
         fill(node)
         assert node.fetch("key:0") == "value 0"
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +18,7 @@ from crdtcache.contrib.outages import USUAL, strictly
 from crdtcache.node import assembly_of
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage import evicted_values
-from crdtcache.storage.overflow_file import ValueFile
+from crdtcache.storage.value_log import ValueLog
 from tests.redis_servers import RedisServer, frozen, redis_cluster, replicated
 from tests.system.storage.test_store import fill, lone, record_of, says, written
 from tests.waiting import eventually
@@ -30,7 +29,7 @@ PAGE = USUAL._replace(outage_s=60, value_s=60)
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    for name in ("store_round_s", "store_retry_s", "values_save_s", "values_retry_s"):
+    for name in ("store_round_s", "store_retry_s", "values_retry_s"):
         monkeypatch.setattr(TIMEOUTS, name, 0.02)
     monkeypatch.setattr(TIMEOUTS, "store_answer_s", 0.5)
     monkeypatch.setattr(TIMEOUTS, "slow_store_s", 30)
@@ -133,17 +132,16 @@ def test_a_silent_disk_is_no_miss_either(stack, tmp_path, monkeypatch, fault, as
     replica = stack.enter_context(Node(listen="127.0.0.1:0", control=False, maxsize=10, path=tmp_path))
     assert replica.wait_ready(60)
     eventually(lambda: not any(assembly_of(replica).roles.disk.evicted.waiting()))
-    reader, read, works = reader_of(replica, stack, follows=asker == "follower"), ValueFile.read, threading.Event()
+    reader, read, works = reader_of(replica, stack, follows=asker == "follower"), ValueLog.read, threading.Event()
     stack.callback(works.set)
 
-    def faulty(*arguments, small_only=False):
+    def faulty(*arguments):
         if fault == "fails" and not works.is_set():
-            error = sqlite3.OperationalError("disk I/O error")
-            error.sqlite_errorcode = sqlite3.SQLITE_IOERR
-            raise error
-        return None if small_only else works.wait() and read(*arguments)
+            raise OSError(5, "Input/output error")
+        return works.wait() and read(*arguments)
 
-    monkeypatch.setattr(ValueFile, "read", faulty)
+    monkeypatch.setattr(ValueLog, "read_small", lambda *_, **__: None)
+    monkeypatch.setattr(ValueLog, "read", faulty)
     with pytest.raises(NoAnswer):
         reader.fetch("key:0", None, HASTY._replace(value_s=0.5))
     began = time.monotonic()

@@ -128,13 +128,14 @@ def test_values_of_a_store_that_is_down_are_missing(tmp_path, capsys, monkeypatc
 
 
 @pytest.mark.parametrize("command", [COPY, RESTORE])
-def test_missing_files_of_evicted_values_need_the_flag(tmp_path, capsys, monkeypatch, command):
+def test_missing_files_of_evicted_values_need_the_flag(tmp_path, capsys, command):
     saved = tmp_path / "live"
-    fill(monkeypatch, listen=None, path=saved, maxsize=50)
-    shutil.rmtree(saved / "evicted")
+    with Node(listen=None, path=saved, maxsize=50) as node:
+        node.set_many(VALUES)
+    shutil.rmtree(saved / "values")
     backup, folder = (tmp_path / "copy", saved) if command == COPY else (saved, tmp_path / "copy")
     assert run(command, folder, backup) == 1
-    assert "589 values of 600 keys" in capsys.readouterr().err
+    assert " 0 values of 600 keys" in capsys.readouterr().err
     assert main([command, str(backup), "--path", str(folder), "--partial"]) == 0
 
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 import time
 from types import SimpleNamespace
 
+import pytest
+
 from crdtcache import Node
-from crdtcache.storage import change_log_file
+from crdtcache.storage import change_log_file, value_cleaner
+from tests.waiting import eventually
 
 SECRET = "the token of Ada"
 
@@ -19,26 +22,31 @@ def node_at(folder, **settings):
     return Node(listen=None, control=False, path=folder, **settings)
 
 
-def test_a_deleted_value_goes_although_no_process_lives_for_an_hour(tmp_path, monkeypatch):
+@pytest.mark.parametrize("repeats", [1, 100])
+def test_a_deleted_value_goes_although_no_process_lives_for_an_hour(tmp_path, monkeypatch, repeats):
     with node_at(tmp_path, durability="safe") as node:
-        node["kept"] = 1
-        node["token"] = SECRET
+        node["kept"] = "kept" * repeats
+        node["token"] = SECRET * repeats
         del node["token"]
     for later_s, stays in (2_000, True), (4_000, False):
-        monkeypatch.setattr(change_log_file, "time", SimpleNamespace(time=lambda by=later_s: time.time() + by))
+        for module in (change_log_file, value_cleaner):
+            monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda by=later_s: time.time() + by))
         with node_at(tmp_path) as node:
-            assert node["kept"] == 1
+            assert node["kept"] == "kept" * repeats
         assert is_on_disk(tmp_path) is stays
 
 
 def test_a_limit_of_zero_removes_the_evicted_values_and_no_other_file(tmp_path):
-    stray = tmp_path / "evicted" / "notes-of-bob.txt"
+    stray = tmp_path / "values" / "notes-of-bob.txt"
     stray.parent.mkdir()
     stray.touch()
     with node_at(tmp_path, maxsize=1) as node:
-        node.update(a="evicted", b="here")
+        node.update(a="evicted", b="here" * 100)
         assert node.fetch("a") == "evicted"
-    assert (tmp_path / "evicted.db").exists()
-    with node_at(tmp_path, max_disk_bytes=0):
-        assert not (tmp_path / "evicted.db").exists()
+        assert node.fetch("b")
+    assert len(list(stray.parent.iterdir())) == 2
+    for _ in range(2):
+        with node_at(tmp_path, maxsize=1, max_disk_bytes=0) as node:
+            eventually(lambda: list(stray.parent.iterdir()) == [stray])
+            assert dict(node) == {"b": "here" * 100}
     assert stray.exists()

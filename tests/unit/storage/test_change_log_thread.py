@@ -16,8 +16,7 @@ from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
 from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import change_log_file
-from crdtcache.storage import change_log_thread as saver
+from crdtcache.storage import change_log_file, log_compaction, log_writer
 from crdtcache.testing import FakeClock
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
@@ -26,6 +25,12 @@ from tests.waiting import eventually
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.05)
+
+
+def compact_always(monkeypatch, does):
+    """Let each save that a test causes be a compaction."""
+    monkeypatch.setattr(change_log_file.Database, "needs_compaction", does)
+    monkeypatch.setattr(log_writer.LogWriter, "is_compacting", False)
 
 
 def test_the_next_process_goes_on_from_the_file(tmp_path):
@@ -51,7 +56,7 @@ def test_the_caller_of_a_commit_is_woken_once_that_is_done(tmp_path):
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_tombstone_that_made_room_beats_an_older_write_after_restarts(tmp_path, monkeypatch, anew):
     monkeypatch.setattr("crdtcache.core.persistence.watermark", lambda *_: 0)  # a member is cut off
-    monkeypatch.setattr(change_log_file.Database, "needs_compaction", anew)
+    compact_always(monkeypatch, anew)
     with Process(tmp_path) as first, first.lock:
         lwwmap, reading = first.replica.map, first.clock.reading()
         lwwmap.table.budget.max_bytes = 1_000_000
@@ -85,8 +90,8 @@ def test_changes_are_on_disk_soon_without_an_end(tmp_path):
 
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
-    monkeypatch.setattr(saver, "_PART", 1)
-    monkeypatch.setattr(change_log_file.Database, "needs_compaction", anew)
+    monkeypatch.setattr(log_writer, "_PART", 1)
+    compact_always(monkeypatch, anew)
     with Process(tmp_path) as first:
         first.put(**dict.fromkeys("abcdef", 0))
         first.saver.wait()
@@ -94,7 +99,7 @@ def test_a_backlog_in_parts_is_saved_in_its_order(tmp_path, monkeypatch, anew):
             for number in (1, 2, 3, 4):
                 first.put(**{"a": number, "bcde"[number - 1]: number})
                 first.saver.poll()
-            assert len(first.saver._parts) == 3, "no more changes than the table has values"
+            assert sum(map(bool, first.saver._writer._parts)) == 3, "no more changes than the table has values"
     with Process(tmp_path) as second:
         assert second.values() == {"a": 4, "b": 1, "c": 2, "d": 3, "e": 4, "f": 0}
 
@@ -110,7 +115,7 @@ def test_a_saved_part_is_not_freed_under_the_lock(tmp_path):
         first.put(a=1)
         first.saver.wait()
         with first.lock:
-            first.saver._parts.append(Part())
+            first.saver._writer._parts.append(Part())
         for number in (2, 3):
             first.put(a=number)
             first.saver.wait()
@@ -331,17 +336,17 @@ def test_values_written_after_a_clear_of_their_namespace_are_there_when_the_star
 def test_changes_while_the_entries_are_copied_for_a_new_file_are_in_it(tmp_path, monkeypatch):
     first = Process(tmp_path)
     first.put(**{f"key {number}": number for number in range(2_000)})
-    batches = saver._batches
+    next_entries = log_compaction.Compaction.next_entries
 
-    def change_between(items, count):
-        for some in batches(items, count):
-            yield some
-            if some[0] == "key 0":
-                first.put(**{"key 0": "copied before", "key 1999": "copied after", "new": 1})
-                with first.lock:
-                    first.replica.operations.delete("key 1", first.clock.reading())
+    def change_between(*arguments):
+        piece = next_entries(*arguments)
+        if "key 0" in piece:
+            first.put(**{"key 0": "copied before", "key 1999": "copied after", "new": 1})
+            first.replica.operations.delete("key 1", first.clock.reading())
+        return piece
 
-    monkeypatch.setattr(saver, "_batches", change_between)
+    monkeypatch.setattr(log_compaction, "_PIECE_ENTRIES", 500)
+    monkeypatch.setattr(log_compaction.Compaction, "next_entries", change_between)
     with first:
         first.saver.wait()
         monkeypatch.undo()

@@ -61,9 +61,8 @@ def test_a_folder_of_the_first_release_is_used_and_marked(tmp_path):
     """It does not name its cluster, and must not be taken for the folder of another."""
     with Node(listen=None, control=False, path=tmp_path) as first:
         first["a"] = 1
-    for name in ("cache.db", "evicted.db"):
-        with closing(sqlite3.connect(tmp_path / name)) as file:
-            file.execute("PRAGMA application_id = 0")
+    with closing(sqlite3.connect(tmp_path / "cache.db")) as file:
+        file.execute("PRAGMA application_id = 0")
     with Node(listen=None, control=False, path=tmp_path, durability="safe") as second:
         second["b"] = 2
     with Node(listen=None, control=False, path=tmp_path, cluster="admin") as other:

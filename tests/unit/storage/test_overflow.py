@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -13,10 +12,11 @@ from typing import Any
 import pytest
 
 from crdtcache import Node
-from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
+from crdtcache.process.files import RandomAccessFile
 from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage.overflow_file import ValueFile
+from crdtcache.storage.overflow_thread import Overflow
+from crdtcache.storage.segment_file import segments_in
 from tests.node_clock import FakeClock
 from tests.waiting import eventually
 
@@ -26,7 +26,7 @@ _SMALL: dict[str, Any] = {"listen": None, "control": False, "maxsize": 50}
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(TIMEOUTS, "values_save_s", 0.01)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.01)
 
 
 def filled(path: Path, **more: Any) -> Node[str, Any]:
@@ -56,24 +56,6 @@ def test_a_value_that_the_caller_drops_from_memory_stays_on_disk(tmp_path, drop)
         assert (node.get("session"), node.fetch("session")) == (None, "Ada")
 
 
-@pytest.mark.parametrize("size", [1, 20_000])
-@pytest.mark.parametrize("together", [True, False])
-def test_short_keys_with_the_same_hash_keep_their_own_values(tmp_path, size, together):
-    """The two keys differ in the same bit as their stamps, which gives them the same XXH3."""
-    entries = {key: live_entry((1 << 50) + key, 1, 0, str(key) * size) for key in (1_024, 1_088)}
-    first, second = entries.items()
-    with ValueFile(tmp_path, threading.RLock(), 1 << 30) as file:
-        if not together:
-            file.write([first])
-            assert file.read(*second) is None
-        file.write([first, second] if together else [second])
-    with ValueFile(tmp_path, threading.RLock(), 1 << 30) as file:
-        file.sweep(entries.get, 1)
-        assert {key: file.read(key, entry) for key, entry in entries.items()} == entries
-        file.sweep(dict([second]).get, 1)
-        assert (file.read(*first), file.read(*second)) == (None, second[1])
-
-
 def test_evicted_values_are_there_after_a_restart(tmp_path):
     filled(tmp_path).close()
     with Node(path=tmp_path, **_SMALL) as node:
@@ -82,9 +64,8 @@ def test_evicted_values_are_there_after_a_restart(tmp_path):
 
 def test_a_value_is_on_disk_also_in_the_moment_after_its_eviction(tmp_path, monkeypatch):
     """The file of the entries forgot it before the file of the evicted values had it. Then the process was killed."""
-    monkeypatch.setattr(TIMEOUTS, "values_save_s", 60)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 60)
     with Node(path=tmp_path / "first", durability="safe", **_SMALL) as node:
-        node["first"] = 0  # the file of the evicted values is written now, and then in a minute
         node.update({f"key {number}": number for number in range(100)})
         copy = shutil.copytree(tmp_path / "first", tmp_path / "second")
     with Node(path=copy, **_SMALL) as node:
@@ -120,36 +101,16 @@ def test_a_value_that_was_deleted_or_written_again_never_comes_back(tmp_path):
         assert [node.fetch(f"key {number}") for number in range(9)] == [None] * 9
 
 
-def test_large_values_are_files_that_go_with_their_entries(tmp_path):
+def test_large_values_go_with_their_entries(tmp_path):
     values = {f"page {number}": os.urandom(100_000) for number in range(10)}
     with Node(listen=None, control=False, maxsize=2, path=tmp_path) as node:
         node.update(values)
         assert {key: node.fetch(key) for key in values} == values
-        eventually(lambda: len(list((tmp_path / "evicted").iterdir())) >= 8)
-        (tmp_path / "evicted" / ("0" * 16)).write_text("of a process that was killed")
     with Node(listen=None, control=False, maxsize=2, path=tmp_path) as node:
         assert {key: node.fetch(key) for key in values} == values
-        assert not (tmp_path / "evicted" / ("0" * 16)).exists()
+        assert segments_in(tmp_path / "values")
         node.clear()
-        eventually(lambda: not list((tmp_path / "evicted").iterdir()))
-
-
-def test_a_large_value_whose_file_somebody_removes_is_missing_and_can_be_written_again(tmp_path):
-    """An exception ended the thread, and with it all values that waited for the disk."""
-    entry = live_entry(1, 1, 0, bytes(100_000))
-    with ValueFile(tmp_path, threading.RLock(), 1_000_000) as file:
-        file.write([("key", entry)])
-        next((tmp_path / "evicted").iterdir()).unlink()
-        assert file.read("key", entry) is None
-        file.write([("key", entry)])
-        assert file.read("key", entry) == entry
-
-
-def test_a_deleted_value_is_not_left_in_the_journal(tmp_path):
-    with ValueFile(tmp_path, threading.RLock(), 1_000_000) as file:
-        file.write([("key", live_entry(1, 1, 0, "a secret"))])
-        file.sweep({}.get, 1)
-        assert not any(b"a secret" in each.read_bytes() for each in tmp_path.glob("evicted.db*"))
+        eventually(lambda: not segments_in(tmp_path / "values"))
 
 
 def test_the_oldest_values_make_room_on_disk_and_are_forgotten(tmp_path):
@@ -162,17 +123,17 @@ def test_the_oldest_values_make_room_on_disk_and_are_forgotten(tmp_path):
 
 
 def test_a_key_is_not_forgotten_with_a_value_that_it_had_before(tmp_path):
-    old, new = live_entry(1, 1, 0, "old"), live_entry(2, 1, 0, "new")
-    with ValueFile(tmp_path, threading.RLock(), 1_000) as file:
-        file.write([("key", old), ("other", old)])
-        file.write([("key", new)])
-        entries = {"key": new, "other": old}
-        dropped = [file.drop_oldest(entries.get) for _ in range(4)]
-        assert dropped == [[], ["other"], ["key"], None]
+    with Node(path=tmp_path, max_disk_bytes=200_000, durability="safe", **_SMALL) as node:
+        node.update(key="old" * 300, other="old" * 300)
+        node.update(dict.fromkeys(range(200), "x" * 1_000))
+        node["key"] = "new" * 300
+        node.update(dict.fromkeys(range(200, 350), "x" * 1_000))
+        eventually(lambda: "other" not in node._assembly.reader.known_keys())
+        assert node.fetch("key") == "new" * 300
 
 
 @pytest.mark.thorough
-def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path):
+def test_the_index_of_evicted_keys_leaves_a_quarter_of_the_memory_for_values(tmp_path):
     with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         node.update(dict.fromkeys(range(20_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
@@ -181,18 +142,19 @@ def test_the_index_of_evicted_keys_leaves_half_of_the_memory_for_values(tmp_path
         evicted = sorted(key for key in node._assembly.reader.known_keys() if key not in node)
     with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150, "the old values are still on disk"
-        node.update(dict.fromkeys(range(20_000, 25_000), "x" * 200))
+        were_read = evicted[-200:]
+        node.update(dict.fromkeys(range(20_000, 28_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
         evicted = sorted(key for key in node._assembly.reader.known_keys() if key not in node)
-        assert evicted[0] >= 20_000, "the keys of an earlier process go first"
+        assert min({*evicted} - {*were_read}) >= 20_000, "the unread keys of an earlier process go first"
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150
 
 
 def test_a_node_may_keep_no_evicted_values_on_disk(tmp_path):
     with filled(tmp_path, max_disk_bytes=0) as node:
         assert node.fetch("key 0") is None
-        assert not (tmp_path / "evicted.db").exists()
+        assert not (tmp_path / "values").exists()
 
 
 @pytest.mark.parametrize("size", ["1GB", None, 0])
@@ -200,11 +162,13 @@ def test_the_room_is_a_size(tmp_path, size):
     assert Node(path=tmp_path, max_disk_bytes=size).status()["settings"]["max_disk_bytes"] is not None
 
 
-def test_a_fetch_reads_a_small_value_itself_but_does_not_wait_for_a_busy_file(tmp_path):
+def test_a_fetch_reads_a_small_value_itself_but_only_one_waits_for_the_disk(tmp_path, monkeypatch):
     filled(tmp_path).close()
+    monkeypatch.setattr(Overflow, "_read_wanted", lambda *_: None)  # the thread reads nothing
+    monkeypatch.setattr(RandomAccessFile, "read_cached", lambda *_: b"")
     with Node(path=tmp_path, **_SMALL) as node, ThreadPoolExecutor(1) as other:
         overflow = assembly_of(node).roles.disk.overflow
-        with overflow.fork_lock:  # the thread of the file can read nothing now
-            assert [node.fetch(f"key {n % 100}") for n in range(200)] == [f"value {n % 100}" for n in range(200)]
-            assert "key 0" not in overflow.waiting()[0]  # it was evicted again, and the disk still has it
+        assert [node.fetch(f"key {n % 100}") for n in range(200)] == [f"value {n % 100}" for n in range(200)]
+        assert "key 0" not in overflow.waiting()[0]  # it was evicted again, and the disk still has it
+        with overflow._caller:
             assert other.submit(node.fetch, "key 0", "late", 0.01).result(60) == "late"

@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import dead_entry, live_entry
-from crdtcache.storage.disk_format import decode_changes, encode_horizon
+from crdtcache.storage.disk_format import decode_row, encode_horizon
 from sim.engine.manual import WALL_MS, World
 
 PAGES = [f"page:{number}" for number in range(2_000)]
@@ -33,7 +33,7 @@ def heir_of(pieces, max_bytes=400_000):
     heir = new_map(max_bytes)
     saved = []
     for piece in pieces:
-        decode_changes(encode_horizon(piece), 1_000, None, saved)
+        saved += decode_row(encode_horizon(piece), 1_000).horizon
     for piece in saved:
         heir.horizon.merge(piece, at(1_000))
     return heir

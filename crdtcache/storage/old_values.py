@@ -1,0 +1,204 @@
+"""The evicted values of releases up to 0.7.0: small ones in an SQLite file, large ones in files of their own.
+
+A node reads them until `value_keeper` has moved them to the value log. A backup copies them as they are, because a row
+names its version only by a hash. Each value has a checksum, since these files were written without `fsync`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, closing, suppress
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+import msgpack
+from xxhash import xxh3_64_intdigest
+
+from crdtcache.core.entry import LIVE, ORIGIN, STAMP, STATE, Entry, Key, key_bytes
+from crdtcache.core.value_bytes import value_of
+from crdtcache.core.wire.regional import home_of
+from crdtcache.storage.sqlite_file import SqliteFile
+
+Current: TypeAlias = "Callable[[Key], Entry | None]"
+"""Returns the entry that the map holds for a key, unless it is dead."""
+
+_NAME, _LARGE = "evicted.db", "evicted"
+_LARGE_NAMES = "[0-9a-f]" * 16
+_SHARE = 100  # `give_way` deletes 1/_SHARE of the rows
+_PORTION_ROWS, _PORTION_BYTES = 1_000, 1_000_000  # the most that `rows_after` reads at once
+_INSERT = "INSERT OR IGNORE INTO evicted (id, proof, kind, key, value) VALUES (?, ?, ?, ?, ?)"
+_SELECT = "SELECT number, id, proof, kind, key, value FROM evicted"
+_SETUP = (
+    "PRAGMA locking_mode = EXCLUSIVE",
+    "PRAGMA journal_mode = TRUNCATE",  # so that no deleted value stays in the journal
+    "PRAGMA secure_delete = ON",
+    # The value is last, so that SQLite does not read it to find the others. It is NULL if it has a file of its own.
+    """CREATE TABLE IF NOT EXISTS evicted
+        (number INTEGER PRIMARY KEY, id INTEGER UNIQUE, proof INTEGER, kind INTEGER, key BLOB, value BLOB)""",
+)
+
+
+def _hash(data: bytes, seed: int) -> int:
+    """A 64-bit hash, shifted into the signed range of SQLite's integers."""
+    return xxh3_64_intdigest(data, seed) - (1 << 63)
+
+
+def _ids(key: Key, entry: Entry) -> Iterator[int]:
+    """The two ids that a value's row may have. Each is a hash of its key and version.
+
+    The first is the only one that releases up to 0.4.0 look for. Short keys can share it, because XXH3 lets a
+    difference between two seeds cancel one between two short inputs. The second is used if another key has the first.
+
+    The first id of a regional value is salted, so releases before 0.4.0 cannot send that value to other regions.
+    """
+    salt = b"" if home_of(key) is None else b"regional"
+    yield _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
+    yield _hash(b"%016x%016x" % entry[:2] + key_bytes(key), 0)
+
+
+class StoredRow(NamedTuple):
+    """A row as it is stored. `content` is None if its file is missing, or its checksum is wrong."""
+
+    number: int
+    id: int
+    proof: int
+    kind: int
+    key: bytes
+    content: bytes | None
+
+
+class OldValues(SqliteFile):
+    """The values in `folder`. Any thread may `read`."""
+
+    def __init__(self, folder: Path, fork_lock: AbstractContextManager[object]) -> None:
+        super().__init__(folder / _NAME, fork_lock)
+        self._folder = folder
+        self._moved_upto = 0  # the number of a row
+        self._read_upto = 0
+        self.is_moved = False
+        try:
+            if self._run("PRAGMA page_count") == [(0,)]:
+                self._run("PRAGMA auto_vacuum = INCREMENTAL")
+            for statement in _SETUP:
+                self._run(statement)
+        except BaseException:
+            self.close()
+            raise
+
+    def read(self, key: Key, entry: Entry) -> Entry | None:
+        """`entry` with its value, or None if the value is not here."""
+        for number in _ids(key, entry):
+            for row in self._run(f"{_SELECT} WHERE id = ? AND key = ?", number, key_bytes(key)):
+                if found := _filled(entry, _checked(self._folder, StoredRow(*row))):
+                    return found
+        return None
+
+    def has(self, key: Key, entry: Entry) -> bool:
+        """Whether there is a row for the value of `entry`. The value itself is not read."""
+        select = "SELECT 1 FROM evicted WHERE id = ? AND key = ?"
+        return any(self._run(select, number, key_bytes(key)) for number in _ids(key, entry))
+
+    def next_values(self, current: Current) -> dict[Key, Entry]:
+        """The current ones of the next few values, the oldest first. They come again until `advance` is called."""
+        with self._fork_lock:
+            rows = _rows_after(self._connection, self._folder, self._moved_upto)
+        self.is_moved = not rows
+        values = {}
+        for row in rows:
+            self._read_upto = row.number
+            with suppress(ValueError, TypeError):  # the key is damaged
+                key = msgpack.unpackb(row.key, use_list=False)
+                entry = current(key)
+                if entry is not None and row.id in _ids(key, entry) and (found := _filled(entry, row)):
+                    values[key] = found
+        return values
+
+    def advance(self) -> None:
+        """Record that the last values of `next_values` were moved."""
+        self._moved_upto = self._read_upto
+
+    def give_way(self) -> bool:
+        """Give the room of the oldest values back to the disk; they are moved first. False if that is not possible."""
+        try:
+            [[first, last]] = self._run("SELECT (SELECT min(number) FROM evicted), (SELECT max(number) FROM evicted)")
+            if first is None or self._run("PRAGMA auto_vacuum") == [(0,)]:  # the file of 0.2.0 cannot shrink
+                return False
+            upto = first + (last - first) // _SHARE
+            if first <= self._moved_upto:
+                upto = min(upto, self._moved_upto)
+            for (number,) in self._run("SELECT id FROM evicted WHERE number <= ? AND value IS NULL", upto):
+                (self._folder / _LARGE / _file_name(number)).unlink(missing_ok=True)
+            self._run("DELETE FROM evicted WHERE number <= ?", upto)
+            with self._fork_lock:  # with `execute`, the vacuum would stop after one page
+                self._connection.executescript("PRAGMA incremental_vacuum")
+        except sqlite3.Error:
+            return False
+        return True
+
+    def add_rows(self, rows: Iterable[StoredRow]) -> int:
+        """Add the undamaged rows of another folder to a backup, and return their number."""
+        whole = [row[1:] for row in rows if row.content is not None]
+        with self._fork_lock:
+            self._connection.execute("BEGIN")
+            self._connection.executemany(_INSERT, whole)
+            self._connection.execute("COMMIT")
+        return len(whole)
+
+
+def _file_name(number: int) -> str:
+    return f"{number + (1 << 63):016x}"
+
+
+def _checked(folder: Path, row: StoredRow) -> StoredRow:
+    """`row` with the content of its file if it has one, and without any if that is damaged."""
+    content = row.content
+    if content is None and row.id.__class__ is int:
+        with suppress(FileNotFoundError):
+            content = (folder / _LARGE / _file_name(row.id)).read_bytes()
+    whole = isinstance(content, bytes) and row.kind.__class__ is int and _hash(content, row.kind) == row.proof
+    return row._replace(content=content if whole else None)
+
+
+def _filled(entry: Entry, row: StoredRow) -> Entry | None:
+    return None if row.content is None else (*entry[:STATE], LIVE, value_of(row.kind, row.content, 0))
+
+
+def _rows_after(file: sqlite3.Connection, folder: Path, after: int) -> list[StoredRow]:
+    rows = []
+    size = 0
+    with closing(file.execute(f"{_SELECT} WHERE number > ? ORDER BY number LIMIT ?", (after, _PORTION_ROWS))) as found:
+        for row in found:
+            rows.append(_checked(folder, StoredRow(*row)))
+            size += len(rows[-1].content or b"")
+            if size > _PORTION_BYTES:
+                break
+    return rows
+
+
+def rows_after(folder: Path, after: int) -> tuple[list[StoredRow], int]:
+    """The next few rows whose `number` is above `after`, and the number of the file's last row.
+
+    It changes and locks nothing. So it may raise `sqlite3.Error`, or skip rows, while another process writes.
+    """
+    with closing(sqlite3.connect(f"{(folder / _NAME).absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as file:
+        if not file.execute("SELECT 1 FROM sqlite_master").fetchall():  # its node has only just created the file
+            return [], 0
+        [[last]] = file.execute("SELECT max(number) FROM evicted").fetchall()
+        return _rows_after(file, folder, after), last or 0
+
+
+def has_values(folder: Path) -> bool:
+    """Whether `folder` has a file of evicted values. True also if the disk fails to say."""
+    try:
+        return (folder / _NAME).exists()
+    except OSError:
+        return True
+
+
+def remove_values(folder: Path) -> None:
+    """Delete all evicted values, with their SQLite file. It must not be open."""
+    for path in (*(folder / _LARGE).glob(_LARGE_NAMES), folder / f"{_NAME}-journal", folder / _NAME):
+        path.unlink(missing_ok=True)
+    with suppress(OSError):  # it may have files of others
+        (folder / _LARGE).rmdir()

@@ -1,0 +1,201 @@
+"""One segment of the value log: a file in the subfolder `values`, whose name is its number in eight hex digits.
+
+=======  ======================================================================================================
+header   `crdtval1`, the number of slots (4 bytes), and the Unix time of the last sweep (4)
+slots    for each record its id (16), its offset in the file (4) and its size (4); zeroes if unused or erased
+records  a checksum of the rest (8), stamp (8), origin (8), kind (1), the size of the key (4), key, content
+=======  ======================================================================================================
+
+Numbers are unsigned and big-endian, and hashes are XXH3 of 64 bits. An id is the hash of the key, followed by the hash
+of stamp and origin. The key is MessagePack. Kind and content are those of `core.value_bytes`. `tests/compat` holds a
+golden file. Another layout needs another subfolder.
+
+A start reads only the slots, as Bitcask reads its hint files. They are never trusted: a record counts only if its
+checksum, key and version are right. So a damaged slot or record costs one value, and yields no wrong one.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgpack
+from xxhash import xxh3_64_digest
+
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Value, pack
+from crdtcache.core.value_bytes import part_of, value_of
+from crdtcache.process.files import RandomAccessFile
+
+SLOT: Final = struct.Struct(">16sII")
+_MAGIC: Final = b"crdtval1"
+_HEADER: Final = struct.Struct(">8sII")
+_VERSION: Final = struct.Struct(">QQ")
+_FIELDS: Final = struct.Struct(">QQBI")
+_CHECKSUM_BYTES: Final = 8
+_KEY_AT: Final = _CHECKSUM_BYTES + _FIELDS.size
+PAGE_SLOTS: Final = 512
+PAGE_BYTES: Final = 1_000_000
+
+
+def key_id(key: Key) -> bytes:
+    """The first half of the ids of all versions of `key`."""
+    return xxh3_64_digest(pack(key))
+
+
+def id_of(key: Key, entry: Entry) -> bytes:
+    """The id of the record that has the value of `entry`."""
+    return xxh3_64_digest(pack(key)) + xxh3_64_digest(_VERSION.pack(entry[STAMP], entry[ORIGIN]))
+
+
+def encode_record(key: Key, version: tuple[int, int], value: Value) -> bytes:
+    """The bytes of a record."""
+    kind, _, content = part_of(value, 0, 1 << 62)
+    packed = pack(key)
+    body = _FIELDS.pack(*version, kind, len(packed)) + packed + content
+    return xxh3_64_digest(body) + body
+
+
+def is_whole(record: bytes) -> bool:
+    """Whether `record` has its checksum. Only then may it be decoded."""
+    return len(record) > _KEY_AT and record.startswith(xxh3_64_digest(memoryview(record)[_CHECKSUM_BYTES:]))
+
+
+def write_in(record: bytes) -> tuple[Key, tuple[int, int]]:
+    """The key and the version of `record`."""
+    stamp, origin, _, key_size = _FIELDS.unpack_from(record, _CHECKSUM_BYTES)
+    return msgpack.unpackb(record[_KEY_AT : _KEY_AT + key_size], use_list=False), (stamp, origin)
+
+
+def value_in(record: bytes) -> Value:
+    """The value of `record`."""
+    _, _, kind, key_size = _FIELDS.unpack_from(record, _CHECKSUM_BYTES)
+    return value_of(kind, record[_KEY_AT + key_size :], 0)
+
+
+def content_size(key: Key, record_size: int) -> int:
+    """The bytes of the value in a record of that size."""
+    return record_size - _KEY_AT - len(pack(key))
+
+
+class Stored(NamedTuple):
+    """A slot and its record, which is None if it is damaged."""
+
+    slot: int
+    id: bytes
+    offset: int
+    size: int
+    record: bytes | None
+
+
+class Segment:
+    """An open segment. One whose header is damaged has no slots. Any thread may read, and one at a time may write."""
+
+    def __init__(self, path: Path, flags: int) -> None:
+        self.path = path
+        self.number = int(path.name, 16)
+        self.file = RandomAccessFile(path, flags)
+        self.slots = 0
+        self.used_slots = 0
+        self.swept_s = 0
+        self.end = 0
+        self.held_bytes = 0  # of the records that the index has
+        self.is_damaged = False
+
+    @property
+    def size(self) -> int:
+        """The bytes of all records, outdated ones included."""
+        return max(0, self.end - _slot_at(self.slots))
+
+    @property
+    def garbage_share(self) -> float:
+        """The share of `size` that is outdated."""
+        return 1 - self.held_bytes / self.size if self.size else 1
+
+    def begin(self, slots: int) -> None:
+        """Write the header of a new file."""
+        self.slots = slots
+        self.end = _slot_at(slots)
+        self.note_sweep()
+
+    def read_slots(self) -> list[tuple[bytes, int, int]]:
+        """Read the header, and return the id, offset and size of each slot up to the last used one."""
+        self.end = self.file.size()
+        magic, slots, self.swept_s = _HEADER.unpack(self.file.read(_HEADER.size, 0).ljust(_HEADER.size))
+        if magic != _MAGIC or _slot_at(slots) > self.end:
+            self.is_damaged = True
+            return []
+        self.slots = slots
+        table = self.file.read(slots * SLOT.size, _HEADER.size)
+        self.used_slots = -(-len(table.rstrip(b"\0")) // SLOT.size)
+        return list(SLOT.iter_unpack(table[: self.used_slots * SLOT.size]))
+
+    def pages(self) -> Iterator[list[Stored]]:
+        """Yield the records in their order, about a megabyte at a time."""
+        first = 0
+        while first < self.used_slots:
+            size = SLOT.size * min(PAGE_SLOTS, self.used_slots - first)
+            slots = list(SLOT.iter_unpack(self.file.read(size, _slot_at(first)).ljust(size, b"\0")))
+            count, page = self._page(first, slots)
+            first += count
+            yield page
+
+    def _page(self, first: int, slots: list[tuple[bytes, int, int]]) -> tuple[int, list[Stored]]:
+        """Those records of `slots` that one read covers, and the number of slots that they take."""
+        start, least = next(((offset, size) for _, offset, size in slots if size), (0, 0))
+        end = max(offset + size for _, offset, size in slots)
+        length = max(least, min(PAGE_BYTES, end - start))
+        data = self.read(start, length)
+        page: list[Stored] = []
+        for count, (record_id, offset, size) in enumerate(slots):
+            if not size:
+                continue
+            if not start <= offset <= start + length - size:
+                return count, page
+            record = data[offset - start : offset - start + size]
+            page.append(Stored(first + count, record_id, offset, size, record if is_whole(record) else None))
+        return len(slots), page
+
+    def read(self, offset: int, size: int) -> bytes:
+        """Up to `size` bytes. A damaged slot may name any size, so it is cut to that of the file."""
+        return self.file.read(max(0, min(size, self.end - offset)), offset)
+
+    def append(self, records: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, int, int]]:
+        """Write records, each given with its id, and return their slots."""
+        slots = []
+        end = self.end
+        for record_id, record in records:
+            slots.append((record_id, end, len(record)))
+            end += len(record)
+        # The slots come first, so that a kill leaves no value that a sweep could not find and erase.
+        self.file.write(b"".join([SLOT.pack(*slot) for slot in slots]), _slot_at(self.used_slots))
+        self.file.write(b"".join([record for _, record in records]), self.end)
+        self.used_slots += len(slots)
+        self.end = end
+        return slots
+
+    def erase(self, stored: Stored) -> None:
+        """Overwrite a whole record and its slot with zeroes."""
+        self.file.write(bytes(stored.size), stored.offset)
+        self.file.write(bytes(SLOT.size), _slot_at(stored.slot))
+
+    def note_sweep(self) -> None:
+        """Record that the file has no outdated value now."""
+        self.swept_s = int(time.time()) % (1 << 32)
+        self.file.write(_HEADER.pack(_MAGIC, self.slots, self.swept_s), 0)
+
+
+def _slot_at(slot: int) -> int:
+    return _HEADER.size + slot * SLOT.size
+
+
+def segments_in(folder: Path) -> list[Path]:
+    """The segments in `folder`, the oldest first."""
+    try:
+        names = os.listdir(folder)  # noqa: PTH208 - `glob` would hide a lack of permission
+    except FileNotFoundError:
+        return []
+    return [folder / name for name in sorted(names) if len(name) == 8 and not name.strip("0123456789abcdef")]

@@ -1,0 +1,320 @@
+"""The values on disk, whether they are also in memory or evicted. Each is written once, at the end of a segment.
+
+This is WiscKey's separation of keys and values. Only the change log says which version of a key is current, and a value
+is found only by key and version. So no record here can undo a write or a delete, whatever a crash has left.
+
+Decision: segments, which `value_cleaner` frees whole. Refused: rows of SQLite. A value of 1 kB then changes a page of
+the table and one of its index, each through the journal, when it comes and again when it goes.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key
+from crdtcache.process.files import sync_folder
+from crdtcache.storage.segment_file import (
+    PAGE_BYTES,
+    PAGE_SLOTS,
+    Segment,
+    Stored,
+    encode_record,
+    id_of,
+    is_whole,
+    segments_in,
+    value_in,
+    write_in,
+)
+from crdtcache.storage.value_index import Position, ValueIndex
+
+VALUES: Final = "values"
+_FIRST_NUMBER: Final = 1 << 28  # leaves numbers for the segments of `add_older`
+_SEGMENTS: Final = 32  # of a full log; each is an open file
+_GROWTH: Final = 8  # a new segment has up to 1/_GROWTH of the bytes and of the records of the log
+_YOUNG_BYTES: Final = 4_000_000  # and up to this many bytes while the log is small
+_LEAST_BYTES: Final = 16_384
+_MOST_BYTES: Final = 1 << 29
+_SMALL_BYTES: Final = 32_768  # the largest record that is read in the thread of a lookup
+_MEMORY_PER_BUCKET: Final = 8_192  # of `max_bytes`, which bounds the number of keys
+_MOST_NOTES: Final = 131_072
+
+
+class ValueLog:
+    """The segments below `folder`, which should have about `most_bytes`. `max_bytes` is the limit of the node's memory.
+
+    Any thread may read. Changes take `lock`, which comes before the lock of the node.
+    """
+
+    def __init__(self, folder: Path, most_bytes: int, max_bytes: int | None = None, *, writes: bool = True) -> None:
+        self.lock = threading.RLock()
+        self.most_bytes = most_bytes
+        self.disk_bytes = most_bytes  # the size for which the disk has room
+        self.index = ValueIndex(min(1 << 20, 256 + (max_bytes or 1 << 30) // _MEMORY_PER_BUCKET))
+        self.segments: dict[int, Segment] = {}
+        self.damaged = 0  # how many damaged records were found
+        self.written_pages = 0.0  # how much was appended, in steps of the cleaner
+        self._folder = folder / VALUES
+        self._newest = _FIRST_NUMBER
+        self._heads: dict[bool, Segment] = {}  # the segment that takes new values, and under True that for older ones
+        self._unsynced: dict[Segment, list[tuple[bytes, int, int]]] = {}
+        self._used: deque[tuple[bytes, int]] = deque(maxlen=_MOST_NOTES)
+        self._unreadable: deque[Position] = deque(maxlen=_MOST_NOTES)
+        try:
+            self._open(os.O_RDWR if writes else os.O_RDONLY)
+        except BaseException:
+            self.close()
+            raise
+
+    def _open(self, flags: int) -> None:
+        paths = segments_in(self._folder)
+        for path in paths:
+            segment = Segment(path, flags)
+            self.segments[segment.number] = segment
+            self._newest = segment.number
+            slots = segment.read_slots()
+            whole = [slot for slot in slots if 0 < slot[2] <= segment.end - slot[1]]
+            self._enter(segment, whole)
+            if len(whole) < len(slots) and any(offset + size > segment.end for _, offset, size in slots):
+                segment.is_damaged = True
+            # Only the segments at the two ends are appended to, so only those can have been cut short by a kill.
+            self.damaged += segment.is_damaged and path not in (paths[0], paths[-1])
+        if paths:
+            self._continue(self.segments[self._newest], flags)
+
+    def _continue(self, head: Segment, flags: int) -> None:
+        """Check the newest segment, in which a power failure may have left slots without their records."""
+        for page in head.pages():
+            for stored in page:
+                if stored.record is None:
+                    self.discard_damaged(head, stored)
+        if flags == os.O_RDWR:
+            self._unsynced[head] = []  # a killed process may have left its last records only in the page cache
+            self._heads[False] = head
+
+    def close(self) -> None:
+        """Close the files. It takes no lock, so a forked child may call it."""
+        for segment in list(self.segments.values()):
+            segment.file.close()
+
+    @property
+    def size(self) -> int:
+        """The bytes of all records, outdated ones included."""
+        return sum(segment.size for segment in list(self.segments.values()))
+
+    @property
+    def capacity(self) -> int:
+        """The `size` at which the log is full."""
+        return min(self.most_bytes, self.disk_bytes)
+
+    @property
+    def held_bytes(self) -> int:
+        """The bytes of the records that are not known to be outdated."""
+        return sum(segment.held_bytes for segment in list(self.segments.values()))
+
+    def is_removed(self) -> bool:
+        """Whether somebody has removed the files. Writes would still succeed, but be lost."""
+        head = self._heads.get(False)
+        return head is not None and not head.path.exists()
+
+    # ---- reading --------------------------------------------------------------------------------------------------
+
+    def has(self, key: Key, entry: Entry) -> bool:
+        """Whether there is a record for the value of `entry`. The disk is not read."""
+        return id_of(key, entry) in self.index
+
+    def read(self, key: Key, entry: Entry) -> Entry | None:
+        """`entry` with its value, or None if that is not here. Raises OSError."""
+        record_id = id_of(key, entry)
+        while (position := self.index.find(record_id)) is not None:
+            found = None
+            try:
+                if (segment := self.segments.get(position.segment)) is not None:
+                    found = _filled(key, entry, segment.read(position.offset, position.size))
+            except OSError:
+                if self.index.find(record_id) == position:
+                    raise
+            if found is not None:
+                return found
+            if self.index.find(record_id) == position:  # otherwise the cleaner has just moved the record
+                self._unreadable.append(position)
+                break
+        return None
+
+    def read_small(self, key: Key, entry: Entry, *, waits: bool) -> Entry | None:
+        """One attempt to `read` a small value. Unless it `waits`, only the page cache is asked. Raises OSError."""
+        position = self.index.find(id_of(key, entry))
+        if position is None or position.size > _SMALL_BYTES or (segment := self.segments.get(position.segment)) is None:
+            return None
+        read = segment.file.read if waits else segment.file.read_cached
+        return _filled(key, entry, read(position.size, position.offset))
+
+    def note_use(self, key: Key, entry: Entry) -> bool:
+        """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""
+        record_id = id_of(key, entry)
+        if record_id not in self.index:
+            return False
+        self._used.append((record_id, self._newest))
+        return True
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def add(self, values: Iterable[tuple[Key, Entry]]) -> None:
+        """Append those of `values` that are not here yet."""
+        with self.lock:
+            self.append(self._new_records(values))
+
+    def add_older(self, values: Iterable[tuple[Key, Entry]]) -> bool:
+        """Add values that are to be dropped before all others. False if there is no room for them."""
+        with self.lock:
+            records = self._new_records(values)
+            if self.size + sum(len(record) for _, record in records) > self.capacity:
+                return False
+            self.append(records, older=True)
+            return True
+
+    def _new_records(self, values: Iterable[tuple[Key, Entry]]) -> list[tuple[bytes, bytes]]:
+        return [
+            (record_id, encode_record(key, entry[:2], entry[VALUE]))
+            for key, entry in values
+            if (record_id := id_of(key, entry)) not in self.index
+        ]
+
+    def append(self, records: Sequence[tuple[bytes, bytes]], *, older: bool = False) -> None:
+        """Append records, each given with its id. Callers hold `lock`."""
+        while records:
+            head = self._heads.get(older)
+            count = 0 if head is None else self._fitting(head, records)
+            if head is None or not count:
+                self._begin_segment(records, older=older)
+                continue
+            try:
+                slots = head.append(records[:count])
+            except OSError:
+                self._abandon(head)
+                raise
+            self._unsynced.setdefault(head, []).extend(slots)
+            self._enter(head, slots)
+            self.written_pages += max(count / PAGE_SLOTS, (head.end - slots[0][1]) / PAGE_BYTES)
+            records = records[count:]
+
+    def segment_bytes(self) -> int:
+        """The size at which a segment is full."""
+        size = self.size
+        wanted = min(max(self.capacity, size) // _SEGMENTS, max(_YOUNG_BYTES, size // _GROWTH))
+        return min(max(wanted, _LEAST_BYTES), _MOST_BYTES)
+
+    def _fitting(self, head: Segment, records: Sequence[tuple[bytes, bytes]]) -> int:
+        """How many of `records` go into `head`. The last one may exceed its size."""
+        left = 0 if head.is_damaged else self.segment_bytes() - head.size
+        count = 0
+        for _, record in records[: head.slots - head.used_slots]:
+            if left <= 0:
+                break
+            left -= len(record)
+            count += 1
+        return count
+
+    def _begin_segment(self, records: Sequence[tuple[bytes, bytes]], *, older: bool) -> None:
+        if not self._folder.exists():
+            self._folder.mkdir(mode=0o700)
+            sync_folder(self._folder.parent)
+        if older:
+            number = min([*self.segments, self._newest + 1]) - 1
+        else:
+            self.sync()
+            number = self._newest = self._newest + 1
+        usual_bytes = (self.held_bytes + sum(len(record) for _, record in records)) // (self.index.count + len(records))
+        slots = min(max(1_024, self.index.count // _GROWTH), 16 + 5 * self.segment_bytes() // (4 * usual_bytes))
+        segment = Segment(self._folder / f"{number:08x}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        self.segments[number] = self._heads[older] = segment
+        try:
+            segment.begin(slots)
+            sync_folder(self._folder)
+        except OSError:
+            self._abandon(segment)
+            raise
+
+    def _abandon(self, segment: Segment) -> None:
+        """Write no more to a segment after an error. The cleaner moves its values."""
+        segment.is_damaged = True
+        if not segment.used_slots:
+            self.remove(segment)
+
+    def _enter(self, segment: Segment, slots: list[tuple[bytes, int, int]]) -> None:
+        self.index.add(segment.number, slots)
+        segment.held_bytes += sum([size for _, _, size in slots])
+
+    def sync(self) -> None:
+        """Return when all records would survive a power failure."""
+        with self.lock:
+            while self._unsynced:
+                segment, slots = self._unsynced.popitem()
+                try:
+                    segment.file.sync()
+                except OSError:  # a second `fsync` would succeed without writing, so these must be appended again
+                    for record_id, offset, size in slots:
+                        self.discard(segment, Position(record_id, segment.number, offset, size, 0))
+                    segment.is_damaged = True
+                    raise
+
+    # ---- for the cleaner, which holds `lock` ----------------------------------------------------------------------
+
+    def apply_notes(self) -> None:
+        """Enter the uses and the damage that other threads have noted."""
+        for _ in range(len(self._used)):
+            self.index.note_use(*self._used.popleft())
+        while self._unreadable:
+            position = self._unreadable.popleft()
+            if (segment := self.segments.get(position.segment)) is not None:
+                self.discard_damaged(segment, position)
+
+    def discard(self, segment: Segment, record: Stored | Position) -> bool:
+        """Count a record as garbage. Returns whether it was held until now."""
+        was_held = self.index.remove(record.id, segment.number, record.offset)
+        segment.held_bytes -= record.size * was_held
+        return was_held
+
+    def discard_damaged(self, segment: Segment, record: Stored | Position) -> None:
+        """Give up a record that cannot be read."""
+        self.damaged += self.discard(segment, record)
+        segment.is_damaged = True
+
+    def move(self, segment: Segment, records: list[Stored]) -> None:
+        """Move records of `segment` to the newest one. Lookups find them all the while."""
+        self.append([(stored.id, stored.record) for stored in records if stored.record is not None])
+        self.sync()
+        for stored in records:
+            self.discard(segment, stored)
+
+    def seal(self, segment: Segment) -> None:
+        """Append nothing more to `segment`."""
+        self._heads = {older: head for older, head in self._heads.items() if head is not segment}
+
+    def remove_all(self) -> None:
+        """Delete all segments."""
+        self.index = ValueIndex(1)
+        for segment in list(self.segments.values()):
+            self.remove(segment)
+
+    def remove(self, segment: Segment) -> None:
+        """Delete a segment."""
+        self.seal(segment)
+        if segment.held_bytes:
+            self.index.remove_segment(segment.number)
+        self._unsynced.pop(segment, None)
+        del self.segments[segment.number]
+        segment.file.close()
+        with suppress(FileNotFoundError, PermissionError):  # Windows refuses while a backup reads the file
+            segment.path.unlink()
+
+
+def _filled(key: Key, entry: Entry, record: bytes) -> Entry | None:
+    if is_whole(record) and write_in(record) == (key, entry[:2]):
+        return (*entry[:STATE], LIVE, value_in(record))
+    return None

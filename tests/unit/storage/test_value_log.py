@@ -1,0 +1,189 @@
+"""The value log writes a value once, keeps what is used, and says what it loses."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import closing
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.core.entry import live_entry
+from crdtcache.node import assembly_of
+from crdtcache.process.files import RandomAccessFile
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage import change_log_file, evicted_values, log_compaction
+from crdtcache.storage.change_log_file import Database
+from crdtcache.storage.segment_file import segments_in
+from crdtcache.storage.value_cleaner import Cleaner
+from crdtcache.storage.value_log import ValueLog
+from tests.unit.storage.support import Process
+from tests.waiting import eventually
+
+
+def node_at(folder, **settings):
+    return Node(listen=None, control=False, path=folder, **settings)
+
+
+def save(node):
+    assembly_of(node).roles.disk.wait()
+
+
+def kinds(node):
+    return [each["kind"] for each in node.status()["condition_records"]]
+
+
+def bytes_in(folder):
+    return sum(path.stat().st_size for path in segments_in(folder / "values"))
+
+
+@pytest.fixture
+def written(monkeypatch):
+    """The sizes of all writes to the two logs."""
+    sizes = []
+    to_segment = RandomAccessFile.write
+    to_log = Database._write
+    monkeypatch.setattr(RandomAccessFile, "write", lambda *given: sizes.append(len(given[1])) or to_segment(*given))
+    monkeypatch.setattr(Database, "_write", lambda *given: sizes.append(len(given[2])) or to_log(*given))
+    return sizes
+
+
+@pytest.mark.parametrize("size", [20, 2_000, 50_000])
+def test_a_value_is_written_once_and_reads_write_nothing(tmp_path, written, size):
+    values = {number: os.urandom(size) for number in range(60)}
+    with node_at(tmp_path, maxsize=10) as node:
+        node.update(values)
+        assert {key: node.fetch(key, timeout=60) for key in values} == values
+        for key in values:
+            node.touch(key, "1h")
+        save(node)
+        assert sum(written) < len(values) * (size + 300)
+        written.clear()
+        assert {key: node.fetch(key, timeout=60) for key in values} == values
+        save(node)
+        assert written == []
+
+
+def test_values_that_are_read_or_in_memory_outlast_many_turns_of_the_disk(tmp_path):
+    with node_at(tmp_path, maxsize=20, max_disk_bytes=300_000, durability="safe") as node:
+        node.update(dict.fromkeys(["hot", "regular", "unused"], "x" * 500))
+        for turn in range(100):
+            node.update({(turn, each): bytes(1_000) for each in range(10)})
+            assert node.get("hot")
+            assert turn % 8 or node.fetch("regular")
+        assert node.fetch("unused") is None
+    assert bytes_in(tmp_path) < 400_000
+    with node_at(tmp_path, maxsize=20) as node:
+        assert node.get("hot") == node.fetch("regular") == "x" * 500
+
+
+def test_one_key_that_keeps_changing_displaces_no_evicted_value(tmp_path):
+    idle = {number: os.urandom(1_000) for number in range(150)}
+    with node_at(tmp_path, maxsize=5, max_disk_bytes=300_000, durability="safe") as node:
+        node.update(idle)
+        for _ in range(50):
+            node["report"] = os.urandom(20_000)
+        assert {key: node.fetch(key) for key in idle} == idle
+
+
+def test_the_values_in_use_are_in_memory_when_the_start_returns(tmp_path):
+    with node_at(tmp_path, maxsize=10) as node:
+        node.update(dict.fromkeys(range(100), "x" * 500))
+        save(node)
+        assert all(map(node.fetch, range(0, 100, 10)))
+    with node_at(tmp_path, maxsize=10) as node:
+        node["one more"] = 1
+        assert set(node) == {*range(10, 100, 10), "one more"}
+
+
+def test_a_value_stays_until_the_write_that_replaces_it_is_saved(tmp_path, monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "erase_s", -1)
+    process = Process(tmp_path)
+    process.put(key="saved")
+    saved = process.replica.table.entries["key"]
+    process.put(key="unsaved")
+    with closing(ValueLog(tmp_path, 10**6)) as values:
+        values.add([("key", saved)])
+        for unsaved, found in (["key"], saved), ([], None):
+            cleaner = Cleaner(values, process.replica, process.lock, process.clock, 10**6, unsaved.__contains__)
+            assert all(cleaner.sweep_step() for _ in range(3))
+            assert values.read("key", saved) == found
+
+
+def test_copies_from_a_member_are_older_than_all_other_values_and_displace_none(tmp_path):
+    with closing(ValueLog(tmp_path, 100_000)) as values:
+        values.add([("own", live_entry(1, 1, 0, "mine"))])
+        taken = [values.add_older([(number, live_entry(1, 2, 0, bytes(30_000)))]) for number in range(4)]
+    assert taken == [True, True, True, False]
+    assert [b"mine" in path.read_bytes() for path in segments_in(tmp_path / "values")] == [False] * 3 + [True]
+
+
+def test_no_damaged_byte_of_a_segment_gives_a_wrong_value(tmp_path):
+    entries = {key: live_entry(64 + key, 1, 0, str(key) * 2_000) for key in range(3)}
+    with closing(ValueLog(tmp_path, 0, 1)) as values:
+        values.add(entries.items())
+    [path] = segments_in(tmp_path / "values")
+    whole = path.read_bytes()
+    for place in [*range(120), *range(120, len(whole), 37)]:
+        path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x81]) + whole[place + 1 :])
+        with closing(ValueLog(tmp_path, 0, 1)) as values:
+            found = [values.read(*pair) for pair in entries.items()]
+        assert all(each in (entry, None) for each, entry in zip(found, entries.values(), strict=True))
+        assert found.count(None) <= 1 or place < 12, "only the header concerns several values"
+
+
+def test_a_damaged_value_is_a_miss_and_a_condition(tmp_path):
+    with node_at(tmp_path) as node:
+        node.update(first="a" * 500, second="b" * 500)
+    [path] = segments_in(tmp_path / "values")
+    path.write_bytes(path.read_bytes().replace(b"aaaaa", b"aaxaa", 1))
+    with node_at(tmp_path) as node:
+        assert (node.fetch("first"), node.get("second")) == (None, "b" * 500)
+        eventually(lambda: kinds(node) == ["disk-loss"])
+
+
+def test_a_burst_that_the_disk_cannot_follow_is_a_condition(tmp_path, monkeypatch):
+    monkeypatch.setattr(evicted_values, "_WAITING_BYTES", 10_000)
+    with node_at(tmp_path, maxsize=5) as node:
+        node.set_many(dict.fromkeys(range(200), bytes(5_000)))
+        eventually(lambda: kinds(node) == ["disk-loss"])
+
+
+@pytest.mark.thorough
+def test_the_memory_that_the_condition_names_fills_the_disk(tmp_path):
+    def fill(node):
+        for first in range(0, 6_000, 100):
+            node.update(dict.fromkeys(range(first, first + 100), "x" * 300))
+
+    settings = {"max_disk_bytes": 2_000_000, "maxsize": 100, "durability": "safe"}
+    with node_at(tmp_path / "small", max_bytes=400_000, **settings) as node:
+        fill(node)
+        eventually(lambda: "disk-keys" in kinds(node))
+        [needed] = re.findall(r"max_bytes=(\w+) on all", " ".join(node.status()["conditions"]))
+    with node_at(tmp_path / "large", max_bytes=needed, **settings) as node:
+        fill(node)
+        assert all(map(node.fetch, range(500, 6_000, 10)))
+        assert kinds(node) == []
+
+
+def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_path, monkeypatch):
+    with Process(tmp_path) as first:
+        first.put(**{f"key {number}": number for number in range(1_000)})
+    saves = []
+    save_rows = Database.save
+
+    def write_during_each(database, rows, *more, **named):
+        rows = list(rows)
+        saves.append(b"".join(rows))
+        second.put(latest=f"write {len(saves)}.")
+        return save_rows(database, rows, *more, **named)
+
+    monkeypatch.setattr(log_compaction, "_PIECE_ENTRIES", 100)
+    monkeypatch.setattr(change_log_file.Database, "needs_compaction", property(lambda _: not saves))
+    monkeypatch.setattr(Database, "save", write_during_each)
+    second = Process(tmp_path)
+    with second:
+        eventually(lambda: len(saves) > 10)
+    assert [rows.count(b"key ") for rows in saves[:10]] == [100] * 10
+    assert all(b"write %d." % number in saves[number] for number in range(1, 10))
