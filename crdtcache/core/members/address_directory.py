@@ -56,6 +56,10 @@ class Directory:
         member = self.members.meet(row._replace(down_ms=0) if row.down_ms else row)
         member.down_ns = down_ns
         self.members.note_generation(row)
+        self._schedule_first_dial(row, now_ns)
+        return member
+
+    def _schedule_first_dial(self, row: MemberRow, now_ns: int) -> None:
         if not row.down_ms:
             self.book.gone.pop(row.advertise, None)
         due_ns = now_ns + (0 if self.members.origin < row.origin else self._tuning.silent_ms * MS)
@@ -70,7 +74,6 @@ class Directory:
                 entry.origin, entry.failures, entry.due_ns = row.origin, 0, min(entry.due_ns, due_ns)
                 entry.vacant = False
                 self.book.note_due(entry)
-        return member
 
     def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None, paused_ms: int = 0) -> Member:
         """Record a new link to a member. `paused_ms` is how long a pause here may have delayed its handshake."""
