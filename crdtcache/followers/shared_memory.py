@@ -3,7 +3,7 @@
 When a follower asks for a value, the replica also copies it to the mirror. Every follower then reads it there without a
 round trip, until the replica's table changes or hides that entry, which drops the copy in the same step. So the mirror
 never shows what the replica does not, and a wait for followers (N7) need not ask them about it. If the key is
-loaded again, the new value is copied without a request (N11).
+invalidated, its tombstone and its next value are copied without a request (N11).
 
 The mirror is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
 replica passes it over the socket of the host. A successor creates a new one. Without Linux or the extension, or if the

@@ -13,16 +13,18 @@ extern PyTypeObject MirrorWriterType, MirrorReaderType;
 
 /* In a replica. None of these fails, or runs Python code. */
 void mirror_put(Table *table, Record *record);  /* copy a value that is shown */
+void mirror_put_again(Table *table, Record *record); /* after a change: copy its value or tombstone, if that is wanted */
 void mirror_drop(Table *table, Record *record); /* call it when a record changes, or is hidden */
 void mirror_drop_all(Table *table);
 
-/* In a follower: the entry of a key that `table` lacks. If it `wants_value`, that is a new reference. False
- * if the upstream must be asked, and with an exception. */
+/* In a follower: the entry of a key that `table` lacks. If it `wants_value`, that is a new reference, but a
+ * tombstone has none. False if the upstream must be asked, and with an exception. */
 bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry);
 
 #else
 
 static inline void mirror_put(Table *table, Record *record) {}
+static inline void mirror_put_again(Table *table, Record *record) {}
 static inline void mirror_drop(Table *table, Record *record) {}
 static inline void mirror_drop_all(Table *table) {}
 static inline bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry)
