@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache import Tuning
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, live_entry
+from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, dead_entry, live_entry
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table import new_table
 from crdtcache.followers import shared_memory
@@ -180,3 +180,44 @@ def test_no_process_can_cut_the_file_short_under_its_readers():
     host = Host()
     with pytest.raises(PermissionError):
         os.ftruncate(host.descriptor, 0)
+
+
+def change(host, key, entry):
+    """Store `entry` as the map does."""
+    host.table.replace(key, entry, host.table.entries.get(key))
+    host.table.share_again(key)
+    return host.follower.table.shared_version(key, NOW_MS)
+
+
+def test_a_shared_key_shows_its_tombstone_and_its_next_value_but_no_stream_of_writes():
+    host = Host()
+    host.share("k", "first")
+    tombstone = dead_entry(STAMP + 64, 7)
+    assert change(host, "k", tombstone) == tombstone
+    assert host.read("k") is None
+    assert host.follower.take_used() == []
+    loaded = live_entry(STAMP + 128, 7, 0, "second", STAMP + 127)
+    change(host, "k", loaded)
+    assert host.read("k") == loaded
+    assert change(host, "k", live_entry(STAMP + 192, 7, 0, "third")) is None
+    assert change(host, "never asked for", tombstone) is None
+
+
+@pytest.mark.parametrize(
+    "outdate",
+    [
+        lambda host: host.table.hide("n:k"),
+        lambda host: host.table.hide_all(),
+        lambda host: host.table.hide_cleared("n", (STAMP + 128, 9), None),
+        lambda host: host.table.replace("n:k", None, host.table.entries["n:k"]),
+        lambda host: (host.follower.put("n:k", 1, 0, NOW), host.follower.evict("n:k", NOW)),
+        lambda host: host.follower.check_lease(NOW_MS + 3_000),
+    ],
+    ids=["counter", "clear", "clear of a namespace", "collected", "own write", "end of the lease"],
+)
+def test_a_tombstone_is_not_shown_once_it_may_be_outdated(outdate):
+    host = Host()
+    host.share("n:k", "value")
+    assert change(host, "n:k", dead_entry(STAMP + 64, 7)) is not None
+    outdate(host)
+    assert host.follower.table.shared_version("n:k", NOW_MS) is None

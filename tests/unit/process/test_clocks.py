@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import freezegun
 import pytest
 
+from crdtcache.core.members.clock_correction import Correction
 from crdtcache.process import clocks
 
 
@@ -47,3 +48,21 @@ def test_freezegun_moves_only_the_wall_clock(date):
         frozen.tick(86_400)
         readings.append(older.reading())
     assert all(abs(each.mono_ns - before.mono_ns) < 3_600 * 10**9 for each in [*readings, older.reading()])
+
+
+def test_a_corrected_clock_adds_its_correction_and_notices_a_jump():
+    """With the extension, the readings before the jump are made in C."""
+    source = clocks.SystemClock()
+    correction = Correction(1_000, source.reading())
+    correction.holds = True
+    clock = clocks.CorrectedClock(source, correction)
+    offset_ms, _ = correction.state
+    correction.state = offset_ms, 3_600_000
+    before = source.reading()
+    reading = clock.reading()
+    wall_ms = clock.wall_ms()
+    after = source.reading()
+    assert before.wall_ms <= reading.wall_ms - 3_600_000 <= wall_ms - 3_600_000 <= after.wall_ms
+    assert before.mono_ns <= reading.mono_ns <= after.mono_ns
+    correction.state = offset_ms - 7_200_000, 0  # as if the wall clock had been two hours earlier until now
+    assert clock.reading().wall_ms < after.wall_ms - 3_600_000

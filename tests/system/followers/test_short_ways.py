@@ -1,0 +1,130 @@
+"""What hits, misses and invalidations cost the workers of a host, in calls and questions; and that they stay right."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from crdtcache.native import extension
+from tests.system.followers.support import Worker, eventually
+
+pytestmark = [
+    pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension"),
+    pytest.mark.slow,
+]
+
+PROGRAM = """
+import asyncio
+from crdtcache.contrib.sessions import Sessions
+from crdtcache.process.timeouts import TIMEOUTS
+
+TIMEOUTS.upstream_ns = 30 * 10**9
+sessions = Sessions(cache)
+
+@cache.cached(key="row:{number}")
+async def row(number):
+    return number
+
+@cache.cached(key="tagged:{number}", tags=["rows"])
+async def tagged(number):
+    return [number]
+
+def confirm():
+    assert cache.wait_replicated(to="region", timeout=30)
+    time.sleep(0.003)  # shared memory shows no entry of the current millisecond
+
+def asked():
+    return cache._assembly.roles.connection.asked
+
+async def calls(function, argument):
+    events = []
+    sys.setprofile(lambda frame, event, _: events.append(event))
+    result = await function(argument)
+    sys.setprofile(None)
+    return events.count("call"), result
+
+def fewest_calls(function, argument):
+    async def repeat():
+        return min([await calls(function, argument) for _ in range(200)], key=lambda each: each[0])
+    return asyncio.run(repeat())
+"""
+
+
+@pytest.fixture(scope="module")
+def processes():
+    """A replica, and two followers on its host."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Worker(Path(folder)) as replica,
+        Worker(Path(folder), replica.address) as first,
+        Worker(Path(folder), replica.address) as second,
+        Worker(Path(folder), replica.address, one_copy_per_host=False) as peer,  # a lone replica keeps no tombstones
+    ):
+        for each in (replica, first, second, peer):
+            assert each(f"exec({PROGRAM!r}, globals()) or cache.wait_ready(60)") is True
+        yield replica, first, second
+
+
+def invalidate(processes, key):
+    """Leave `key` as a tombstone in shared memory. The second follower has never cached it."""
+    replica, first, second = processes
+    assert replica(f"cache.set({key!r}, 'old') and confirm()") is None
+    assert first(f"[cache.get({key!r}), cache.delete({key!r}), confirm()]") == ["old", True, None]
+    before = second("asked()")
+    assert second(f"[cache.get({key!r}), cache.fetch({key!r}), asked()]") == [None, None, before]
+
+
+def test_async_hits_and_reads_of_a_session_take_few_calls(processes):
+    _, first, second = processes
+    token = first("sessions.log_in(7)")
+    for worker in (first, second):
+        assert worker("fewest_calls(row, 1)") == [1, 1]
+        assert worker("fewest_calls(tagged, 1)") == [1, [1]]
+        calls, session = worker(f"fewest_calls(sessions.aget, {token!r})")
+        assert session == {"user": 7}
+        assert calls < 50
+    first("sessions.log_out_everywhere(7) or confirm()")
+    assert second(f"sessions.get({token!r})") is None
+
+
+def test_a_key_that_is_invalidated_again_and_again_is_neither_asked_for_nor_tracked(processes):
+    replica, first, second = processes
+
+    def is_untracked():
+        return replica("'row:2' in cache._assembly.roles.upstream._tracker.by_key") is False
+
+    def questions():
+        """Those of one load, one hit and one invalidation. A load that seemed slow is announced, and asks."""
+        eventually(is_untracked)
+        before = first("asked()") + second("asked()")
+        assert second("[asyncio.run(row(2)), confirm()]") == [2, None]
+        assert first("[cache.get('row:2'), row.invalidate(2), confirm()]") == [2, True, None]
+        assert second("cache.get('row:2')") is None
+        return first("asked()") + second("asked()") - before
+
+    invalidate(processes, "row:2")
+    second("asyncio.run(row(3))")
+    assert any(questions() == 0 for _ in range(5))
+
+
+@pytest.mark.parametrize("write", ["set({!r}, 5)", "incr({!r}, 5)", "add({!r}, 5)"])
+def test_a_confirmed_write_ends_a_shared_tombstone(processes, write):
+    replica, _, second = processes
+    key = write.partition("(")[0]
+    invalidate(processes, key)
+    replica(f"cache.{write.format(key)} and confirm()")
+    assert second(f"cache.get({key!r})") == 5
+
+
+@pytest.mark.parametrize(
+    ("key", "change"), [("a:k", "delete('a:k')"), ("b:k", "namespace('b').clear()"), ("c:k", "clear()")]
+)
+def test_a_load_that_began_at_a_shared_tombstone_notices_a_later_change(processes, key, change):
+    _, first, second = processes
+    invalidate(processes, key)
+    began = second(f"cache._assembly.loads.began({key!r})")
+    first(f"[cache.{change}, confirm()]")
+    assert second(f"cache._assembly.loads.put_loaded({key!r}, 'outdated', None, {began})") is None
+    assert second(f"cache.get({key!r})") is None
