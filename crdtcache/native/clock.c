@@ -21,8 +21,7 @@ int clock_init(void)
 static bool take_number(PyObject *object, long long *number)
 {
     int overflow = 1;
-    if (object != NULL && PyLong_CheckExact(object))
-        *number = PyLong_AsLongLongAndOverflow(object, &overflow);
+    *number = object != NULL && PyLong_CheckExact(object) ? PyLong_AsLongLongAndOverflow(object, &overflow) : 0;
     Py_XDECREF(object);
     return !overflow && LLONG_MIN / 2 < *number && *number < LLONG_MAX / 2;
 }
