@@ -177,6 +177,12 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
     spared = node.namespace("sessions")
     spared.set("tagged", 1, tags=["user"])
     spared[42] = node["sessions:eu", 42] = 2
+    import time
+    editor = caches["editor"].node
+    editor.get("first use")
+    is_member = "listen" in settings.CACHES["editor"]["LOCATION"]
+    while is_member and len(editor.peers) < 2:  # a clear waits only for known members
+        time.sleep(0.01)
     for alias in "default", "editor":
         def load():
             caches[alias].clear()

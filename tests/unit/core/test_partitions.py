@@ -1,0 +1,39 @@
+"""B4: when the seed of a member that has left counts as unreachable."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from crdtcache.core.clock import MS, Reading
+from crdtcache.core.members.member_list import Standing
+from crdtcache.core.replica import Replica
+
+SEED = "192.0.2.2:2738"
+
+
+def at(seconds):
+    return Reading(1_700_000_000_000 + 1_000 * seconds, 1_000 * MS * seconds)
+
+
+def replica(origin, advertise=""):
+    given = {"cluster": "c", "generation": at(1).wall_ms, "rng": random.Random(origin), "reading": at(1)}
+    return Replica(origin=origin, name=f"n{origin}", advertise=advertise, **given)
+
+
+@pytest.mark.parametrize(
+    ("is_refused", "is_pod", "counts"),
+    [(True, False, [False, False]), (False, False, [True, True]), (False, True, [False, True])],
+    ids=["a stopped service", "a silent host", "an ended pod that is still in the DNS"],
+)
+def test_the_address_of_a_member_that_has_left(is_refused, is_pod, counts):
+    own = replica(1)
+    own.links.learn_seeds([SEED], at(1))
+    own.links.directory.book.pooled = {SEED} if is_pod else ()
+    assert own.links.connected(1, replica(2, SEED).links.hello(at(1)), at(1), dialed=SEED) is None
+    member = own.members.known[2]
+    own.members.believe(member, member.claim._replace(standing=Standing.LEFT))
+    own.links.disconnected(1, at(5))
+    own.links.dial_failed(SEED, at(6), vacant=is_refused)
+    assert [SEED in own.partitions.review(at(seconds)).unreachable for seconds in (40, 200)] == counts
