@@ -46,7 +46,7 @@ class Partitions:
         self._arrivals: dict[int, Arrival] = {}  # of the members whose writes are awaited, by origin
         self._behind_since_ms: dict[int, int] = {}  # for those that are behind: up to when their writes had arrived
         self._seeds: list[str] = []  # the seeds that were unreachable at the last review, if the replica was ready
-        self._cut_seeds: dict[str, None] = {}  # those of them at which a process may have run unseen
+        self._cut_seeds: dict[str, None] = {}  # the seeds at which a process may have run unseen
         self._told_ms = 0  # the `all_until_ms` that the linked members were sent
 
     def review(self, reading: Reading) -> Cuts:
@@ -65,10 +65,14 @@ class Partitions:
 
     def met(self, link: Link, reading: Reading) -> None:
         """Send the periods to a newly linked member, before it can get any value from here."""
-        if self._arrivals or self._cut_seeds:
+        if self._arrivals or self._cut_seeds or self._doubted.periods:
             self.review(reading)  # it may be the successor of a member whose writes are missing
         if self._doubted.periods:
             self._tell(link)
+
+    def lacks_writes(self) -> bool:
+        """Whether the last review has found a lasting cut."""
+        return bool(self._cut_seeds) or any(arrival.is_overdue for arrival in self._arrivals.values())
 
     def _tell(self, link: Link) -> None:
         starts, ends = zip(*self._doubted.periods, strict=True)
@@ -204,7 +208,7 @@ class Partitions:
         return now_ns - seed.silent_ns >= least_ms * MS
 
     def _is_cut(self, address: str, now_ns: int) -> bool:
-        return self._joining.ready and self._is_silent(address, self._tuning.silent_ms, now_ns)
+        return self._is_silent(address, self._tuning.silent_ms, now_ns)
 
     def _still_counts(self, since_ns: int, now_ns: int) -> bool:
         """A seed is awaited for `gc_hold_ms`, and for ever by a replica without links, which may be cut off itself."""

@@ -105,3 +105,13 @@ def test_a_host_that_has_left_and_starts_behind_a_cut_counts(mode, ends_unseen):
             sim.fault("crash", "node-3", 1, loses_disk=True)
         sim.settle()
         assert_revoked_for(sim, 2)
+
+
+@pytest.mark.parametrize(("fault", "keeps_hits"), [("deploy", True), ("crash", False)])
+def test_values_from_the_disks_are_trusted_only_after_an_orderly_stop(mode, fault, keeps_hits):
+    with hosts_with_a_grant(mode) as sim:
+        for host in sim.hosts:
+            sim.fault(fault, host, 1)
+        sim.settle()
+        assert sim.call("fetch", "grant:door") == "open"
+        assert granting(sim) == (list(sim.hosts) if keeps_hits else [])
