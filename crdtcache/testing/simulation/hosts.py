@@ -40,6 +40,7 @@ class Worker:
             if assembly.lifecycle.running:
                 cast("Node[Any, Any]", assembly.node).wait_ready(READY_S)
         self._service = service
+        self.process.has_started = True
         self.is_serving = True
         wake_all(self._observers)
 

@@ -2,9 +2,11 @@
 
     system        sets all this up, and takes it down
     scheduler     runs one thread at a time, and moves the time when all of them wait
+    watchdog      notices a thread that waits in real time
     patches       replaces a function for simulated threads, and for no others
     clock         time and random numbers
     threads       threads, locks and queues
+    pools         each process's own threads in a shared pool
     polling       `select`, `selectors` and trio's loop
     tcp           connections between hosts, over `engine.network`
     processes     pids, file locks, the replica process, and the package's state of one process

@@ -32,10 +32,12 @@ _LAST_TURNS: Final = 100  # how often a cancelled loop may still wait at the end
 
 def install(patches: Patches) -> None:
     """Replace the waits of `select` and `selectors`, and make trio's order of tasks depend on the seed."""
-    patches.function(select.epoll, _Epoll)
+    for name, virtual, selector in ("epoll", _Epoll, "EpollSelector"), ("kqueue", _Kqueue, "KqueueSelector"):
+        if real := getattr(select, name, None):
+            patches.function(real, partial(virtual, real))
+            patches.method(getattr(selectors, selector), "select", _select_by_queue)
     patches.function(select.poll, _Poll)
     patches.function(select.select, partial(_select, select.select))
-    patches.method(selectors.EpollSelector, "select", _select_by_epoll)
     patches.method(selectors.PollSelector, "select", _select_by_map)
     patches.method(selectors.SelectSelector, "select", _select_by_map)
     patches.function(takes_mail, lambda _: False)  # the extension would wait in C
@@ -94,10 +96,11 @@ def _number(file: Any) -> int:
     return file if isinstance(file, int) else int(file.fileno())
 
 
-class _Epoll:
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        with outside():
-            self._real = select.epoll(*args, **kwargs)
+class _EventQueue:
+    """An epoll or a kqueue from `make`. Its own descriptor is readable while it has events."""
+
+    def __init__(self, make: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        self._real = make(*args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
@@ -108,18 +111,33 @@ class _Epoll:
     def __exit__(self, *_: object) -> None:
         self._real.close()
 
-    def poll(self, timeout: float | None = None, maxevents: int = -1) -> list[tuple[int, int]]:
-        if (task := here.task) is None:
-            return self._real.poll(timeout, maxevents)
-        seconds = None if timeout is None or timeout < 0 else timeout
+    def _await_events(self, poll: Callable[[], list[Any]], seconds: float | None) -> list[Any]:
+        task = current()
         try:
-            return _await_ready(partial(self._real.poll, 0, maxevents), [(self._real.fileno(), select.POLLIN)], seconds)
+            return _await_ready(poll, [(self._real.fileno(), select.POLLIN)], seconds)
         except Ended:
             if task.cancel_loop is None or task.unwinds > _LAST_TURNS:
                 raise
             task.cancel_loop()
             task.scheduler.engine.now += SECOND
             return []
+
+
+class _Epoll(_EventQueue):
+    def poll(self, timeout: float | None = None, maxevents: int = -1) -> Any:
+        if here.task is None:
+            return self._real.poll(timeout, maxevents)
+        seconds = None if timeout is None or timeout < 0 else timeout
+        return self._await_events(partial(self._real.poll, 0, maxevents), seconds)
+
+
+class _Kqueue(_EventQueue):
+    def control(self, changes: Any, most: int, timeout: float | None = None) -> Any:
+        if here.task is None or not most:
+            return self._real.control(changes, most, timeout)
+        if changes:
+            self._real.control(changes, 0)
+        return self._await_events(partial(self._real.control, None, most, 0), timeout)
 
 
 class _Poll:
@@ -159,7 +177,7 @@ def _select(real: Callable[..., Any], readers: Any, writers: Any, others: Any, t
     return poll()
 
 
-def _select_by_epoll(real: Callable[..., T], selector: Any, timeout: float | None = None) -> T:
+def _select_by_queue(real: Callable[..., T], selector: Any, timeout: float | None = None) -> T:
     return _await_ready(partial(real, selector, 0), [(selector.fileno(), select.POLLIN)], timeout)
 
 

@@ -16,25 +16,25 @@ import math
 import os
 import select
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from types import MethodType
 from typing import Any, Final, NoReturn, TypeVar
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.engine.timeline import SECOND, Engine, Rank
+from crdtcache.testing.virtual.watchdog import Watchdog
 
 T = TypeVar("T")
 
 _SHORTEST_NS: Final = 1_000  # each wait takes this long at least, so that a loop of waits reaches its deadline
 _STEPS_PER_COLLECTION: Final = 50_000
-_BUSY_ROUNDS: Final = 12  # a task may compute for this many times `TIMEOUTS.simulation_stall_s` without a wait
 _MOST_UNWINDS: Final = 1_000
 
 
@@ -76,6 +76,8 @@ class Process:
         self.name = f"{machine.name}-{kind}-{self.pid}"
         self.is_dead = False
         self.stalls = 0
+        #: Whether it has loaded the service.
+        self.has_started = False
         #: What the kernel does at its end, such as closing its sockets.
         self.at_death: list[Callable[[], object]] = []
         self._own: dict[object, Any] = {}
@@ -239,7 +241,7 @@ class Scheduler:
         self.before_step: Callable[[Process], object] = lambda _: None
         self.after_step: Callable[[Process], object] = lambda _: None
         self.test = Task(Process(self, machine, "test"), threading.current_thread())
-        self._core = ctypes.CDLL(None).sched_getcpu()
+        self._core = ctypes.CDLL(None).sched_getcpu() if hasattr(os, "sched_setaffinity") else None
         self._running = self.test
         self._exiting: threading.Thread | None = None
         self._failure: BaseException | None = None
@@ -268,19 +270,26 @@ class Scheduler:
         if thread.ident is not None:
             raise RuntimeError("threads can only be started once")
         task = Task(process, thread)
-        vars(thread)["run"] = partial(self._main, task, thread.run)
+        work = thread.run
+        # A bound method, because libraries that wrap `run` expect one.
+        vars(thread)["run"] = MethodType(lambda _: self._main(task, work), thread)
         thread.daemon = True
         with outside():
             thread.start()
         self.tasks[thread] = task
         self.runnable.append(task)
 
-    def _main(self, task: Task, work: Callable[[], object]) -> None:
+    def _stay_on_one_core(self) -> None:
+        if self._core is None:
+            return
         with suppress(OSError):
             # Only one thread runs anyway, and a switch to another core costs a wake-up and its caches.
             os.sched_setaffinity(0, {self._core})
             # Otherwise a thread that gets the baton would displace the giver, only to wait for the GIL.
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+    def _main(self, task: Task, work: Callable[[], object]) -> None:
+        self._stay_on_one_core()
         task.baton.acquire()
         try:
             self._resume(task)
@@ -373,19 +382,11 @@ class Scheduler:
 
     def _await_baton(self) -> None:
         """In the test: wait in real time, and notice a task that is stuck outside the simulation."""
-        seen = None
-        rounds = 0
+        watchdog = Watchdog()
         while not self.test.baton.acquire(timeout=TIMEOUTS.simulation_stall_s):
             task = self._running
-            progress = (self.steps, _cpu_ns(task.thread))
-            rounds = rounds + 1 if seen is not None and seen[0] == self.steps else 0
-            if progress == seen or rounds > _BUSY_ROUNDS:
-                raise NotSimulated(
-                    f"{task.thread.name} in {task.process.name} waits for something outside the simulation, or loops "
-                    "without a wait. Create its locks, queues and thread pools in the service or in the test, and "
-                    "replace servers by objects in memory"
-                )
-            seen = progress
+            if complaint := watchdog.complaint(task.thread, self.steps):
+                raise NotSimulated(f"{task.thread.name} in {task.process.name} {complaint}")
 
     def unpause(self, machine: Machine) -> None:
         """End one pause of `machine`."""
@@ -425,10 +426,3 @@ def wake_all(tasks: Sequence[Task]) -> None:
 def _time_out(task: Task, wait: int) -> None:
     if task.waits == wait:
         task.wake()
-
-
-def _cpu_ns(thread: threading.Thread) -> int:
-    """How long the kernel has run this thread; the same for the whole process if it does not tell."""
-    with suppress(OSError):
-        return int(Path(f"/proc/self/task/{thread.native_id}/schedstat").read_text().split()[0])
-    return time.process_time_ns()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import os
 import select
 import sys
 import tempfile
@@ -17,13 +18,14 @@ from crdtcache.errors import StateError
 from crdtcache.followers import shared_memory
 from crdtcache.network import frame_mover
 from crdtcache.testing.engine.clocks import MachineClock
-from crdtcache.testing.virtual import clock, polling, processes, threads
+from crdtcache.testing.virtual import clock, polling, pools, processes, threads
 from crdtcache.testing.virtual.modules import OwnModules
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.placement import Placement
 from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Scheduler, here
 from crdtcache.testing.virtual.tcp import Tcp
 
+_LONGEST_PARENT: Final = 30
 _in_use: Final = threading.Lock()
 
 
@@ -31,13 +33,13 @@ class System:
     """The machines of `hosts`, which maps names to regions. Closing `patches` ends the system."""
 
     def __init__(self, patches: Patches, seed: int, hosts: Mapping[str, str]) -> None:
-        if not hasattr(select, "epoll"):
-            raise NotSimulated("a simulation needs the epoll of Linux, which gevent also removes; use LocalCluster")
+        if not hasattr(select, "epoll") and not hasattr(select, "kqueue"):
+            raise NotSimulated("a simulation needs epoll or kqueue, which Windows lacks and gevent removes; use LocalCluster")
         if not _in_use.acquire(blocking=False):
             raise StateError("another simulation is running in this process")
         patches.callback(_in_use.release)
         self._patches = patches
-        folder = Path(patches.enter_context(tempfile.TemporaryDirectory(prefix="crdtcache-"))).resolve()
+        folder = Path(patches.enter_context(_short_folder())).resolve()
         patches.callback(processes.close_files_in, folder)
         regions = list(dict.fromkeys(hosts.values()))
 
@@ -59,6 +61,7 @@ class System:
             patches.callback(gc.enable)
         clock.install(patches, self.scheduler.seed)
         threads.install(patches)
+        pools.install(patches)
         polling.install(patches)
         processes.install(patches)
         self.tcp.install(patches)
@@ -78,6 +81,14 @@ class System:
             for process in self.scheduler.processes:
                 process.free()
             gc.collect(1)
+
+
+def _short_folder() -> tempfile.TemporaryDirectory[str]:
+    """A folder for Unix sockets. Their paths end at about 100 bytes, and the TMPDIR of macOS takes half of that."""
+    parent = os.path.realpath(tempfile.gettempdir())
+    if len(parent) > _LONGEST_PARENT:
+        parent = "/tmp"
+    return tempfile.TemporaryDirectory(prefix="crdtcache-", dir=parent)
 
 
 def _same_on_both_tables(patches: Patches, *, shares_memory: bool) -> None:

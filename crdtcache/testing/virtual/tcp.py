@@ -2,7 +2,7 @@
 
     node --Unix socket-- `_Wire` --frames in virtual time-- `_Wire` --Unix socket-- node
 
-So the framing, the handshake and TLS are those of production. The abstract name of each socket contains the IP address
+So the framing, the handshake and TLS are those of production. The file name of each socket contains the IP address
 and the port for which it stands. No simulated thread can connect to anything outside the simulation.
 """
 
@@ -51,7 +51,7 @@ class Tcp:
         self.sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self._machines = {machine.ip: machine for machine in machines}
         self._folder = folder
-        self._prefix = f"\0{folder.name} ".encode()
+        self._prefix = f"{folder}/tcp "
         self._numbers = itertools.count()
         self._free_ports = {machine: itertools.cycle(range(32_768, 61_000)) for machine in machines}
         self._ports: dict[tuple[str, int], _Port] = {}
@@ -71,14 +71,14 @@ class Tcp:
 
     def named(self, sock: socket.socket, ip: str, port: int) -> socket.socket:
         """Let a Unix socket stand for this address."""
-        sock.bind(self._prefix + f"{next(self._numbers)} {ip} {port}".encode())
+        sock.bind(f"{self._prefix}{next(self._numbers)} {ip} {port}")
         return sock
 
     def _address(self, real: Callable[[socket.socket], object], sock: socket.socket) -> object:
         name = real(sock)
-        if not (isinstance(name, bytes) and name.startswith(self._prefix)):
+        if not (isinstance(name, str) and name.startswith(self._prefix)):
             return name
-        *_, ip, port = name.decode().split()
+        *_, ip, port = name.split()
         return ip, int(port)
 
     def _adopt(self, real: Callable[..., None], sock: socket.socket, *args: Any, **kwargs: Any) -> None:

@@ -1,0 +1,50 @@
+"""Gives each process its own threads in a pool that it shares with others, such as the global pool of a library.
+
+Otherwise one host's job would run in another's thread. And after the simulation, the pool would wait for a thread that
+has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from crdtcache.testing.virtual.patches import Patches, PerProcess
+from crdtcache.testing.virtual.scheduler import current
+
+_THREADS: Final = 32  # for a pool that was made outside, and does not tell its size
+_makers: Final[WeakKeyDictionary[ThreadPoolExecutor, Callable[[], ThreadPoolExecutor]]] = WeakKeyDictionary()
+
+
+def install(patches: Patches) -> None:
+    """Replace the methods of `ThreadPoolExecutor`, and the pool of anyio."""
+    patches.method(ThreadPoolExecutor, "__init__", _note_arguments)
+    patches.method(ThreadPoolExecutor, "submit", _in_own_pool)
+    patches.method(ThreadPoolExecutor, "shutdown", _in_own_pool)
+    with suppress(ImportError):  # the one thread in which Django's `sync_to_async` runs
+        _makers[import_module("asgiref.sync").SyncToAsync.single_thread_executor] = partial(ThreadPoolExecutor, 1)
+    with suppress(ImportError, KeyError):  # before anyio 4.17, each loop has its own threads
+        backend = import_module("anyio._backends._asyncio")
+        pool = vars(backend)["_threadpool"]
+        patches.attribute(backend, "_threadpool", PerProcess(pool, type(pool)))
+
+
+def _note_arguments(real: Callable[..., None], pool: ThreadPoolExecutor, /, *args: Any, **kwargs: Any) -> None:
+    real(pool, *args, **kwargs)
+    _makers[pool] = partial(ThreadPoolExecutor, *args, **kwargs)
+
+
+def _no_pools() -> WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]:
+    return WeakKeyDictionary()
+
+
+def _in_own_pool(real: Callable[..., object], pool: ThreadPoolExecutor, /, *args: Any, **kwargs: Any) -> object:
+    own = current().process.own(_no_pools)
+    if pool not in own:
+        own[pool] = _makers.get(pool, partial(ThreadPoolExecutor, _THREADS))()
+    return real(own[pool], *args, **kwargs)

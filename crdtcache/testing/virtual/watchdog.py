@@ -1,0 +1,51 @@
+"""Notices in real time that the one running thread of a simulation is stuck, and says where."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+import traceback
+from typing import Final, NamedTuple
+
+from crdtcache.process.timeouts import TIMEOUTS
+
+_BUSY_ROUNDS: Final = 12  # a thread may compute for this many rounds without a wait
+_IDLE_SHARE: Final = 0.02  # of a round; a driver that polls its server takes less CPU
+_FRAMES: Final = 25
+_ADVICE: Final = """\
+- For a lock, queue or thread that is older than the simulation: add the module that makes it to modules=[...].
+- For a lock of a database server: test with sqlite3, whose locks are simulated.
+- For any other server: replace its client by an object in memory."""
+
+
+class _Sight(NamedTuple):
+    steps: int
+    stack: str
+    cpu_s: float
+
+
+class Watchdog:
+    """Call `complaint` in rounds of `TIMEOUTS.simulation_stall_s`."""
+
+    def __init__(self) -> None:
+        self._last = _Sight(-1, "", 0.0)
+        self._rounds = 0
+
+    def complaint(self, thread: threading.Thread, steps: int) -> str:
+        """What is wrong with `thread`, which runs after that many `steps`. Empty while it gets on."""
+        last = self._last
+        sight = self._last = _Sight(steps, _stack_of(thread), time.process_time())
+        if sight.steps != last.steps:
+            self._rounds = 0
+            return ""
+        self._rounds += 1
+        is_idle = sight.cpu_s - last.cpu_s < _IDLE_SHARE * TIMEOUTS.simulation_stall_s
+        if (is_idle and sight.stack == last.stack) or self._rounds > _BUSY_ROUNDS:
+            return f"waits for something outside the simulation, or loops without a wait:\n{sight.stack}{_ADVICE}"
+        return ""
+
+
+def _stack_of(thread: threading.Thread) -> str:
+    frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - it is documented
+    return "" if frame is None else "".join(traceback.format_stack(frame, _FRAMES))
