@@ -13,16 +13,23 @@ from typing import Any, Final, Self
 
 from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
+from crdtcache.testing.copies import sightings
+from crdtcache.testing.copies.modules import OwnModules
 from crdtcache.testing.simulation import frameworks, services
 from crdtcache.testing.simulation.faults import OF_LINKS, Faults, Order, check_kind
 from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
+from crdtcache.testing.simulation.loops import BACKENDS
+from crdtcache.testing.simulation.random_faults import RandomFaults
 from crdtcache.testing.simulation.services import Handler, Service
 from crdtcache.testing.simulation.shown import Shown
+from crdtcache.testing.simulation.stalls import Stalls
 from crdtcache.testing.simulation.steps import Fault, Logged, Request
+from crdtcache.testing.simulation.writers import Writers
 from crdtcache.testing.virtual import placement
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import Scheduler, Task, current, here
 from crdtcache.testing.virtual.system import System
+from crdtcache.testing.virtual.watchdog import ADVICE, stack_of
 
 _PATIENCE_S: Final = 300.0
 _CALM_S: Final = 0.25  # the interval at which `settle` compares the nodes
@@ -36,6 +43,7 @@ def sleep(time: Seconds) -> None:
     """
     if here.task is None:
         raise StateError("sleep() lets virtual time pass, and this thread is not inside `with Simulation(...)`")
+    here.task.scheduler.at_query()
     here.task.sleep(seconds(time))
 
 
@@ -45,12 +53,14 @@ class Simulation:
     `service` has one of three forms, and determines the first argument of each request's handler:
 
     - a function or class that takes a ready node. Handlers get its result.
-    - a module, such as "shop". Each process imports it anew, and handlers get that copy.
+    - a module, such as "shop". Each process imports it anew, with what the test has replaced. Handlers get that copy.
     - a WSGI or ASGI app, such as "shop.main:app" or "shop:create_app()". Handlers get a client of httpx. All clients
       share their cookies.
 
     `regions`: the hosts are dealt to these in turn, and named "eu-1", "us-1", "eu-2" and so on.
-    `faults`: the kinds of `fault` that strike at random, one at a time, until `settle`.
+    `faults`: the kinds of `fault` that strike at random, one at a time, until `settle`. With "pause" or "stall",
+    single requests stall too.
+    `backend`: the event loop of async handlers and ASGI apps, "asyncio" or "trio".
     `modules`: the modules and packages that each process imports anew; by default the top package of the service.
     `without`: the numbers of the steps to leave out, for shrinking.
     `shared_memory`: lets workers read their replica's shared memory. A seed then differs on the Python table.
@@ -71,6 +81,7 @@ class Simulation:
         seed: int = 0,
         faults: Sequence[str] = (),
         modules: Sequence[str] | None = None,
+        backend: str = "asyncio",
         without: Collection[int] = (),
         shared_memory: bool = False,
         **settings: Any,
@@ -84,9 +95,13 @@ class Simulation:
             check_kind(kind)
             if n == 1 and kind in OF_LINKS:
                 raise ConfigError(f"a {kind} needs two hosts: give more, or choose other faults=")
+        if backend not in tuple(BACKENDS):
+            raise ConfigError(f'backend={backend!r}: "asyncio" or "trio"')
+        self._backend = backend
         placement.check(settings)
         self._service = services.checked(service)
         self._modules = services.own_modules(self._service, None if modules is None else _names(modules, "modules"))
+        sightings.note(self._modules)
         self._regions = _regions_by_host(n, _names(regions, "regions"))
         self._workers = workers
         self._without = without
@@ -122,16 +137,21 @@ class Simulation:
         scheduler = self._scheduler = system.scheduler
         scheduler.after_step = self._shown.look
         if isinstance(self._service, str) and ":" in self._service:
-            frameworks.install(patches)
-        system.enter(self._settings, self._modules, shares_memory=self._shared_memory)
-        start = partial(services.Running, self._service, CookieJar())
+            frameworks.install(patches, self._on_a_worker)
+        self._stalls = Stalls(scheduler, self.steps, self._without)
+        if "pause" in self._kinds or "stall" in self._kinds:
+            self._stalls.install(patches, frameworks.adapters() if isinstance(self._service, str) else [])
+        Writers().install(patches)
+        OwnModules(self._modules, scheduler.test.process).install(patches)
+        system.enter(self._settings, shares_memory=self._shared_memory)
+        start = partial(services.Running, self._service, CookieJar(), self._backend)
         self._hosts = [Host(scheduler, machine, self._workers, start, self._observers) for machine in system.machines]
         self._faults = Faults(system, self._hosts, self.steps, self._without, self._observers)
         for host in self._hosts:
             host.resume()
-        self.settle()
-        self._faults.random_kinds = self._kinds
-        scheduler.spawn(scheduler.test.process, "the faults", self._faults.strike)
+        self._await_calm()
+        self._random_faults = RandomFaults(self._faults, self._hosts, self._kinds, self._observers)
+        scheduler.spawn(scheduler.test.process, "the faults", self._random_faults.strike)
 
     def __exit__(self, *_: object) -> None:
         self._end_s = self.now
@@ -171,11 +191,26 @@ class Simulation:
     def call(self, handler: Handler, *args: Any, at: str | None = None, worker: int | None = None) -> Any:
         """Make a request on the first worker that is up, and return its result or raise its error.
 
-        Shrinking never leaves it out. Raises AssertionError if its process dies, so `settle` random faults first.
+        Shrinking never leaves it out, and no random fault kills it. Raises AssertionError if a staged one does.
         """
-        candidates = self._candidates(at, worker)
+        candidates = self._candidates_of_call(at, worker)
         self._await(lambda: _first_serving(candidates), "no worker is up")
-        request = self._begin(None, candidates, handler, args)
+        return self._result_of(self._begin(None, candidates, handler, args))
+
+    def _candidates_of_call(self, place: str | None, worker: int | None) -> list[tuple[Host, int]]:
+        return self._candidates(place, worker)
+
+    def _on_a_worker(self, work: Callable[[], Any]) -> Any:
+        """Like `call`, but no step of the test."""
+        candidates = self._candidates(None, None)
+        self._await(lambda: _first_serving(candidates), "no worker is up")
+        worker = _first_serving(candidates)
+        assert worker is not None
+        request = Request(None, worker.process.machine.name, "the test's use of the cache", (), self.now)
+        worker.begin(request, lambda _: work())
+        return self._result_of(request)
+
+    def _result_of(self, request: Request) -> Any:
         self._await(lambda: request.ended is not None, f"{request.name}() still runs")
         if request.error is not None:
             raise request.error
@@ -197,10 +232,14 @@ class Simulation:
         worker = _first_serving(candidates)
         host = candidates[0][0].name if worker is None else worker.process.machine.name
         request = Request(number, host, name, args, self.now)
+        current().scheduler.test.process.has_started = True
+        self._random_faults.note_request(self._hosts[self.hosts.index(host)])
         if number not in self._without:
             self.steps.append(request)
         if number in self._without or worker is None:
             request.ended = self.now
+        elif self._random_faults.kinds:
+            worker.begin(request, handler, self._stalls.admit)
         else:
             worker.begin(request, handler)
         return request
@@ -264,7 +303,11 @@ class Simulation:
         Raises AssertionError if that takes five virtual minutes after the last fault.
         """
         self._check_running()
-        self._faults.random_kinds = ()
+        self._random_faults.end()
+        self._stalls.is_settling = True
+        self._await_calm()
+
+    def _await_calm(self) -> None:
         current().wait_for(lambda: not self._faults.open, None, self._observers)
         self._await(lambda: all(host.is_ready for host in self._hosts), "a worker has not started")
         self._await(lambda: all(step.ended is not None for step in self.steps), "a request still runs")
@@ -280,7 +323,13 @@ class Simulation:
 
     def _timed_out(self, problem: str) -> AssertionError:
         last = f". {self.log[-1].process} has logged: {self.log[-1].text}" if self.log else ""
-        return AssertionError(f"{problem} after {_PATIENCE_S:g} virtual seconds{last}")
+        error = AssertionError(f"{problem} after {_PATIENCE_S:g} virtual seconds{last}")
+        names = {f"{request.name}()" for host in self._hosts for request in host.requests} | {"the start"}
+        for thread, task in current().scheduler.tasks.items():
+            if thread.name in names and not task.process.is_dead:
+                error.add_note(f"{thread.name} in {task.process.name} waits here:\n{stack_of(thread)}{ADVICE}")
+                break
+        return error
 
     # ---- reports --------------------------------------------------------------------------------------------------
 
@@ -293,6 +342,17 @@ class Simulation:
         return self._shown.picture(f"Seed {self.seed}", self.steps, self.now)
 
     _repr_svg_ = picture
+
+
+class SpreadCalls(Simulation):
+    """For a test that makes only calls. While faults strike, these are up to a second apart, on random workers."""
+
+    def _candidates_of_call(self, place: str | None, worker: int | None) -> list[tuple[Host, int]]:
+        candidates = self._candidates(place, worker)
+        if self._random_faults.kinds:
+            sleep(self.random.random())
+            self.random.shuffle(candidates)
+        return candidates
 
 
 def _first_serving(candidates: list[tuple[Host, int]]) -> Worker | None:

@@ -1,8 +1,7 @@
-"""What each fault does to a host, and how faults are drawn from the seed."""
+"""What each fault does to a host."""
 
 from __future__ import annotations
 
-import itertools
 import random
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -27,7 +26,6 @@ OF_LINKS: Final = ("cut", "delay", "flap", "choke")
 _OF_ONE_PROCESS: Final = ("kill", "stall")
 _RESTARTS: Final = ("crash", "power", "deploy")
 _WITH_AMOUNT: Final = ("delay", "skew", "flap")
-_WEIGHTS: Final = {"cut": 3}  # partitions find the most
 
 
 def check_kind(kind: str) -> None:
@@ -76,8 +74,6 @@ class Faults:
     ) -> None:
         #: How many faults have not ended.
         self.open = 0
-        #: The kinds from which `strike` draws. It ends when there are none.
-        self.random_kinds: Sequence[str] = ()
         self._scheduler = system.scheduler
         self._network = system.tcp.network
         self._hosts = hosts
@@ -199,31 +195,3 @@ class Faults:
     def _end(self) -> None:
         self.open -= 1
         wake_all(self._observers)
-
-    def strike(self) -> None:
-        """Make random faults, one at a time. They have negative numbers, so they shift no step of the test."""
-        draw = random.Random(f"{self._scheduler.seed} faults")
-        task = current()
-        for number in itertools.count(-1, -1):
-            task.sleep(draw.uniform(0.1, 2))
-            task.wait_for(lambda: not self.open and all(host.is_ready for host in self._hosts), None, self._observers)
-            if not self.random_kinds:
-                return
-            [kind] = draw.choices(self.random_kinds, [_WEIGHTS.get(kind, 1) for kind in self.random_kinds])
-            hosts = self._draw_place(kind, draw)
-            lasts_s = 0.3 * 30 ** draw.random()
-            by_s = 0.02 * 50 ** draw.random()
-            if kind == "skew":
-                by_s = draw.choice((-1, 1)) * 0.1 * 1_000 ** draw.random()
-            each_s = lasts_s / (2 * len(hosts)) if kind == "deploy" else lasts_s
-            self.begin(Order(number, kind, hosts, each_s, by_s))
-            task.sleep(lasts_s)
-
-    def _draw_place(self, kind: str, draw: random.Random) -> Sequence[Host]:
-        if kind == "deploy":
-            return self._hosts
-        host = draw.choice(self._hosts)
-        region = [each for each in self._hosts if each.machine.region == host.machine.region]
-        if kind in OF_LINKS and len(region) < len(self._hosts) and draw.random() < 0.5:
-            return region
-        return [host]

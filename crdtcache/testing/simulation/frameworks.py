@@ -7,20 +7,35 @@ raise it, as Starlette does.
 from __future__ import annotations
 
 import importlib.util
+import sys
 from collections.abc import Callable
-from typing import Any, NoReturn
+from functools import partial
+from typing import Any, Final, NoReturn, TypeAlias
 
 from crdtcache.testing.virtual.patches import Patches
-from crdtcache.testing.virtual.scheduler import current, refuse
+from crdtcache.testing.virtual.scheduler import current, outside, refuse
+
+OnAWorker: TypeAlias = Callable[[Callable[[], Any]], Any]
+
+_ADAPTERS: Final = {"django": "crdtcache.contrib.django", "flask_caching": "crdtcache.contrib.flask"}
 
 
-def install(patches: Patches) -> None:
-    """Make the replacements. The thread of the test must call this."""
+def adapters() -> list[type]:
+    """The cache backends for the frameworks that are installed."""
+    names = [adapter for framework, adapter in _ADAPTERS.items() if importlib.util.find_spec(framework) is not None]
+    return [importlib.import_module(name).CrdtCache for name in names]
+
+
+def install(patches: Patches, on_a_worker: OnAWorker) -> None:
+    """Make the replacements. The thread of the test must call this. `on_a_worker` runs a function there."""
     if importlib.util.find_spec("django") is not None:
         from django.core.handlers.exception import handle_uncaught_exception
 
         patches.function(handle_uncaught_exception, lambda _request, _resolver, info: _raise(info[1]))
         _separate_resolvers(patches)
+        _separate_receivers(patches)
+        _skip_csrf_checks(patches)
+        _lend_caches(patches, on_a_worker)
         _refuse_uncommitted_databases(patches)
     if importlib.util.find_spec("flask") is not None:
         from flask import Flask
@@ -30,6 +45,91 @@ def install(patches: Patches) -> None:
 
 def _raise(error: BaseException) -> NoReturn:
     raise error
+
+
+def _separate_receivers(patches: Patches) -> None:
+    """Each copy of a module connects its handlers to the same signals. Call one of them, and leave none behind."""
+    from django.dispatch import Signal
+
+    disconnects: list[tuple[object, Callable[[], object]]] = []
+
+    def connect(
+        real: Callable[..., None], signal: Any, receiver: Any, sender: Any = None, *args: Any, **kwargs: Any
+    ) -> None:
+        before = list(signal.receivers)
+        real(signal, receiver, sender, *args, **kwargs)
+        if hasattr(receiver, "__globals__") and signal.receivers[-1] not in before:
+            uid = args[1] if args[1:] else kwargs.get("dispatch_uid")
+            disconnects.append((receiver, partial(signal.disconnect, receiver, sender, uid)))
+
+    def disconnect_copies() -> None:
+        for receiver, disconnect in disconnects:
+            if not _is_of_a_loaded_module(receiver):
+                disconnect()
+
+    def live_receivers(real: Callable[..., Any], signal: Any, sender: Any) -> Any:
+        found = real(signal, sender)
+        if isinstance(found, tuple):  # from Django 5.0 on, the async ones are apart
+            return tuple(map(_one_copy_of_each, found))
+        return _one_copy_of_each(found)
+
+    patches.callback(disconnect_copies)
+    patches.method(Signal, "connect", connect)
+    patches.method(Signal, "_live_receivers", live_receivers)
+
+
+def _is_of_a_loaded_module(function: Any) -> bool:
+    module = sys.modules.get(function.__globals__.get("__name__"))
+    return getattr(module, "__dict__", None) is function.__globals__
+
+
+def _one_copy_of_each(receivers: list[Any]) -> list[Any]:
+    """Of the copies of a function, keep that of the running process, or else the first."""
+    functions = [each for each in receivers if hasattr(each, "__globals__")]
+    chosen: dict[object, object] = {}  # the globals for each piece of code
+    for function in sorted(functions, key=_is_of_a_loaded_module, reverse=True):
+        chosen.setdefault(_place_of(function), function.__globals__)
+    return [each for each in receivers if each not in functions or chosen[_place_of(each)] is each.__globals__]
+
+
+def _place_of(function: Any) -> tuple[str, int]:
+    return function.__code__.co_filename, function.__code__.co_firstlineno
+
+
+def _skip_csrf_checks(patches: Patches) -> None:
+    """Set the flag that Django's test client sets on each request."""
+    from django.http import HttpRequest
+
+    patches.attribute(HttpRequest, "_dont_enforce_csrf_checks", value=True)
+
+
+class _LentCache:
+    """One of Django's caches in the test. A worker makes its calls, so a signal handler invalidates in the cluster."""
+
+    def __init__(self, find: Callable[[], Any], on_a_worker: OnAWorker) -> None:
+        self._find = find
+        self._on_a_worker = on_a_worker
+
+    def __getattr__(self, name: str) -> Any:
+        with outside():
+            own = getattr(self._find(), name)
+        if not callable(own):
+            return own
+        return lambda *args, **kwargs: self._on_a_worker(lambda: getattr(self._find(), name)(*args, **kwargs))
+
+    def __contains__(self, key: str) -> bool:
+        return bool(self.has_key(key))
+
+
+def _lend_caches(patches: Patches, on_a_worker: OnAWorker) -> None:
+    from django.core.cache import CacheHandler
+
+    def find(real: Callable[[Any, str], Any], caches: Any, alias: str) -> Any:
+        if current().process.kind == "test":
+            return _LentCache(partial(real, caches, alias), on_a_worker)
+        return real(caches, alias)
+
+    patches.method(CacheHandler, "__getitem__", find)
 
 
 def _separate_resolvers(patches: Patches) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, cast
 
 from crdtcache import Node
 from crdtcache.assembly import Assembly
+from crdtcache.context_variables import assign
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CrdtCacheError, WouldBlock
 from crdtcache.testing.simulation.services import READY_S, Handler, Running
@@ -20,6 +22,9 @@ from crdtcache.testing.virtual.scheduler import Machine, Process, Scheduler, Tas
 _REQUESTS_S: Final = 30.0  # how long a stopping worker waits for its open requests, as gunicorn does
 _GRACE_S: Final = 120.0  # how long a supervisor waits before it kills what is left
 
+served: Final[ContextVar[Request | None]] = ContextVar("served", default=None)
+"""The request for which a thread or an async task works."""
+
 
 class Worker:
     """One process of the service. It wakes `observers` when it is ready, has answered, or ends."""
@@ -30,7 +35,7 @@ class Worker:
         self._scheduler = supervisor.scheduler
         self._observers = observers
         self._service: Running | None = None
-        self._open: dict[int, Request] = {}
+        self.open: dict[int, Request] = {}
         self.process.at_death.append(self._drop_requests)
         self._scheduler.spawn(self.process, "the start", partial(self._start, start))
 
@@ -44,16 +49,19 @@ class Worker:
         self.is_serving = True
         wake_all(self._observers)
 
-    def begin(self, request: Request, handler: Handler) -> None:
-        """Serve a request in a thread of its own."""
-        self._open[id(request)] = request
-        self._scheduler.spawn(self.process, f"{request.name}()", partial(self._serve, request, handler))
+    def begin(self, request: Request, handler: Handler, admit: Callable[[Request], None] = lambda _: None) -> None:
+        """Serve a request in a thread of its own, which first calls `admit`."""
+        self.open[id(request)] = request
+        self._scheduler.spawn(self.process, f"{request.name}()", partial(self._serve, request, handler, admit))
 
-    def _serve(self, request: Request, handler: Handler) -> None:
+    def _serve(self, request: Request, handler: Handler, admit: Callable[[Request], None]) -> None:
+        admit(request)
         assert self._service is not None
+        assign(served, request)
+        uses = self._uses()
         result = None
         try:
-            result = self._service.handle(handler, request.args)
+            result = self._service.handle(handler, request)
         except Exception as error:  # noqa: BLE001 - it is kept for the test
             request.error = error
             # `Simulation.call` raises the error by itself.
@@ -62,9 +70,17 @@ class Worker:
         if not self._scheduler.is_ending:
             request.result = result
             request.answered = True
+            request.has_used_a_node = self._uses() != uses
             request.ended = self._scheduler.now
-            del self._open[id(request)]
+            del self.open[id(request)]
             wake_all(self._observers)
+
+    def _uses(self) -> list[object]:
+        """Something that each lookup and each write of this process changes."""
+        nodes = nodes_of(self.process)
+        # The extension counts its writes only when the lock is next taken, and taking it here would change the run.
+        digests = [node.roles.replica.report.digest() for node in nodes if node.roles.replica is not None]
+        return [digests, *((node.state.lookups(), node.state.writes) for node in nodes)]
 
     def stop(self) -> None:
         """Begin what a server does after SIGTERM."""
@@ -72,7 +88,7 @@ class Worker:
         self._scheduler.spawn(self.process, "the stop", self._stop)
 
     def _stop(self) -> None:
-        current().wait_for(lambda: not self._open, _REQUESTS_S, self._observers)
+        current().wait_for(lambda: not self.open, _REQUESTS_S, self._observers)
         if self._service is not None:
             self._service.stop()
         exit_gracefully()
@@ -82,7 +98,7 @@ class Worker:
         self.is_serving = False
         self._service = None
         if not self._scheduler.is_ending:
-            for request in self._open.values():
+            for request in self.open.values():
                 request.ended = self._scheduler.now
         wake_all(self._observers)
 
@@ -111,6 +127,11 @@ class Host:
     def serving(self) -> list[Worker]:
         """The workers that take requests."""
         return [] if self._outages else [worker for worker in self.workers if worker.is_serving]
+
+    @property
+    def requests(self) -> list[Request]:
+        """Those that are being served."""
+        return [request for worker in self.workers for request in worker.open.values() if request.ended is None]
 
     @property
     def is_ready(self) -> bool:

@@ -14,9 +14,11 @@ from unittest import SkipTest
 
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.testing.engine.shrinking import fewer
-from crdtcache.testing.simulation.cluster import Simulation
+from crdtcache.testing.simulation.cluster import Simulation, SpreadCalls
 from crdtcache.testing.simulation.faults import FAULTS
 from crdtcache.testing.simulation.services import Service
+from crdtcache.testing.simulation.steps import Fault, Request
+from crdtcache.testing.simulation.tally import Tally
 
 _MOST_RUNS: Final = 120  # of shrinking
 
@@ -46,12 +48,15 @@ def chaos(
     `seeds` is their number, or a list. The test's first parameter after `self` gets the simulation, and the others get
     fixtures, which all runs share. A failure names its seed and the steps that suffice, and leaves a picture of them in
     the current folder.
+
+    It prints the requests by host and outcome, and the faults that met them. The test fails if no fault did, or if no
+    request used a node. If a test makes only calls, they are spread over the hosts and over time until `settle`.
     """
     chosen = _listed(seeds)
     if "seed" in options:
         raise ConfigError(f"chaos() takes a list of seeds: write seeds=[{options['seed']!r}]")
-    simulation = partial(Simulation, service, n, faults=faults, **options)
-    simulation(seed=chosen[0])  # which checks the arguments
+    arguments = {"service": service, "n": n, "faults": faults, **options}
+    Simulation(seed=chosen[0], **arguments)  # which checks the arguments
 
     def decorate(test: Callable[..., None]) -> Callable[..., None]:
         signature = inspect.signature(test)
@@ -64,27 +69,55 @@ def chaos(
         @wraps(test)
         def run_all(*args: Any, **fixtures: Any) -> None:
             __tracebackhide__ = True
-
-            def run(seed: int, without: Collection[int] = ()) -> _Failure | None:
-                __tracebackhide__ = True
-                with simulation(seed=seed, without=without) as sim:
-                    try:
-                        test(*args[:position], sim, *args[position:], **fixtures)
-                        sim.settle()  # so that no request's error goes unseen
-                    except (ConfigError, SkipTest):
-                        raise
-                    except _failures() as error:
-                        return _Failure(sim, error)
-                return None
-
-            for seed in chosen:
-                if (failure := run(seed)) is not None:
-                    raise _explained(test.__name__, failure, partial(run, seed))
+            search = _Search(lambda sim: test(*args[:position], sim, *args[position:], **fixtures), arguments)
+            search.try_all(test.__name__, chosen)
 
         vars(run_all)["__signature__"] = signature.replace(parameters=parameters)
         return run_all
 
     return decorate
+
+
+class _Search:
+    """The runs of `test`, in simulations with these `arguments`."""
+
+    def __init__(self, test: Callable[[Simulation], None], arguments: dict[str, Any]) -> None:
+        self._test = test
+        self._arguments = arguments
+        self._kind = Simulation
+        self._steps: Sequence[Fault | Request] = ()  # of the latest run
+
+    def try_all(self, name: str, seeds: Iterable[int]) -> None:
+        __tracebackhide__ = True
+        tally = Tally(name)
+        for seed in seeds:
+            failure = self._run(seed)
+            if failure is None and self._needs_spread_calls():
+                self._kind = SpreadCalls
+                failure = self._run(seed)
+            if failure is not None:
+                raise _explained(name, failure, partial(self._run, seed))
+            tally.add(self._steps)
+        tally.check(wants_faults=bool(self._arguments["faults"]))
+        sys.stdout.write(f"{tally}\n")
+
+    def _needs_spread_calls(self) -> bool:
+        """Beside requests or staged faults, calls prepare and check, so they stay on one worker and take no time."""
+        has_only_calls = all(step.number is None or step.number < 0 for step in self._steps)
+        return has_only_calls and bool(self._arguments["faults"]) and self._kind is Simulation
+
+    def _run(self, seed: int, without: Collection[int] = ()) -> _Failure | None:
+        __tracebackhide__ = True
+        with self._kind(seed=seed, without=without, **self._arguments) as sim:
+            self._steps = sim.steps
+            try:
+                self._test(sim)
+                sim.settle()  # so that no request's error goes unseen
+            except (ConfigError, SkipTest):
+                raise
+            except _failures() as error:
+                return _Failure(sim, error)
+        return None
 
 
 def _listed(seeds: object) -> list[int]:

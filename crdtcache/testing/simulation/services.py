@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import importlib
 import inspect
 import re
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
-from functools import cached_property
+from concurrent.futures import Future
+from contextlib import ExitStack
 from http.cookiejar import CookieJar
 from operator import attrgetter
 from types import ModuleType
@@ -17,6 +16,8 @@ from typing import Any, TypeAlias
 
 from crdtcache import Node
 from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.testing.simulation.loops import BACKENDS, Submit
+from crdtcache.testing.simulation.steps import Request
 from crdtcache.testing.virtual.placement import ALL_HOSTS
 
 Service: TypeAlias = "Callable[[Node[Any, Any]], object] | ModuleType | str"
@@ -63,9 +64,12 @@ def own_modules(service: Service, modules: Sequence[str] | None) -> Sequence[str
 class Running:
     """The service in the calling process. All clients of a web app keep their cookies in `cookies`."""
 
-    def __init__(self, service: Service, cookies: CookieJar) -> None:
+    def __init__(self, service: Service, cookies: CookieJar, backend: str) -> None:
+        self._backend = backend
         self._cleanup = ExitStack()
         self._web = None
+        self._loop: Submit | None = None
+        self._starting = threading.Lock()
         if not isinstance(service, str):
             assert callable(service)
             node: Node[Any, Any] = Node(ALL_HOSTS).start()
@@ -80,15 +84,16 @@ class Running:
             found = getattr(self._object, app.removesuffix("()"))
             if app.endswith("()"):
                 found = found()
-            self._web = self._cleanup.enter_context(WebApp(found, cookies, self.result_of))
+            self._web = self._cleanup.enter_context(WebApp(found, cookies, self._submit))
 
-    def handle(self, handler: Handler, args: tuple[Any, ...]) -> Any:
+    def handle(self, handler: Handler, request: Request) -> Any:
         """Serve one request in the calling thread. The work of an `async def` runs in the process's event loop."""
         if isinstance(handler, str):
-            return self.result_of(attrgetter(handler)(self._object)(*args))
+            return self.result_of(attrgetter(handler)(self._object)(*request.args))
         if self._web is None:
-            return self.result_of(handler(self._object, *args))
-        return self.result_of(handler(self._web.client(is_async=inspect.iscoroutinefunction(handler)), *args))
+            return self.result_of(handler(self._object, *request.args))
+        client = self._web.client(request.exchanges, is_async=inspect.iscoroutinefunction(handler))
+        return self.result_of(handler(client, *request.args))
 
     def stop(self) -> None:
         """End the lifespan of a web app."""
@@ -98,29 +103,9 @@ class Running:
         """`result`, awaited if it is awaitable."""
         if not inspect.isawaitable(result):
             return result
-        return asyncio.run_coroutine_threadsafe(_awaited(result), self._loop).result()
+        return self._submit(result).result()
 
-    @cached_property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        loop = asyncio.SelectorEventLoop()
-        threading.Thread(target=_run_loop, args=(loop,), name="the event loop").start()
-        return loop
-
-
-async def _awaited(result: Awaitable[Any]) -> Any:
-    return await result
-
-
-def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
-    try:
-        loop.run_forever()
-    finally:  # the simulation has ended
-        loop.set_exception_handler(lambda *_: None)
-        for task in asyncio.all_tasks(loop):
-            task.cancel()
-        with suppress(BaseException):
-            loop.run_forever()  # until it would wait
-        for task in asyncio.all_tasks(loop):
-            with suppress(BaseException):
-                task.get_coro().close()
-        loop.close()
+    def _submit(self, work: Awaitable[Any]) -> Future[Any]:
+        with self._starting:
+            self._loop = self._loop or BACKENDS[self._backend]()
+        return self._loop(work)

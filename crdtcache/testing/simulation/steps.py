@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import reprlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from crdtcache.process.log import harmless
@@ -29,7 +30,7 @@ class Fault:
     by: float
     began: float
     ended: float | None = None
-    #: The kind of process that a "kill" or a "stall" has struck: "worker" or "replica".
+    #: The kind of process that a "kill" or a "stall" has struck: "worker" or "replica". Or a stalled request.
     victim: str = ""
     #: The hosts at the other ends, if it has struck only some links.
     towards: tuple[str, ...] = ()
@@ -51,6 +52,18 @@ class Fault:
 
 
 @dataclass
+class Exchange:
+    """One HTTP request. `status` is None until its response."""
+
+    method: str
+    path: str
+    status: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path} {self.status or ''}".rstrip()
+
+
+@dataclass
 class Request:
     """One call of the service. If it is not `answered`, it may or may not have had an effect.
 
@@ -66,15 +79,36 @@ class Request:
     answered: bool = False
     result: Any = None
     error: Exception | None = None
+    exchanges: list[Exchange] = field(default_factory=list)
+    has_used_a_node: bool = field(default=False, repr=False)
 
     def __post_init__(self) -> None:
         # Take the text now, because the call may change its arguments.
         self._text = f"{self.name}({', '.join(map(brief, self.args))})"
 
-    def __str__(self) -> str:
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether it has ended with neither an exception nor an error status."""
+        is_rejected = any((each.status or 0) >= HTTPStatus.BAD_REQUEST for each in self.exchanges[-1:])
+        return self.answered and self.error is None and not is_rejected
+
+    @property
+    def outcome(self) -> str:
+        """How it has ended, such as "LockError" or "POST 201"."""
         if not self.answered:
-            return f"{self._text} -> no answer"
-        return f"{self._text} -> {brief(self.result) if self.error is None else type(self.error).__name__}"
+            return "no answer"
+        if self.error is not None:
+            return type(self.error).__name__
+        if self.exchanges:
+            return f"{self.exchanges[-1].method} {self.exchanges[-1].status}"
+        return "answered"
+
+    def __str__(self) -> str:
+        words = [", ".join(map(str, self.exchanges))]
+        if not self.exchanges or self._text != "<lambda>()":
+            words.insert(0, self._text)
+        has_result = self.answered and self.error is None
+        return f"{' '.join(words).strip()} -> {brief(self.result) if has_result else self.outcome}"
 
 
 class Logged(NamedTuple):

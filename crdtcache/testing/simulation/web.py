@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, MutableMapping
+import queue
+from collections.abc import MutableMapping
+from concurrent.futures import Future
+from contextlib import suppress
 from http.cookiejar import CookieJar
 from typing import Any, Final, Self
 
 from crdtcache.errors import ArgumentTypeError, StateError
+from crdtcache.testing.simulation.loops import Submit
+from crdtcache.testing.simulation.steps import Exchange
 
 try:
+    import anyio  # which httpx needs too
     import httpx
 except ImportError as error:
     raise ImportError(f"the simulation of a web app needs httpx ({error}): pip install httpx") from error
@@ -19,9 +24,9 @@ _URL: Final = "http://testserver"  # as in the test clients of Django and Starle
 
 
 class WebApp:
-    """`app` in one process. `run` waits for a coroutine in the event loop of that process."""
+    """`app` in one process. `submit` reaches the event loop of that process."""
 
-    def __init__(self, app: Any, cookies: CookieJar, run: Callable[[Awaitable[Any]], Any]) -> None:
+    def __init__(self, app: Any, cookies: CookieJar, submit: Submit) -> None:
         if not (_takes(app, "environ", "start_response") or _takes(app, "scope", "receive", "send")):
             raise ArgumentTypeError(
                 f"the name after the colon must be a WSGI or ASGI app, not {type(app).__name__}; "
@@ -29,57 +34,87 @@ class WebApp:
             )
         self._app = app
         self._cookies = cookies
-        self._run = run
+        self._submit = submit
         self._is_asgi = inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(app.__call__)
         self._state: dict[str, Any] = {}
-        self._events: asyncio.Queue[dict[str, str]] = asyncio.Queue()
-        self._replies: asyncio.Queue[dict[str, str]] = asyncio.Queue()
-        self._lifespan: asyncio.Task[None] | None = None
+        self._replies: queue.Queue[dict[str, str]] = queue.Queue()
+        self._lifespan: Future[None] | None = None
+        self._shutdown: anyio.Event | None = None
 
     def __enter__(self) -> Self:
         if self._is_asgi:
-            self._run(self._announce("startup"))
+            self._lifespan = self._submit(self._live())
+            self._await_reply("startup")
         return self
 
     def __exit__(self, *_: object) -> None:
         if self._lifespan is not None and not self._lifespan.done():
-            self._run(self._announce("shutdown"))
+            self._submit(self._shut_down())
+            self._await_reply("shutdown")
 
-    async def _announce(self, event: str) -> None:
-        self._lifespan = self._lifespan or asyncio.create_task(self._live())
-        self._events.put_nowait({"type": f"lifespan.{event}"})
-        reply = await self._replies.get()
+    def _await_reply(self, event: str) -> None:
+        reply = self._replies.get()
         if reply["type"].endswith(".failed"):
             raise StateError(f"the {event} of the app has failed: {reply.get('message', '')}")
 
     async def _live(self) -> None:
-        scope = {"type": "lifespan", "asgi": {"version": "3.0"}, "state": self._state}
-        # An app without a lifespan, such as Django, raises.
-        await asyncio.gather(self._app(scope, self._events.get, self._replies.put), return_exceptions=True)
-        self._replies.put_nowait({"type": "lifespan.ended"})
+        async def reply(message: dict[str, str]) -> None:
+            self._replies.put(message)
 
-    def client(self, *, is_async: bool) -> httpx.Client | httpx.AsyncClient:
-        """A client for one handler."""
+        scope = {"type": "lifespan", "asgi": {"version": "3.0"}, "state": self._state}
+        with suppress(Exception):  # an app without a lifespan, such as Django, raises
+            await self._app(scope, self._next_event, reply)
+        self._replies.put({"type": "lifespan.ended"})
+
+    async def _next_event(self) -> dict[str, str]:
+        if self._shutdown is None:
+            self._shutdown = anyio.Event()
+            return {"type": "lifespan.startup"}
+        await self._shutdown.wait()
+        return {"type": "lifespan.shutdown"}
+
+    async def _shut_down(self) -> None:
+        if self._shutdown is not None:
+            self._shutdown.set()
+
+    def client(self, exchanges: list[Exchange], *, is_async: bool) -> httpx.Client | httpx.AsyncClient:
+        """A client for one handler, which records its requests in `exchanges`."""
+
+        def begin(request: httpx.Request) -> Exchange:
+            exchanges.append(Exchange(request.method, request.url.raw_path.decode("ascii")))
+            return exchanges[-1]
+
+        def send(request: httpx.Request) -> httpx.Response:
+            return _noted(begin(request), self._send(request))
+
+        async def asend(request: httpx.Request) -> httpx.Response:
+            return _noted(begin(request), await self._asend(request))
+
         options: dict[str, Any] = {"base_url": _URL, "cookies": self._cookies, "trust_env": False}
         if is_async:
-            return httpx.AsyncClient(transport=httpx.MockTransport(self._asend), **options)
-        return httpx.Client(transport=httpx.MockTransport(self._send), **options)
+            return httpx.AsyncClient(transport=httpx.MockTransport(asend), **options)
+        return httpx.Client(transport=httpx.MockTransport(send), **options)
 
     def _send(self, request: httpx.Request) -> httpx.Response:
         if self._is_asgi:
-            answer: httpx.Response = self._run(self._asend(request))
+            answer: httpx.Response = self._submit(self._asend(request)).result()
             return answer
         response = httpx.WSGITransport(self._app).handle_request(request)
         return _whole(response, list(response.iter_raw()))
 
     async def _asend(self, request: httpx.Request) -> httpx.Response:
         if not self._is_asgi:
-            return await asyncio.to_thread(self._send, request)
+            return await anyio.to_thread.run_sync(self._send, request)
         response = await httpx.ASGITransport(self._with_state).handle_async_request(request)
         return _whole(response, [part async for part in response.aiter_raw()])
 
     async def _with_state(self, scope: MutableMapping[str, Any], receive: Any, send: Any) -> None:
         await self._app({**scope, "state": dict(self._state)}, receive, send)
+
+
+def _noted(exchange: Exchange, response: httpx.Response) -> httpx.Response:
+    exchange.status = response.status_code
+    return response
 
 
 def _takes(app: Any, *arguments: str) -> bool:

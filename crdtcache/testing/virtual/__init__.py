@@ -10,7 +10,7 @@
     polling       `select`, `selectors` and trio's loop
     tcp           connections between hosts, over `engine.network`
     processes     pids, file locks, the replica process, and the package's state of one process
-    modules       each process's own copy of the service's modules
+    sqlite        the locks of the service's databases
     placement     the peers, port and folder of each node
 
 Decision: the scheduler sits below the standard library. Refused: a scheduler that each wait of the package calls. It

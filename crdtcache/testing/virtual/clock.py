@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
-import gc
 import os
 import random
 import time
@@ -13,7 +11,7 @@ from datetime import UTC, date, datetime, tzinfo
 from hashlib import shake_128
 from typing import Any
 
-from crdtcache.testing.virtual.patches import Patches, either
+from crdtcache.testing.virtual.patches import Patches, called_by_the_package, either
 from crdtcache.testing.virtual.scheduler import current
 
 
@@ -73,6 +71,8 @@ def _now_by_default(convert: Callable[[float], object]) -> Callable[..., object]
 def _sleep(seconds: float) -> None:
     if seconds < 0:
         raise ValueError("sleep length must be non-negative")
+    if not called_by_the_package(depth=1):
+        current().scheduler.at_query()
     current().sleep(seconds)
 
 
@@ -82,21 +82,12 @@ def _datetime_now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
 
 def _replace_in_class(patches: Patches, owner: type, name: str, virtual: Callable[..., date]) -> None:
     """Replace a class method inside the built-in class. Serializers look that class up, so no subclass would do."""
-    [methods] = gc.get_referents(vars(owner))
-    real = methods[name]
-    call = either(real, virtual)
-
-    def assign(method: object) -> None:
-        former = methods[name]  # keep it alive while the cache of methods may point to it
-        methods[name] = method
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
-        del former
+    call = either(vars(owner)[name], virtual)
 
     def replacement(kind: type, /, *args: Any, **kwargs: Any) -> Any:
         return call(kind, *args, **kwargs)
 
-    patches.callback(assign, real)
-    assign(classmethod(replacement))
+    patches.built_in(owner, name, classmethod(replacement))
 
 
 def _draws() -> Counter[tuple[int, int]]:

@@ -6,6 +6,8 @@ too. One that some object keeps beyond the simulation acts as the original from 
 
 from __future__ import annotations
 
+import ctypes
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -27,6 +29,12 @@ def either(real: Callable[..., Any], virtual: Callable[..., Any]) -> Callable[..
 
     # Bound, so that it gets no `self` as the attribute of a class, just like a built-in function.
     return MethodType(call, real)
+
+
+def called_by_the_package(depth: int = 0) -> bool:
+    """Whether crdtcache has called the function that asks, through `depth` wrappers. A request's handler has not."""
+    caller: str = sys._getframe(2 + depth).f_globals.get("__name__", "")  # noqa: SLF001 - it is documented
+    return caller.startswith("crdtcache.") and caller != "crdtcache.testing.simulation.services"
 
 
 class PerProcess:
@@ -108,6 +116,19 @@ class Patches(ExitStack):
             self.callback(delattr, owner, name)
         else:
             self.callback(setattr, owner, name, before)
+
+    def built_in(self, owner: type, name: str, value: object) -> None:
+        """Set one attribute of a class that is written in C, for all threads."""
+        [attributes] = gc.get_referents(vars(owner))
+
+        def assign(new: object) -> None:
+            former = attributes[name]  # keep it alive while the cache of methods may point to it
+            attributes[name] = new
+            ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
+            del former
+
+        self.callback(assign, attributes[name])
+        assign(value)
 
     def apply(self) -> None:
         """Make the replacements of `everywhere`. Closing also undoes them in modules that were imported meanwhile."""

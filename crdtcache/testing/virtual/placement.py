@@ -1,6 +1,8 @@
 """Puts the nodes that a service makes into the simulated cluster, whatever hosts its configuration names.
 
 A node joins if it has `peers`, or comes from `Node.from_env`, `Node.from_url` or an adapter. Any other stays local.
+The test runs on no host, so its own nodes are private. It may use them until its first request, as a signal handler
+does when rows are created. Later on, an invalidation that missed the cluster would look like a bug of the service.
 """
 
 from __future__ import annotations
@@ -12,14 +14,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
+from weakref import WeakSet
 
+from crdtcache import Node
 from crdtcache.assembly import Assembly
-from crdtcache.config.private import with_privacy
+from crdtcache.config.private import PRIVATE, with_privacy
 from crdtcache.config.settings import ARGUMENTS, Settings
 from crdtcache.errors import ConfigError
 from crdtcache.process.clocks import SystemClock
 from crdtcache.testing.virtual.patches import Patches
-from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Process, current, refuse
+from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Process, current, outside, refuse
 
 ALL_HOSTS: Final = ("simulation.invalid",)
 """A value of `peers=` for a node that is to join."""
@@ -81,6 +85,7 @@ class Placement:
         patches.function(with_privacy, lambda overrides: {**overrides, "peers": ALL_HOSTS})
         patches.method(Settings, "of", lambda real, arguments: real(self._placed(arguments)))
         patches.method(Assembly, "__init__", _note_node)
+        patches.method(Node, "start", _start)
         patches.method(SystemClock, "__init__", self._note_clock)
         patches.method(SystemClock, "reading", self._read_own_clock)
 
@@ -89,6 +94,8 @@ class Placement:
         machine = process.machine
         if process.kind == "replica":  # its worker has passed the placed arguments on
             return arguments
+        if process.kind == "test":
+            return {**arguments, **PRIVATE, "control": False}
         joins = bool(arguments["peers"])
         placed = {**arguments, **(self._settings if joins else {})}
         if why := _objection(placed):
@@ -100,8 +107,6 @@ class Placement:
             placed["path"] = machine.folder / f"disk-{name(placed['cluster'])}-{name(os.fspath(placed['path']))[-99:]}"
         if not joins:
             return placed
-        if machine not in self._machines:
-            refuse("the test itself runs on no host: use the cache in a function, and pass that to sim.call")
         port = self._ports.setdefault(placed["cluster"], _FIRST_PORT + len(self._ports))
         placed["listen"] = f"{machine.ip}:{port}"
         placed["peers"] = [f"{each.ip}:{port}" for each in self._machines]
@@ -112,20 +117,41 @@ class Placement:
         real(clock)
         self._owners[clock] = current().process
 
-    def _read_own_clock(self, _real: object, clock: SystemClock) -> object:
-        process = current().process
+    def _read_own_clock(self, real: Callable[[SystemClock], object], clock: SystemClock) -> object:
+        task = current()
+        process = task.process
         owner = self._owners.get(clock)
+        if task is task.scheduler.test and process.has_started:
+            refuse("the test itself runs on no host: use the cache in a function, and pass that to sim.call")
+        if owner is None and process.kind == "test":
+            with outside():
+                return real(clock)
         if owner is not process and not process.scheduler.is_ending:
             made = "outside the simulation" if owner is None else f"by {owner.name}"
             refuse(
                 f"{process.name} uses a node that was made {made}. Each process needs its own copy of the modules "
                 'that keep a node or a cached function: name the service as "package.module", list further ones as '
-                "modules=[...], and reach them through the first argument of a request"
+                "modules=[...], and reach them through a global name or the first argument of a request. A model "
+                "of an ORM is shared, so turn its cached methods into functions"
             )
         return process.machine.clock.reading(process.scheduler.engine.now)
 
 
+def _made_nodes() -> WeakSet[object]:
+    return WeakSet()
+
+
 def _note_node(real: Callable[..., None], assembly: Assembly, *args: Any, **kwargs: Any) -> None:
     real(assembly, *args, **kwargs)
+    current().process.own(_made_nodes).add(assembly.node)
     if assembly.settings.peers:
         nodes_of(current().process).append(assembly)
+
+
+def _start(real: Callable[..., object], node: Node[Any, Any], *args: Any, **kwargs: Any) -> object:
+    """A node from before the simulation gets real threads, because later tests need it."""
+    process = current().process
+    if process.kind != "test" or node in process.own(_made_nodes):
+        return real(node, *args, **kwargs)
+    with outside():
+        return real(node, *args, **kwargs)

@@ -44,6 +44,8 @@ def install(patches: Patches) -> None:
     patches.function(vars(wait)["_pauses"], partial(_rarer_polls, vars(wait)["_pauses"]))
     patches.attribute(shutdown, "_POLL_S", _POLL_S / 4)
 
+    if with_kqueue := sys.modules.get("trio._core._io_kqueue"):
+        patches.method(with_kqueue.KqueueIOManager, "__init__", _with_virtual_kqueue)
     patches.function(trio.run, partial(_run_trio, trio.run))
     # These two are trio's own hooks for Hypothesis.
     loop = sys.modules["trio._core._run"]
@@ -186,6 +188,11 @@ def _select_by_map(real: Callable[..., T], selector: selectors.BaseSelector, tim
     readers = [key.fd for key in keys if key.events & selectors.EVENT_READ]
     writers = [key.fd for key in keys if key.events & selectors.EVENT_WRITE]
     return _await_ready(partial(real, selector, 0), _events_of(readers, writers), timeout)
+
+
+def _with_virtual_kqueue(real: Callable[..., None], manager: object) -> None:
+    """The default of this argument is the real class, which trio has kept since its import."""
+    real(manager, kqueue=vars(select)["kqueue"]())
 
 
 def _run_trio(real: Callable[..., Any], main: Callable[..., Awaitable[Any]], *args: Any, **options: Any) -> Any:

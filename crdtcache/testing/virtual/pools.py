@@ -1,4 +1,4 @@
-"""Gives each process its own threads in a pool that it shares with others, such as the global pool of a library.
+"""Gives each process its own threads or connections in a pool that it shares with others, such as a library's.
 
 Otherwise one host's job would run in another's thread. And after the simulation, the pool would wait for a thread that
 has ended.
@@ -6,6 +6,7 @@ has ended.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -22,7 +23,7 @@ _makers: Final[WeakKeyDictionary[ThreadPoolExecutor, Callable[[], ThreadPoolExec
 
 
 def install(patches: Patches) -> None:
-    """Replace the methods of `ThreadPoolExecutor`, and the pool of anyio."""
+    """Replace the methods of `ThreadPoolExecutor`, and the pools of anyio and SQLAlchemy."""
     patches.method(ThreadPoolExecutor, "__init__", _note_arguments)
     patches.method(ThreadPoolExecutor, "submit", _in_own_pool)
     patches.method(ThreadPoolExecutor, "shutdown", _in_own_pool)
@@ -32,6 +33,12 @@ def install(patches: Patches) -> None:
         backend = import_module("anyio._backends._asyncio")
         pool = vars(backend)["_threadpool"]
         patches.attribute(backend, "_threadpool", PerProcess(pool, type(pool)))
+    if of_sqlalchemy := sys.modules.get("sqlalchemy.pool"):  # each connection of aiosqlite has a thread
+        patches.method(of_sqlalchemy.AsyncAdaptedQueuePool, "connect", _from_own_pool)
+
+
+def _from_own_pool(real: Callable[[Any], object], pool: Any) -> object:
+    return real(current().process.own(pool.recreate))
 
 
 def _note_arguments(real: Callable[..., None], pool: ThreadPoolExecutor, /, *args: Any, **kwargs: Any) -> None:

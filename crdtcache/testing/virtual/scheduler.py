@@ -76,7 +76,7 @@ class Process:
         self.name = f"{machine.name}-{kind}-{self.pid}"
         self.is_dead = False
         self.stalls = 0
-        #: Whether it has loaded the service.
+        #: Whether a worker has loaded the service, or the test has made its first request.
         self.has_started = False
         #: What the kernel does at its end, such as closing its sockets.
         self.at_death: list[Callable[[], object]] = []
@@ -90,6 +90,16 @@ class Process:
             self._own[make] = make()
         found: T = self._own[make]
         return found
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Let a late import count as a part of the start."""
+        had_started = self.has_started
+        self.has_started = False
+        try:
+            yield
+        finally:
+            self.has_started |= had_started
 
     def kill(self) -> None:
         """End the process at once."""
@@ -240,6 +250,8 @@ class Scheduler:
         #: Called before a task of this process runs, and after it has run.
         self.before_step: Callable[[Process], object] = lambda _: None
         self.after_step: Callable[[Process], object] = lambda _: None
+        #: Called by a task of the service before a query, or a sleep that stands for one.
+        self.at_query: Callable[[], object] = lambda: None
         self.test = Task(Process(self, machine, "test"), threading.current_thread())
         self._core = ctypes.CDLL(None).sched_getcpu() if hasattr(os, "sched_setaffinity") else None
         self._running = self.test

@@ -9,9 +9,11 @@ import select
 import sys
 import tempfile
 import threading
+import time
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 from crdtcache.errors import StateError
@@ -19,11 +21,12 @@ from crdtcache.followers import shared_memory
 from crdtcache.network import frame_mover
 from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.virtual import clock, polling, pools, processes, threads
-from crdtcache.testing.virtual.modules import OwnModules
-from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.patches import Patches, either
 from crdtcache.testing.virtual.placement import Placement
 from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Scheduler, here
+from crdtcache.testing.virtual.sqlite import Sqlite
 from crdtcache.testing.virtual.tcp import Tcp
+from crdtcache.usage import census
 
 _LONGEST_PARENT: Final = 30
 _in_use: Final = threading.Lock()
@@ -34,7 +37,9 @@ class System:
 
     def __init__(self, patches: Patches, seed: int, hosts: Mapping[str, str]) -> None:
         if not hasattr(select, "epoll") and not hasattr(select, "kqueue"):
-            raise NotSimulated("a simulation needs epoll or kqueue, which Windows lacks and gevent removes; use LocalCluster")
+            raise NotSimulated(
+                "a simulation needs epoll or kqueue, which Windows lacks and gevent removes; use LocalCluster"
+            )
         if not _in_use.acquire(blocking=False):
             raise StateError("another simulation is running in this process")
         patches.callback(_in_use.release)
@@ -52,7 +57,7 @@ class System:
         self.scheduler = Scheduler(seed, machine(len(hosts), "the", regions[0]))
         self.tcp = Tcp(self.scheduler, self.machines, folder)
 
-    def enter(self, settings: Mapping[str, Any], modules: Sequence[str], *, shares_memory: bool) -> None:
+    def enter(self, settings: Mapping[str, Any], *, shares_memory: bool) -> None:
         """Make the calling thread the task of the test."""
         patches = self._patches
         if gc.isenabled():
@@ -66,7 +71,7 @@ class System:
         processes.install(patches)
         self.tcp.install(patches)
         Placement(self.machines, settings).install(patches)
-        OwnModules(modules, self.scheduler.test.process).install(patches)
+        Sqlite().install(patches)
         _same_on_both_tables(patches, shares_memory=shares_memory)
         patches.apply()
         patches.callback(self._end)
@@ -87,12 +92,14 @@ def _short_folder() -> tempfile.TemporaryDirectory[str]:
     """A folder for Unix sockets. Their paths end at about 100 bytes, and the TMPDIR of macOS takes half of that."""
     parent = os.path.realpath(tempfile.gettempdir())
     if len(parent) > _LONGEST_PARENT:
-        parent = "/tmp"
+        parent = "/tmp"  # noqa: S108 - the folder in it is private
     return tempfile.TemporaryDirectory(prefix="crdtcache-", dir=parent)
 
 
 def _same_on_both_tables(patches: Patches, *, shares_memory: bool) -> None:
-    """Remove the two differences that the extension makes to frames: which thread sends them, and shared memory."""
+    """Remove the differences that the extension makes: which thread sends frames, shared memory, and a pause."""
+    # A census pauses only to let other threads run. In a collector of Prometheus, it holds a real lock meanwhile.
+    patches.attribute(census, "time", SimpleNamespace(**{**vars(time), "sleep": either(time.sleep, lambda _: None)}))
     patches.attribute(frame_mover, "_LINKS_OF_A_WRITE", 4)
     patches.attribute(frame_mover, "_LINKS_OF_A_WAIT", 8)
     if not shares_memory:

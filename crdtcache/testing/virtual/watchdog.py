@@ -13,9 +13,9 @@ from crdtcache.process.timeouts import TIMEOUTS
 _BUSY_ROUNDS: Final = 12  # a thread may compute for this many rounds without a wait
 _IDLE_SHARE: Final = 0.02  # of a round; a driver that polls its server takes less CPU
 _FRAMES: Final = 25
-_ADVICE: Final = """\
+ADVICE: Final = """\
 - For a lock, queue or thread that is older than the simulation: add the module that makes it to modules=[...].
-- For a lock of a database server: test with sqlite3, whose locks are simulated.
+- For a lock of a database server: use sqlite3, or Django or SQLAlchemy, which the test must have imported.
 - For any other server: replace its client by an object in memory."""
 
 
@@ -35,17 +35,18 @@ class Watchdog:
     def complaint(self, thread: threading.Thread, steps: int) -> str:
         """What is wrong with `thread`, which runs after that many `steps`. Empty while it gets on."""
         last = self._last
-        sight = self._last = _Sight(steps, _stack_of(thread), time.process_time())
+        sight = self._last = _Sight(steps, stack_of(thread), time.process_time())
         if sight.steps != last.steps:
             self._rounds = 0
             return ""
         self._rounds += 1
         is_idle = sight.cpu_s - last.cpu_s < _IDLE_SHARE * TIMEOUTS.simulation_stall_s
         if (is_idle and sight.stack == last.stack) or self._rounds > _BUSY_ROUNDS:
-            return f"waits for something outside the simulation, or loops without a wait:\n{sight.stack}{_ADVICE}"
+            return f"waits for something outside the simulation, or loops without a wait:\n{sight.stack}{ADVICE}"
         return ""
 
 
-def _stack_of(thread: threading.Thread) -> str:
+def stack_of(thread: threading.Thread) -> str:
+    """Its innermost calls, as in a traceback."""
     frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - it is documented
     return "" if frame is None else "".join(traceback.format_stack(frame, _FRAMES))

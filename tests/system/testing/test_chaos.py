@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from crdtcache import ConfigError
-from crdtcache.testing import Simulation, chaos
+from crdtcache.testing import Simulation, chaos, sleep
 from crdtcache.testing.simulation.faults import FAULTS
+from tests.system.testing import classic_bugs
 
 pytestmark = pytest.mark.slow
 
@@ -23,6 +24,9 @@ class Shop:
     def add(self, item):
         self.cache["<cart>"] = [*self.cache.get("<cart>", []), item]
         return self.cache.wait_replicated().ok
+
+    async def aadd(self, item):
+        await self.cache.aset("<cart>", [*self.cache.get("<cart>", []), item])
 
     def items(self):
         return set(self.cache.get("<cart>", []))
@@ -62,6 +66,82 @@ def test_a_failure_has_its_seed_few_steps_and_a_picture(tmp_path):
 def test_the_repaired_cart_passes_and_gets_fixtures(sim, tmp_path):
     assert Path.cwd() == tmp_path
     no_item_is_lost(sim)
+
+
+@pytest.mark.parametrize("bug", classic_bugs.BUGS)
+def test_the_defaults_find_a_classic_bug_and_pass_its_correction(bug):
+    test = classic_bugs.BUGS[bug]
+    seed = next(classic_bugs.failing_seeds(bug, test, 20))
+    chaos(classic_bugs.Shop, seeds=[seed])(test)()
+
+
+@pytest.mark.parametrize("handler", ["add", "aadd"])
+def test_a_stall_is_a_step_that_shrinking_keeps(handler):
+    @chaos(Shop, 1, faults=["pause"])
+    def test(sim):
+        for item in range(8):
+            sim.request(handler, item, after=0.2)
+        sim.settle()
+        assert all(step.args[0] in sim.call("items") for step in list(sim.steps) if hasattr(step, "args"))
+
+    with pytest.raises(AssertionError) as failure:
+        test()
+    steps = failure.value.__notes__[1]
+    assert steps.count("stall of a request before a write to the cache") == 1
+    assert steps.count("add(") == 2
+
+
+def test_faults_meet_a_test_that_makes_only_calls(capsys):
+    def test(sim):
+        added = {item for item in range(12) if sim.call("add", item)}
+        sim.settle()
+        assert sim.call("items") >= added, "lost"
+
+    with pytest.raises(AssertionError, match="lost"):
+        chaos(Shop, faults=["cut"])(test)()
+    chaos(RepairedShop, seeds=3, faults=["crash"])(test)()
+    report = capsys.readouterr().out
+    assert all(f"requests on node-{number}: answered (" in report for number in (1, 2, 3))
+    assert "faults during requests: crash (" in report
+
+
+def test_a_fault_meets_requests_that_all_come_at_once(capsys):
+    chaos(RepairedShop, 2, seeds=1, faults=["cut"])(lambda sim: sim.request("add", 1))()
+    assert "faults during requests: cut (1)" in capsys.readouterr().out
+
+
+def test_a_test_fails_if_no_fault_meets_a_request():
+    def test(sim):
+        sleep(3)
+        sim.settle()
+        sim.request("add", 1)
+
+    with pytest.raises(AssertionError, match="no fault has met a request"):
+        chaos(Shop, 2, seeds=1)(test)()
+    chaos(Shop, 2, seeds=1, faults=[])(test)()
+
+
+@pytest.mark.parametrize("settings", [{}, {"one_copy_per_host": "process"}])
+def test_a_test_fails_if_no_request_reaches_a_simulated_node(settings):
+    def test(sim):
+        sim.request("update", {"a": 1})
+
+    with pytest.raises(AssertionError, match="no request has reached a simulated node"):
+        chaos(lambda _: {}, 2, seeds=1, faults=["delay"], **settings)(test)()
+    chaos(lambda node: node, 2, seeds=1, faults=["delay"], **settings)(test)()
+
+
+def test_a_test_warns_if_only_its_final_check_succeeds(monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).with_name("services"))
+
+    @chaos("api_of_carts:app", 2, seeds=1, faults=["delay"])
+    def test(sim):
+        sim.request(lambda web: web.post("/basket/1"))
+        sim.settle()
+        sim.call(lambda web: web.get("/cart"))
+
+    with pytest.warns(UserWarning, match=r"(?s)no request has succeeded.*POST 404 \(1\)"):
+        test()
 
 
 def test_state_that_outlives_a_run_is_named_as_the_cause():

@@ -8,9 +8,10 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from crdtcache import ConfigError, Node
-from crdtcache.testing import Simulation, sleep
+from crdtcache.testing import Simulation, chaos, sleep
 from tests.extras import needed
 
 SERVICES = Path(__file__).with_name("services")
@@ -48,15 +49,25 @@ def test_each_process_has_its_own_global_node_and_classes(database):
     assert "profiles" not in sys.modules
 
 
-def test_the_tests_own_copy_of_the_module_is_refused_and_kept():
+def test_the_tests_own_copy_of_the_module_stands_for_that_of_each_worker_and_is_kept():
     profiles = importlib.import_module("profiles")
     with profiles.cache:
+        node = profiles.cache
+        with Simulation(profiles, 2) as sim:
+            profiles.rename(7, "Ada")
+            assert sim.call("load_profile", 7).name == "Ada"
+            sim.call(lambda _: profiles.rename(7, "Grace"))
+            assert sim.call("load_profile", 7).name == "Grace"
+            assert sim.call(lambda _: profiles.cache.name, at="node-2").startswith("node-2")
+            with pytest.raises(ConfigError, match=r"pass that to sim\.call"):
+                profiles.rename(7, "Joan")
         with Simulation(profiles, 1) as sim, pytest.raises(ConfigError, match="made outside the simulation"):
-            sim.call(lambda _: profiles.rename(7, "Ada"))
+            sim.call(lambda _: node.delete("a"))
         with Simulation(profiles, 1) as sim, pytest.raises(ConfigError, match="name of its function as a string"):
             sim.call(profiles.load_profile, 7)
         assert sys.modules["profiles"] is profiles
-        assert profiles.cache.running
+        assert profiles.cache is node
+        assert node.running
 
 
 def test_a_node_that_two_processes_share_is_refused():
@@ -93,6 +104,28 @@ def test_async_handlers_share_the_loop_of_their_process():
         sleep(0.5)
 
 
+def test_each_process_has_its_own_connections_of_an_async_engine(tmp_path):
+    needed("aiosqlite")
+    engine = needed("sqlalchemy.ext.asyncio").create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db")
+
+    async def query(_):
+        async with engine.connect() as connection:
+            return (await connection.exec_driver_sql("SELECT 7")).scalar()
+
+    with Simulation(lambda node: node, 2) as sim:
+        assert sim.call(query, at="node-1") == 7
+        sim.fault("crash", "node-1", 1)
+        assert sim.call(query, at="node-2") == 7
+
+
+def test_a_request_that_never_ends_shows_where_it_waits():
+    def for_ever(_):
+        sleep("1h")
+
+    with Simulation(lambda node: node, 1) as sim, pytest.raises(AssertionError, match=r"(?s)still runs.*in for_ever"):
+        sim.call(for_ever)
+
+
 def test_threads_wait_for_the_mutex_of_dogpile(database):
     make_region = needed("dogpile.cache").make_region
     importlib.import_module("crdtcache.contrib.dogpile")
@@ -105,9 +138,6 @@ def test_threads_wait_for_the_mutex_of_dogpile(database):
 
 
 def test_fastapi_with_its_lifespan():
-    needed("fastapi")
-    needed("httpx")
-
     async def add(web, item):
         return (await web.post(f"/cart/{item}")).status_code
 
@@ -123,7 +153,6 @@ def test_fastapi_with_its_lifespan():
 
 
 def test_flask_from_a_factory_raises_the_exception_of_a_view():
-    needed("httpx")
     with Simulation("flask_of_shares:create_app()", 1) as sim:
         assert sim.call(lambda web: web.get("/share/3").json()) == {"each": 4}
         assert sim.call(lambda web: web.get("/other").status_code) == 404
@@ -134,23 +163,76 @@ def test_flask_from_a_factory_raises_the_exception_of_a_view():
             sim.settle()
 
 
+def test_handlers_and_apps_run_on_trio():
+    async def add(cache, item):
+        await trio.sleep(1)
+        await cache.aset(item, True)
+
+    with Simulation(lambda node: node, 1) as sim, pytest.raises(RuntimeError, match='backend="trio"'):
+        sim.call(add, 1)
+    with Simulation(lambda node: node, 2, backend="trio") as sim:
+        sim.call(add, 1)
+        sim.settle()
+        assert sim.call("get", 1, at="node-2")
+        sim.request(add, 2)  # which is still open at the end
+        sleep(0.5)
+    with Simulation("api_of_carts:app", 2, backend="trio") as sim:
+        sim.fault("deploy", "all", "1s")
+        sim.settle()
+        assert sim.call(lambda web: web.get("/cart").json()) == []
+
+
+@pytest.mark.quick
+@chaos("api_of_carts:app", 2, seeds=1, faults=["delay"])
+def test_each_host_runs_the_def_endpoints_of_fastapi_in_its_own_threads(sim):
+    sim.call(lambda web: web.post("/cart/1"))
+    sleep(0.05)
+    calls = [sim.request(lambda web: web.get("/cart").json(), at=host, after=0.1) for host in sim.hosts * 2]
+    sim.settle()
+    assert [str(call) for call in calls] == ["GET /cart 200 -> [1]"] * 4
+
+
 def test_a_factory_is_not_taken_for_an_app():
-    needed("httpx")
     with pytest.raises(TypeError, match="for a factory"), Simulation("flask_of_shares:create_app", 1):
         pass
 
 
-def test_a_django_site_under_its_own_runner():
-    needed("httpx")
+def output_of(*arguments, folder=SERVICES):
     done = subprocess.run(
-        [sys.executable, "-m", "django", "test", "site_of_carts"],
-        cwd=SERVICES,
-        env={**os.environ, "DJANGO_SETTINGS_MODULE": "site_of_carts.settings"},
-        capture_output=True,
+        [sys.executable, "-m", *arguments],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(SERVICES)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
-        timeout=300,
+        timeout=600,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    assert "Ran 4 tests" in done.stderr
-    assert "Traceback" not in done.stderr
+    assert done.returncode == 0, done.stdout
+    assert "Traceback" not in done.stdout
+    return done.stdout
+
+
+@pytest.mark.quick
+def test_a_chaos_test_of_django():
+    assert "POST 200" in output_of("django", "test", "site_of_carts.tests.Faults", "--settings=site_of_carts.settings")
+
+
+def test_a_django_site_under_its_own_runner():
+    assert "Ran 5 tests" in output_of("django", "test", "site_of_carts", "--settings=site_of_carts.settings")
+
+
+@pytest.mark.slow
+def test_django_with_drf_and_transactions(tmp_path):
+    needed("rest_framework")
+    arguments = ("django", "test", "drf_of_prices", "--settings=drf_of_prices.settings")
+    assert "Ran 4 tests" in output_of(*arguments, folder=tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("service", ["api_of_prices", "flask_of_prices"])
+def test_a_service_with_sqlalchemy_and_a_test_database(service, tmp_path):
+    needed("sqlmodel")
+    needed("sentry_sdk")
+    assert "Ran 3 tests" in output_of("unittest", f"{service}.tests", folder=tmp_path)
+    assert not (tmp_path / "development.db").exists()

@@ -5,12 +5,15 @@ import os
 import queue
 import random
 import socket
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, date, datetime
+from pathlib import Path
 from time import monotonic
 
 import pytest
@@ -196,7 +199,7 @@ def test_a_wait_for_a_real_lock_is_reported(monkeypatch):
 
     with Simulation(itself, 1) as sim, real, monkeypatch.context() as patch:
         patch.setattr(TIMEOUTS, "simulation_stall_s", 0.5)
-        with pytest.raises(ConfigError, match="waits for something outside the simulation"):
+        with pytest.raises(ConfigError, match=r"(?s)waits for something outside.*in stuck\s+with real:.*modules="):
             sim.call(stuck)
 
 
@@ -206,6 +209,7 @@ def test_a_wait_for_a_real_lock_is_reported(monkeypatch):
         ({"n": 0}, "n=0"),
         ({"faults": ["partition"]}, "no fault 'partition'"),
         ({"n": 1, "faults": ["cut"]}, "two hosts"),
+        ({"backend": "curio"}, "or .trio"),
         ({"regions": []}, "at least one"),
         ({"overflow": "redis://localhost"}, "real time"),
         ({"follow": True}, "no host would have a replica"),
@@ -252,6 +256,55 @@ def test_nothing_is_left_behind():
     assert functions() == real
     assert gc.isenabled()
     assert random.getstate() == draws
+
+
+def test_a_shared_pool_runs_each_job_in_the_process_of_its_caller_and_works_afterwards():
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(2):
+            with Simulation(itself, 2) as sim:
+                for host in sim.hosts:
+                    assert sim.call(lambda _: pool.submit(socket.gethostname).result(), at=host) == host
+            assert pool.submit(len, "abc").result(60) == 3
+
+
+def test_a_starting_service_may_do_without_another_program():
+    def release(_):
+        try:
+            return subprocess.check_output([sys.executable, "--version"])
+        except OSError:
+            return "unknown"
+
+    with Simulation(release, 1) as sim:
+        assert sim.call(itself) == "unknown"
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE", "UPDATE stock SET n = n"])
+def test_transactions_of_sqlite_wait_for_each_other_and_end_with_their_process(tmp_path, begin):
+    def add(_):
+        with closing(sqlite3.connect(tmp_path / "db", timeout=1)) as db, db:
+            db.execute(begin)
+            [(before,)] = db.execute("SELECT n FROM stock")
+            sleep(1)
+            db.executemany("UPDATE stock SET n = ?", iter([(before + 1,)]))
+            sleep(1)
+        return before
+
+    with closing(sqlite3.connect(tmp_path / "db")) as db:
+        db.executescript("CREATE TABLE stock (n); INSERT INTO stock VALUES (0)")
+    with Simulation(itself) as sim:
+        calls = [sim.request(add, at=host) for host in sim.hosts]
+        sleep(1.5)
+        sim.fault("crash", "node-1", 1)
+        sim.settle()
+        assert {call.result for call in calls} == {None, 0, 1}
+        assert max(call.ended - call.began for call in calls) == pytest.approx(5.5, abs=0.1)
+
+
+def test_a_simulation_needs_no_call_of_linux(tmp_path):
+    long = tmp_path / ("x" * 100)
+    long.mkdir()
+    program = Path(__file__).with_name("without_linux.py")
+    subprocess.run([sys.executable, program], env={**os.environ, "TMPDIR": str(long)}, timeout=300, check=True)
 
 
 def test_real_nodes_go_on_beside_a_simulation():

@@ -33,6 +33,14 @@ class Carts(SimpleTestCase):
             assert sim.call(items) == [1, 3]
 
 
+class Faults(SimpleTestCase):
+    @chaos("site_of_carts.apps:wsgi", 2, seeds=1, faults=["delay"])
+    def test_posts_need_no_csrf_token(self, sim):
+        calls = [sim.request(add, item, after=0.5) for item in range(3)]
+        sim.settle()
+        assert [call.result for call in calls] == [0, 10, 20]
+
+
 class Committed(TransactionTestCase):
     def test_the_exception_of_a_view_reaches_the_test(self):
         for app in ("wsgi", "asgi"):

@@ -1,0 +1,285 @@
+"""Repeats in a process's copy of the service what the test has replaced in its own.
+
+An assignment leaves no record, so the two copies are compared after the import: their globals, and from there classes,
+dicts and attributes. Where they differ, the process takes the value of the test. From then on, each object of the test
+is compared with its own former state, which shows the replacements that the test makes and undoes while it runs.
+"""
+
+from __future__ import annotations
+
+import inspect
+import operator
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from functools import lru_cache
+from numbers import Number
+from types import FunctionType, ModuleType
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from crdtcache.testing.copies.likeness import (
+    PLAIN,
+    SEQUENCES,
+    SETS,
+    belongs_to_its_process,
+    has_private_state,
+    have_same_settings,
+    is_a,
+    parts_of,
+    signature,
+)
+from crdtcache.testing.copies.sightings import was_assigned
+from crdtcache.testing.copies.stand_ins import has_a_node, unwrapped
+from crdtcache.testing.copies.variables import Variables
+from crdtcache.testing.virtual.scheduler import outside
+
+_ABSENT: Final = object()
+_NEUTRAL: Final = ("builtins", "abc", "typing", "types")  # base classes from these add no state
+_LRU_CACHE: Final[type] = type(lru_cache(len))
+_IMPORT_S: Final = 300
+
+
+@dataclass
+class _Pair:
+    """An object of the test, its copy in the process, and the parts that the former had when they were compared."""
+
+    original: Any
+    copy: Any
+    parts: Mapping[Any, Any]
+    is_own: bool  # else a library has made it
+    is_guarded: bool  # a library keeps private state in it
+
+
+class _Difference(NamedTuple):
+    pair: _Pair
+    key: Any
+    wanted: Any
+    found: Any
+
+
+FirstValues: TypeAlias = dict[tuple[int, Any, int], _Difference]
+"""What the first import has found in each place where the test has another plain value."""
+
+
+class Replacements:
+    """Those of one process. `is_own` says which modules belong to the service."""
+
+    def __init__(self, is_own: Callable[[str], bool], first_values: FirstValues, variables: Variables) -> None:
+        self._variables = variables
+        self._is_own = is_own
+        self._first_values = first_values
+        self._pairs: list[_Pair] = []
+        self._twins: dict[int, tuple[Any, Any]] = {}  # an object of the test and its copy, by the id of the former
+
+    def apply_settings(self, original: ModuleType, copy: ModuleType) -> None:
+        """During an import: replace what the remaining modules could use to reach a database."""
+        for difference in self._differences([(original, copy)], []):
+            is_set_later = difference.found is _ABSENT or difference.found is None or difference.wanted is _ABSENT
+            may_grow = is_a(difference.wanted, (Number, *SEQUENCES, *SETS))
+            if not (is_set_later or may_grow or callable(difference.found)):
+                self._take_if_replaced(difference)
+
+    def apply_all(self, modules: Sequence[tuple[ModuleType, ModuleType]]) -> None:
+        """After an import: replace all that differs. Each of `modules` is an original and its new copy."""
+        for difference in self._differences(modules, self._pairs):
+            self._take_if_replaced(difference)
+        for difference in self._differences(list(self._singletons(modules)), self._pairs):
+            self._take_if_replaced(difference)
+
+    def _singletons(self, modules: Iterable[tuple[ModuleType, ModuleType]]) -> Iterator[tuple[Any, Any]]:
+        """The objects that a function such as `@lru_cache def get_settings()` keeps, in the test and in the process."""
+        for original, _ in modules:
+            for function in filter(_has_one_result, list(vars(original).values())):
+                kept = function()
+                is_plain = not any(map(belongs_to_its_process, parts_of(kept).values()))
+                if id(function) in self._twins and id(type(kept)) in self._twins and is_plain:
+                    yield kept, self._twin(function)()
+
+    def watch(self, original: ModuleType, copy: ModuleType) -> None:
+        """Follow a module that the test has only just imported."""
+        self._differences([(original, copy)], self._pairs)
+
+    def follow(self) -> None:
+        """Repeat what the test has changed since the last call."""
+        for pair in self._pairs:
+            before = pair.parts
+            now = pair.parts = parts_of(pair.original)
+            if before.keys() == now.keys() and all(map(operator.is_, before.values(), now.values())):
+                continue
+            own = parts_of(pair.copy)
+            for key in {**before, **now}:
+                wanted = now.get(key, _ABSENT)
+                difference = _Difference(pair, key, unwrapped(wanted), own.get(self._twin(key), _ABSENT))
+                if wanted is not before.get(key, _ABSENT) and _is_visible(pair, key) and self._counts(difference):
+                    self._take(difference)
+
+    # ---- comparing ------------------------------------------------------------------------------------------------
+
+    def _differences(self, modules: Iterable[tuple[Any, Any]], compared: list[_Pair]) -> list[_Difference]:
+        """Breadth first, so that all globals have their twins before any is looked up as the key of an override."""
+        in_use = {id(pair.copy) for pair in self._pairs}
+        seen = set()
+        queue = deque(self._pair(original, copy, in_own=True) for original, copy in modules)
+        differences: list[_Difference] = []
+        with outside():
+            while queue:
+                pair = queue.popleft()
+                identity = (id(pair.original), id(pair.copy))
+                if identity not in seen and id(pair.copy) not in in_use:
+                    seen.add(identity)
+                    compared.append(pair)
+                    differences += self._compare(pair, queue)
+        return list(filter(self._counts, differences))
+
+    def _compare(self, pair: _Pair, queue: deque[_Pair]) -> Iterator[_Difference]:
+        own = parts_of(pair.copy)
+        for key, value in pair.parts.items():
+            wanted = unwrapped(value)
+            found = unwrapped(own.get(self._twin(key), _ABSENT))
+            if wanted is found or not _is_visible(pair, key):
+                continue
+            if self._are_alike(wanted, found):
+                queue.extend(self._match(wanted, found, in_own=pair.is_own))
+            else:
+                yield _Difference(pair, key, wanted, found)
+        if pair.is_own and is_a(pair.copy, dict):
+            removed = [key for key in own if is_a(key, str) and key not in pair.parts]
+            yield from (_Difference(pair, key, _ABSENT, own[key]) for key in removed)
+
+    def _are_alike(self, original: Any, copy: Any) -> bool:
+        if belongs_to_its_process(original) and belongs_to_its_process(copy) and not callable(original):
+            return True
+        if copy is _ABSENT or signature(original) != signature(copy):
+            return False
+        return self._is_of_the_service(original) or not has_private_state(copy) or have_same_settings(original, copy)
+
+    def _match(self, original: Any, copy: Any, *, in_own: bool) -> Iterator[_Pair]:
+        """Note two objects as twins, and yield what is to be compared inside of them."""
+        if original is copy or is_a(original, PLAIN):
+            return
+        self._twins[id(original)] = (original, copy)
+        if is_a(original, SEQUENCES):
+            if in_own:
+                for items in zip(original, copy, strict=False):
+                    yield from self._match(*items, in_own=True)
+        elif not is_a(original, (ModuleType, FunctionType)):
+            pair = self._pair(original, copy, in_own=in_own)
+            is_machinery = belongs_to_its_process(original) and not has_a_node(original)
+            if not is_machinery and (in_own or not pair.is_guarded):
+                yield pair
+
+    def _pair(self, original: Any, copy: Any, *, in_own: bool) -> _Pair:
+        is_own = in_own if is_a(original, dict) else self._is_of_the_service(original)
+        return _Pair(original, copy, parts_of(original), is_own, not is_own and has_private_state(copy))
+
+    def _is_of_the_service(self, value: object) -> bool:
+        return all(kind.__module__ in _NEUTRAL or self._is_own(kind.__module__) for kind in type(value).__mro__)
+
+    def _counts(self, difference: _Difference) -> bool:
+        """Whether this is a replacement, and no trace of the use that earlier tests have made of their copy."""
+        pair, _, wanted, found = difference
+        if belongs_to_its_process(wanted):
+            return id(wanted) in self._twins or (callable(wanted) and callable(found))
+        if is_a(wanted, ModuleType) and found is _ABSENT:
+            return False
+        return pair.is_own or not _is_bookkeeping(difference)
+
+    # ---- replacing ------------------------------------------------------------------------------------------------
+
+    def _take_if_replaced(self, difference: _Difference) -> None:
+        pair, key, wanted, _ = difference
+        if was_assigned(pair.original, key, wanted) or not self._is_from_the_import(difference):
+            self._take(difference)
+
+    def _is_from_the_import(self, difference: _Difference) -> bool:
+        """A variable that has changed is no replacement. Nor is what differs in each import, such as a random id."""
+        pair, key, wanted, found = difference
+        if self._variables.explain(key, found, wanted):
+            return True
+        if not is_a(found, PLAIN) or type(found) is not type(wanted):
+            return False
+        if _is_the_time(found):
+            return True
+        first = self._first_values.setdefault((id(pair.original), key, id(wanted)), difference)
+        if first.found == found:
+            return False
+        if parts_of(first.pair.copy).get(key) is wanted:  # the first process could not know
+            _store(first.pair.copy, key, first.found)
+        return True
+
+    def _take(self, difference: _Difference) -> None:
+        _store(difference.pair.copy, self._twin(difference.key), self._translated(difference.wanted))
+
+    def _twin(self, value: Any) -> Any:
+        return self._twins.get(id(unwrapped(value)), (value, value))[1]
+
+    def _translated(self, value: Any, depth: int = 8) -> Any:
+        """`value` for this process, which gets its own containers and its own node. It shares all else."""
+        kind = type(value)
+        if id(unwrapped(value)) in self._twins or not depth:
+            return self._twin(value)
+        if kind is dict:
+            return {self._twin(key): self._translated(each, depth - 1) for key, each in value.items()}
+        if kind in (list, tuple, set):
+            return kind(self._translated(each, depth - 1) for each in value)
+        if id(kind) in self._twins and any(map(has_a_node, parts_of(value).values())):
+            copy = object.__new__(self._twin(kind))
+            for name, part in parts_of(value).items():
+                _store(copy, name, self._translated(part, depth - 1))
+            return copy
+        return value
+
+
+def _has_one_result(function: Any) -> bool:
+    is_filled = is_a(function, _LRU_CACHE) and function.cache_info().currsize == 1
+    return is_filled and is_a(function.__wrapped__, FunctionType) and not inspect.signature(function).parameters
+
+
+def _is_visible(pair: _Pair, key: Any) -> bool:
+    if is_a(pair.original, dict):
+        return True
+    if is_a(pair.original, type) and callable(vars(pair.copy).get(key)) and pair.is_own:
+        return not key.startswith("__annotate")
+    return not str(key).startswith("_" if pair.is_guarded else "__")
+
+
+def _is_bookkeeping(difference: _Difference) -> bool:
+    """Whether a library has changed its own object so: by a flag, a list of parts, or something that it builds once."""
+    pair, key, wanted, found = difference
+    if is_a(wanted, SEQUENCES) and not all(is_a(each, PLAIN) for each in wanted):
+        return True
+    if is_a(pair.original, dict):
+        return False
+    if found is None:
+        return callable(wanted)
+    if found is _ABSENT:
+        is_derived = hasattr(type(pair.copy), key) or is_a(pair.copy, type)
+        return is_derived and not callable(wanted)
+    return pair.is_guarded and is_a(wanted, bool)
+
+
+def _is_the_time(value: Any) -> bool:
+    if is_a(value, date):
+        return bool(abs(value.toordinal() - datetime.now(UTC).toordinal()) <= 1)
+    if type(value) is float and 0 <= time.monotonic() - value < _IMPORT_S:
+        return True
+    return type(value) in (int, float) and 0 <= time.time() - value < _IMPORT_S
+
+
+def _store(holder: Any, key: Any, value: Any) -> None:
+    """Set or remove a part. This passes by the checks of frozen classes, as the test must have done."""
+    kind: Any = type if is_a(holder, type) else object
+    if is_a(holder, dict):
+        with suppress(TypeError):  # it is a library's read-only view, so no test has changed it
+            if value is _ABSENT:
+                holder.pop(key, None)
+            else:
+                holder[key] = value
+    elif value is _ABSENT:
+        with suppress(AttributeError):
+            kind.__delattr__(holder, key)
+    else:
+        kind.__setattr__(holder, key, value)

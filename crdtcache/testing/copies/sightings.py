@@ -1,0 +1,54 @@
+"""Remembers the environment at some moments of a test run, such as the end of pytest's collection.
+
+Nothing watches the test import the service. But each module was imported between two of these moments.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from types import ModuleType
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+FOLDER: Final = "the current folder"
+
+
+class Sighting(NamedTuple):
+    """The environment at the last moment without a module, and at the first with it."""
+
+    before: Mapping[str, str]
+    after: Mapping[str, str]
+
+
+sightings: Final[WeakKeyDictionary[ModuleType, Sighting]] = WeakKeyDictionary()
+_globals: Final[WeakKeyDictionary[ModuleType, dict[str, int]]] = WeakKeyDictionary()
+_latest: Final[dict[str, str]] = {}
+
+
+def environment() -> dict[str, str]:
+    """The variables, with the current folder as one more."""
+    with suppress(OSError):  # it has been removed
+        return {**os.environ, FOLDER: str(Path.cwd())}
+    return dict(os.environ)
+
+
+def note(packages: Sequence[str] = ()) -> None:
+    """Make this such a moment. For `packages`, also remember which objects their globals are."""
+    sighting = Sighting(dict(_latest), environment())
+    _latest.clear()
+    _latest.update(sighting.after)
+    prefixes = tuple(f"{name}." for name in packages)
+    for name, module in list(sys.modules.items()):
+        if type(module) is ModuleType:
+            sightings.setdefault(module, sighting)
+            if f"{name}.".startswith(prefixes) and module not in _globals:
+                _globals[module] = {key: id(value) for key, value in vars(module).items()}
+
+
+def was_assigned(holder: object, name: str, value: object) -> bool:
+    """Whether `holder` is a module whose global `name` was once another object than `value`."""
+    return type(holder) is ModuleType and _globals.get(holder, {}).get(name, id(value)) != id(value)

@@ -1,0 +1,94 @@
+"""Lets code that all processes share reach the node of the process that calls it.
+
+Such code is an override of the test, a signal handler, or a method of a table. Its globals have the node and the cached
+functions of one copy. During a simulation, each of those stands for its namesake in the running process.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable, Iterable
+from functools import partial
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from crdtcache.testing.copies.sources import define_again
+from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.scheduler import current, here
+
+_OPERATORS: Final = "call getitem setitem delitem contains iter len enter exit aenter aexit repr setattr delattr"
+
+
+class _StandIn:
+    """Stands for `real`. In a simulated process, `find` returns its namesake."""
+
+    def __init__(self, real: object, find: Callable[[], object]) -> None:
+        object.__setattr__(self, "place", (real, find))
+
+    def __getattribute__(self, name: str) -> Any:
+        return getattr(_target(self), name)
+
+    def __bool__(self) -> bool:
+        return bool(_target(self))
+
+
+def _forwarding(name: str) -> Callable[..., Any]:
+    return lambda stand_in, /, *args, **kwargs: getattr(_target(stand_in), name)(*args, **kwargs)
+
+
+for _operator in _OPERATORS.split():
+    setattr(_StandIn, f"__{_operator}__", _forwarding(f"__{_operator}__"))
+
+
+def _target(stand_in: _StandIn) -> Any:
+    real, find = object.__getattribute__(stand_in, "place")
+    found = None if here.task is None else unwrapped(find())
+    return found if type(found) is type(real) else real
+
+
+def _in_own_copy(module: str, name: str) -> object:
+    if current().process.kind != "worker" and module not in sys.modules:
+        return None
+    return vars(importlib.import_module(module)).get(name)
+
+
+def _once_in_each_worker(make: Callable[[], object]) -> object:
+    process = current().process
+    return process.own(make) if process.kind == "worker" else None
+
+
+def unwrapped(value: Any) -> Any:
+    """`value`, or the object in whose place it was put."""
+    return object.__getattribute__(value, "place")[0] if type(value) is _StandIn else value
+
+
+def has_a_node(value: Any) -> bool:
+    """Whether this is a node, or something that a node has made, such as a namespace or a decorated function."""
+    if type(value) is FunctionType:
+        maker = value.__globals__.get("__name__")
+        return maker != value.__module__ and str(maker).startswith("crdtcache.loading.")
+    makers = ("crdtcache.node", "crdtcache.loading.", "crdtcache.cache.counter", "crdtcache.contrib.sessions")
+    return any(str(kind.__module__).startswith(makers) for kind in type(value).__mro__)
+
+
+def put_everywhere(patches: Patches, modules: Iterable[ModuleType], is_copied: Callable[[str], bool]) -> None:
+    """Replace the nodes of `modules` under all their global names. The first module that has one has made it."""
+    seen = set()
+    for module in modules:
+        for name, value in vars(module).items():
+            if id(value) in seen or not has_a_node(value):
+                continue
+            seen.add(id(value))
+            if is_copied(module.__name__):
+                find = partial(_in_own_copy, module.__name__, name)
+            else:
+                find = partial(_once_in_each_worker, partial(define_again, module, name))
+            patches.everywhere(value, _StandIn(value, find))
+
+
+def put_into(module: ModuleType) -> None:
+    """Replace the nodes in the copy of a simulated process, for good."""
+    for name, value in list(vars(module).items()):
+        if has_a_node(value):
+            vars(module)[name] = _StandIn(value, partial(_in_own_copy, module.__name__, name))

@@ -1,0 +1,80 @@
+"""Keeps what a process has read from a variable that the test has set after its own import.
+
+The copy of the test then has an outdated value, such as the URL of the development database. That is no replacement.
+If the order of the two is unknown, either value could be the dangerous one, so the test is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from types import ModuleType
+from typing import Final
+
+from crdtcache.testing.copies.likeness import texts_in
+from crdtcache.testing.copies.sightings import FOLDER, environment, sightings
+from crdtcache.testing.copies.sources import Statement
+from crdtcache.testing.virtual.scheduler import refuse
+
+_SHORTEST: Final = 4  # a shorter text may be a part of another by chance
+
+
+class Variables:
+    """The environment of one simulation."""
+
+    def __init__(self) -> None:
+        self._now = environment()
+        self._folder = self._now.pop(FOLDER, "")
+        self._former_folders: set[str] = set()
+        self._changed: set[str] = set()  # after the test's import
+        self._unclear: set[str] = set()  # perhaps after it
+        self._named: set[str] = set()  # in the service's code
+        self._assigned: set[str] = set()  # the globals whose statements name a changed variable
+        self._kept: set[str] = set()  # the texts that have come from those
+
+    def add(self, original: ModuleType, statements: Iterable[Statement]) -> None:
+        """Note a module that the test has imported too."""
+        before, after = sightings.get(original, (self._now, self._now))
+        self._changed |= {name for name, value in self._now.items() if after.get(name) != value}
+        self._unclear |= {name for name, value in self._now.items() if before.get(name) != value}
+        self._former_folders |= {after.get(FOLDER, self._folder)} - {self._folder}
+        for statement in statements:
+            self._named |= statement.texts
+            if not statement.texts.isdisjoint(self._changed):
+                self._assigned.update(statement.names)
+
+    def explain(self, key: object, found: object, wanted: object) -> bool:
+        """Whether a variable is why a process has `found` under `key`, where the test has `wanted`."""
+        texts = texts_in(found) - texts_in(wanted)
+        if type(found) is not type(wanted) and wanted is not None:
+            return False
+        moved = {text.replace(former, self._folder, 1) for text in texts_in(wanted) for former in self._former_folders}
+        if texts and texts <= moved:
+            return True
+        sources = {name for name, value in self._now.items() if self._is_read(name, key) and _gives(value, texts)}
+        is_assigned = key in self._assigned and not callable(found)
+        if is_assigned or sources & self._changed or any(_gives(value, texts) for value in self._kept):
+            self._kept |= {text for text in texts if len(text) >= _SHORTEST}
+            return True
+        if unclear := sources & self._unclear:
+            refuse(
+                f"the service takes {key!r} from the variable {min(unclear)}, and the test's copy has another value. "
+                "Either could name a real database. Set the variable before the service is imported, and replace "
+                "nothing that comes from it"
+            )
+        return False
+
+    def _is_read(self, name: str, key: object) -> bool:
+        """Classes of settings name a variable after its field. A long value that the test has set speaks for itself."""
+        if name in self._changed and len(self._now[name]) > len("false"):
+            return True
+        return name in self._named or f"_{name}".upper().endswith(f"_{key}".upper())
+
+
+def _gives(value: str, texts: set[str]) -> bool:
+    """Whether one of `texts` is `value`, is built around it, or is its end, as a database is of its URL."""
+    if value.lower() in map(str.lower, texts):
+        return True
+    long = [text for text in texts if len(text) >= _SHORTEST]
+    return len(value) >= _SHORTEST and any(
+        value in text or value.partition("?")[0].endswith(f"/{text}") for text in long
+    )

@@ -1,0 +1,48 @@
+"""The endpoints."""
+
+from typing import Annotated
+
+import sentry_sdk
+from fastapi import Depends, FastAPI
+from prometheus_client import REGISTRY, Counter
+from sqlmodel import Session
+
+from api_of_prices.tables import Currency, Item, Price, get_session
+from crdtcache import Node
+from crdtcache.contrib.fastapi import lifespan
+from crdtcache.contrib.prometheus import NodeCollector
+from crdtcache.contrib.sqlalchemy import follow_sessions
+
+sentry_sdk.init(dsn="", auto_enabling_integrations=False)
+follow_sessions()
+cache = Node.from_env()
+app = FastAPI(lifespan=lifespan(cache))
+changes = Counter("changes", "Changes of prices")
+REGISTRY.register(NodeCollector(cache))
+Database = Annotated[Session, Depends(get_session)]
+
+
+@app.get("/prices/{item}")
+@cache.cached(ttl="1h", key="price:{item}")
+def show(item: int, session: Database) -> Item:
+    return session.get(Item, item)
+
+
+@app.get("/careless/{item}")
+def show_carelessly(item: int, session: Database) -> Price:
+    if (price := cache.get(f"price:{item}")) is None:
+        price = session.get(Item, item).price
+        cache.set(f"price:{item}", price)
+    return Price(price=price)
+
+
+@app.put("/prices/{item}")
+@app.put("/careless/{item}")
+def change(item: int, new: Price, session: Database):
+    row = session.get(Item, item)
+    assert row.currency is Currency.EURO
+    row.price = new.price
+    session.commit()
+    changes.inc()
+    cache.delete(f"price:{item}")
+    cache.wait_replicated()

@@ -1,0 +1,7 @@
+"""The app."""
+
+from django.core.cache import cache
+from django.core.wsgi import get_wsgi_application
+
+application = get_wsgi_application()
+cache.node.start().wait_ready()

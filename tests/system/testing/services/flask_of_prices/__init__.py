@@ -1,0 +1,1 @@
+"""Flask with SQLAlchemy and Flask-Caching."""
