@@ -9,13 +9,16 @@ import secrets
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from tests.swarm.bugs import BUGS, planted
 from tests.swarm.drawing import draw
+from tests.swarm.patching import try_all
 from tests.swarm.plan import Plan
 from tests.swarm.running import run, shrunk
 
@@ -25,6 +28,8 @@ class Report(NamedTuple):
     calls: int
     cpu_s: float
     failure: str
+    checks: Counter[str]  # by rule
+    excused: Counter[str]
 
 
 def main() -> int:
@@ -34,15 +39,20 @@ def main() -> int:
     first.add_argument("--seed", type=int, help="the first seed; without --seeds, show its run, shrunk if it fails")
     first.add_argument("--fresh", action="store_true", help="begin at a random seed")
     parser.add_argument("--bug", choices=BUGS, help="plant this bug, and stop at the first seed that finds it")
+    parser.add_argument("--patch", type=Path, nargs="+", help="the same for each of these results of `git diff`")
+    parser.add_argument("--stop", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--plan", type=int, help="keep the plan of this seed, so that seeds vary only the timing")
     parser.add_argument("--jobs", type=_positive, default=1, help="processes")
     given = parser.parse_args()
     gc.freeze()  # each run ends with a collection, which need not look at the modules
-    if given.seed is not None and given.seeds is None:
+    if given.seed is not None and given.seeds is None and not given.patch:
         return _show(_plan(given.plan, given.seed), given.bug)
     start = secrets.randbelow(10**9) if given.fresh else given.seed or 0
     seeds = range(start, start + (given.seeds or 20))
-    return _sweep(_reports(partial(_report, given.bug, given.plan), seeds, given.jobs), given.bug)
+    if given.patch:
+        return try_all(given.patch, seeds, given.jobs)
+    reports = _reports(partial(_report, given.bug, given.plan), seeds, given.jobs)
+    return _sweep(reports, stops=given.stop or bool(given.bug))
 
 
 def _plan(kept: int | None, seed: int) -> Plan:
@@ -65,20 +75,30 @@ def _show(plan: Plan, bug: str | None) -> int:
     return int(outcome.violation is not None)
 
 
-def _sweep(coming: Iterator[Report], bug: str | None) -> int:
+def _sweep(coming: Iterator[Report], *, stops: bool) -> int:
     reports = []
     for report in coming:
         reports.append(report)
         if report.failure:
             print(f"--seed {report.seed} breaks: {report.failure}", flush=True)
-            if bug:
+            if stops:
                 break
+    _print_excuses(reports)
     failed = sum(bool(report.failure) for report in reports)
     calls = sum(report.calls for report in reports)
     cpu_s = sum(report.cpu_s for report in reports) / len(reports)
     first = reports[0].seed
     print(f"{failed} of {len(reports)} seeds from {first} failed; {calls} requests, {cpu_s:.2f} s of CPU a seed")
     return int(failed > 0)
+
+
+def _print_excuses(reports: list[Report]) -> None:
+    checks = sum((report.checks for report in reports), Counter())
+    excused = sum((report.excused for report in reports), Counter())
+    print(" checks  excused")
+    for rule, count in checks.most_common():
+        print(f"{count:7} {excused[rule] / count:8.0%}  {rule}")
+    print(f"{checks.total():7} {excused.total() / max(1, checks.total()):8.0%}  in all")
 
 
 def _reports(report_of: Callable[[int], Report], seeds: range, jobs: int) -> Iterator[Report]:
@@ -94,9 +114,12 @@ def _report(bug: str | None, kept: int | None, seed: int) -> Report:
     with planted(bug):
         try:
             outcome = run(_plan(kept, seed))
+            failure = str(outcome.violation or "")
+            checks, excused = outcome.tally()
         except Exception:  # noqa: BLE001 - it is reported with its seed
-            return Report(seed, 0, time.process_time() - began, f"the run itself\n{traceback.format_exc()}")
-    return Report(seed, len(outcome.calls), time.process_time() - began, str(outcome.violation or ""))
+            failure = f"the run itself\n{traceback.format_exc()}"
+            return Report(seed, 0, time.process_time() - began, failure, Counter(), Counter())
+    return Report(seed, len(outcome.calls), time.process_time() - began, failure, checks, excused)
 
 
 if __name__ == "__main__":

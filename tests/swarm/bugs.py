@@ -25,14 +25,16 @@ def _delete_known_keys(node, spared, own_key):
     node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
 
 
+def _trust_any_link(arrival, state, link, **_):
+    arrival._reach(link.heard_ns)
+
+
+_LOCKS = ("a holder keeps its lock", "a lock has one holder")
+_STALE = ("a revoked value ends in time",)
 _LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed once", "increments add up")
 
 BUGS = {
-    "release-frees-successor": Bug(
-        "crdtcache.cache.lock_entry.LockEntry._end",
-        _delete_the_lock,
-        ("a holder keeps its lock", "a lock has one holder"),
-    ),
+    "release-frees-successor": Bug("crdtcache.cache.lock_entry.LockEntry._end", _delete_the_lock, _LOCKS),
     "load-survives-clear": Bug(
         "crdtcache.contrib.django.clear_outside",
         _delete_known_keys,
@@ -43,6 +45,16 @@ BUGS = {
     ),
     "close-gives-up-in-an-outage": Bug(
         "crdtcache.core.repair.handover.Handover.awaits_return", lambda *_: False, _LOSSES
+    ),
+    "other-region-ends-lock": Bug(
+        "crdtcache.core.map.reservations.Reservations.note_win", lambda *_: None, (*_LOCKS, "a code is redeemed once")
+    ),
+    "replaced-host-ends-doubt": Bug("crdtcache.core.partitions.Partitions._give_up", lambda *_: None, _STALE),
+    "restart-behind-cut-unnoticed": Bug("crdtcache.core.partitions.Partitions._is_silent", lambda *_: False, _STALE),
+    "choked-link-unnoticed": Bug("crdtcache.core.spread.arrivals.Arrival._follow", _trust_any_link, _STALE),
+    "heal-refuses-sessions": Bug("crdtcache.core.map.forgotten_horizon.Horizon._may_have", lambda *_: True, _LOSSES),
+    "survivor-evicts-sessions": Bug(
+        "crdtcache.core.map.protected_values.ProtectedValues.add", lambda *_: None, _LOSSES
     ),
     "dogpile-stores-invalidated-load": Bug(
         "crdtcache.contrib.dogpile._Loads.began", lambda *_: None, ("an invalidation beats an older load",)

@@ -3,68 +3,87 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from math import inf
 from random import Random
 
 from tests.swarm.entry_points import ENTRY_POINTS
-from tests.swarm.plan import Request, SetUp
-
-BUSY_S = 10.0
-"""Requests arrive for so long."""
+from tests.swarm.plan import Fault, Request, SetUp, is_in, region_of
 
 AT_THE_END = inf
 """The time of a request that is made when the cluster has recovered from all faults."""
 
 
-def _some(random: Random, items: Sequence) -> list:
+def some(random: Random, items: Sequence) -> list:
     """At least one of the items."""
     return random.sample(items, random.randint(1, len(items)))
 
 
 class Clients:
-    def __init__(self, random: Random, set_up: SetUp) -> None:
+    def __init__(self, random: Random, set_up: SetUp, faults: Sequence[Fault]) -> None:
         self.random = random
         self.set_up = set_up
+        self._faults = faults
+        self._workers = list(product(set_up.hosts, range(set_up.workers)))
         self._stickiness = random.choice([0, 0.8, 1])
+        self._echoes = random.choice([0, 0.5, 1])
+        self._hang_ups = random.choice([0, 0.3])
         self._homes: dict[str, tuple[str, int]] = {}
 
     def keys(self, call: str, kind: str, count: int) -> list[str]:
         """Keys such as "django-lock-0". Each names its entry point, which is one that offers `call`."""
         usable = [name for name in ENTRY_POINTS if name != "django" or self.set_up.django]
-        chosen = _some(self.random, [name for name in usable if hasattr(ENTRY_POINTS[name], call)])
+        chosen = some(self.random, [name for name in usable if hasattr(ENTRY_POINTS[name], call)])
         return [f"{self.random.choice(chosen)}-{kind}-{number}" for number in range(count)]
 
     def times(self, count: int) -> list[float]:
         """Moments in order, of which many are so close that their requests race."""
-        times = [self.random.uniform(0, BUSY_S / 4)]
+        times = [self.random.uniform(0, self.set_up.busy_s / 4)]
         while len(times) < count:
             if self.random.random() < 0.35:
                 times.append(times[-1] + self.random.choice([0, 0.001, 0.02, 0.1, 0.3]))
             else:
-                times.append(self.random.uniform(0, BUSY_S))
+                times.append(self.random.uniform(0, self.set_up.busy_s))
         return sorted(round(at, 3) for at in times)
 
     def request(self, at: float, name: str, key: str, *args: object, sticky: bool = False) -> Request:
         """A request to any worker. With `sticky`, the load balancer may prefer one worker for each key."""
-        worker = self._worker()
+        worker = self.random.choice(self._workers)
         if sticky and self.random.random() < self._stickiness:
             worker = self._homes.setdefault(key, worker)
         return Request(at, *worker, entry_point_of(key), name, (key, *args))
+
+    def impatient(self, request: Request) -> Request:
+        """`request`, whose client may hang up. That cancels an async handler."""
+        if self.random.random() >= self._hang_ups:
+            return request
+        return request._replace(cancelled_after=self.random.choice([0, 0, 0.001, 0.06, 0.3]))
+
+    def in_trouble(self, request: Request) -> Request:
+        """`request`, moved to the time and place of a fault, if there is one."""
+        if not self._faults:
+            return request
+        [fault] = self.random.choices(self._faults, [each.lasts for each in self._faults])
+        host = self.random.choice([host for host in self.set_up.hosts if is_in(host, fault.place)])
+        return request._replace(at=round(fault.at + self.random.uniform(0, min(fault.lasts, 8)), 3), host=host)
+
+    def echoed(self, write: Request, name: str, *args: object) -> Iterator[Request]:
+        """`write`, which another process may read the moment that it returns. That one may have the former value."""
+        if self.random.random() >= self._echoes:
+            yield write
+            return
+        others = [worker for worker in self._workers if worker != (write.host, write.worker)]
+        weights = [4 if region_of(host) == region_of(write.host) else 1 for host, _ in others]
+        [reader] = self.random.choices(others, weights)
+        read = Request(max(0, write.at - 0.15), *reader, write.entry_point, name, (write.key, *args))
+        if self.random.random() < 0.6:
+            yield read
+        yield write._replace(then=(read,))
 
     def at_the_end(self, name: str, key: str, *args: object) -> Iterator[Request]:
         """The same request to each host."""
         for host in self.set_up.hosts:
             yield self.request(AT_THE_END, name, key, *args)._replace(host=host)
-
-    def crawls(self) -> Iterator[Request]:
-        """Pages that fill the cache, and are never read again."""
-        for number in range(self.random.choice([1, 1, 2])):
-            at = round(self.random.uniform(0, 0.6 * BUSY_S), 3)
-            for host in self.random.choice([self.set_up.hosts, _some(self.random, self.set_up.hosts)]):
-                yield self.request(at, "crawl", f"node-page-{number}-{host}", self.set_up.maxsize)._replace(host=host)
-
-    def _worker(self) -> tuple[str, int]:
-        return self.random.choice(self.set_up.hosts), self.random.randrange(self.set_up.workers)
 
 
 def entry_point_of(key: str) -> str:

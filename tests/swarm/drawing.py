@@ -2,72 +2,184 @@
 
 Each plan has only some of the workloads, entry points and kinds of faults. A mix of everything hides bugs, because one
 feature keeps undoing the state in which another fails (Groce et al., "Swarm Testing", 2012).
+
+Each part has random numbers of its own, so a change of one workload leaves the rest of a plan as it was.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from random import Random
 
-from tests.swarm.clients import BUSY_S, Clients
-from tests.swarm.plan import Fault, Plan, SetUp
-from tests.swarm.workloads import WORKLOADS
+from tests.swarm import filling
+from tests.swarm.clients import AT_THE_END, Clients
+from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
+from tests.swarm.workloads import WORKLOADS, permissions, sessions
 
 # The share of the plans that may have each kind.
-_KINDS = {"cut": 0.6, "delay": 0.3, "deploy": 0.6, "crash": 0.2, "kill": 0.2, "pause": 0.2, "skew": 0.1}
+_KINDS = {
+    "cut": 0.45,
+    "choke": 0.12,
+    "flap": 0.1,
+    "delay": 0.2,
+    "deploy": 0.45,
+    "crash": 0.15,
+    "power": 0.1,
+    "kill": 0.15,
+    "pause": 0.1,
+    "stall": 0.15,
+    "skew": 0.07,
+}
+_LENGTHS = [1, 3, 5, 6, 8]
+_AMOUNTS = {"delay": [0.05, 0.15, 0.4], "flap": [0.1, 0.5, 2], "skew": [-90, -3, -0.3, 0.3, 3, 90]}
+_PATIENT = {"join_timeout": 86_400, "close_timeout": 25}  # as in docs/production.md
+_MAXSIZE = {"maxsize": 200}
+_KEY_GC = {"max_bytes": 160_000}
 
 
 def draw(seed: int) -> Plan:
     random = Random(seed)
-    set_up = _set_up(random)
-    steps = list(_faults(random, set_up))
-    clients = Clients(random, set_up)
-    for workload in random.sample(WORKLOADS, random.randint(3, len(WORKLOADS))):
-        steps += workload.requests(clients)
-    if set_up.maxsize:
-        steps += clients.crawls()
+    set_up = _with_options(random, _production(random) if seed % 3 == 0 else _any_set_up(random))
+    faults = list(_faults(Random(f"{seed} faults"), set_up))
+    chosen = random.sample(WORKLOADS, random.randint(3, 6))
+    aims = random.choice([0, 0, 0, 1] if set_up.fills and not set_up.disk else [0, 1, 2, 3])
+    if any(fault.lasts > max(_LENGTHS) for fault in faults):  # the manual promises most for these two then
+        chosen = [sessions, permissions, chosen[0]]
+        aims = 0
+    if set_up.fills:
+        chosen += [sessions, filling]
+    requests = []
+    for source in dict.fromkeys(chosen):
+        requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
+    steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]
+    if random.random() < (0.35 if faults else 0.9):
+        steps.append(_finale(Random(f"{seed} finale"), set_up))
     return Plan(seed, set_up, tuple(sorted(steps, key=lambda step: step.at)))
 
 
-def _set_up(random: Random) -> SetUp:
-    # Most clusters are small, because the CPU of a run grows with its processes.
-    [(n, regions)] = random.choices([(2, ("eu",)), (3, ("eu",)), (3, ("eu", "us")), (4, ("eu", "us"))], [9, 5, 5, 1])
-    sharing = random.choice([False, False, False, True, "process", "process", "process"])
-    django = random.random() < 0.5
+# ---- set-ups: most are small, because the CPU of a run grows with its processes -----------------------------------
+
+
+def _production(random: Random) -> SetUp:
+    [n] = random.choices([2, 3, 4], [5, 4, 1])
+    limit = random.choice([_MAXSIZE, _MAXSIZE, _KEY_GC])
+    return SetUp(n, ("eu", "us"), workers=2, one_copy_per_host="process", disk=True, **_PATIENT, **limit)
+
+
+def _any_set_up(random: Random) -> SetUp:
+    [(n, regions)] = random.choices([(2, ("eu",)), (3, ("eu",)), (3, ("eu", "us")), (4, ("eu", "us"))], [10, 5, 4, 1])
+    sharing = random.choice([False, False, False, True, "process", "process"])
+    workers = 2 if sharing is True or (n == 2 and random.random() < 0.3) else 1
+    disk = random.random() < 0.3
+    durable = random.random() < 0.4 and disk and not sharing and workers == 1
+    [limit] = random.choices([{}, _MAXSIZE, _KEY_GC], [10, 9, 1])
     return SetUp(
-        n=n,
-        regions=regions,
-        workers=2 if sharing is True or (n == 2 and random.random() < 0.3) else 1,
-        one_copy_per_host=sharing,
-        shared_memory=random.random() < 0.3 and bool(sharing),
-        disk=random.random() < 0.25,
-        maxsize=random.choice([None, 150]),
-        django=django,
-        session_alias=random.random() < 0.7 and django,
-        distributed_lock=random.random() < 0.5,
+        n, regions, workers, sharing, disk=disk, durable=durable, join_timeout=random.choice([None, 2]), **limit
     )
 
 
+def _with_options(random: Random, set_up: SetUp) -> SetUp:
+    django = random.random() < 0.5
+    if set_up.one_copy_per_host:
+        follower_max_bytes = random.choice([None, None, 8_000])
+        set_up = replace(set_up, shared_memory=random.random() < 0.5, follower_max_bytes=follower_max_bytes)
+    if not set_up.fills and random.random() < 0.3:
+        set_up = replace(set_up, session_ttl=4)
+    session_alias = random.random() < 0.7 and django
+    return replace(set_up, django=django, session_alias=session_alias, distributed_lock=random.random() < 0.5)
+
+
+# ---- faults -------------------------------------------------------------------------------------------------------
+
+
 def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
-    kinds = [kind for kind, share in _KINDS.items() if random.random() < share]
-    if random.random() < 0.5:  # otherwise the network fails first
-        random.shuffle(kinds)
-    kinds += [kind for kind in kinds if random.random() < 0.3]
     host = random.choice(set_up.hosts)
+    if random.random() < (0.7 if set_up.max_bytes else 0.25):
+        return _long_partition(random, set_up, host)
+    if set_up.fills and not set_up.disk and random.random() < 0.35:  # here nearly any fault excuses a loss
+        return iter(())
+    return _mixed(random, set_up, host)
+
+
+def _long_partition(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:
+    """One that outlasts the timeouts, so both sides act on it. A host may restart as it begins or ends."""
+    restart = _fault(random, set_up, "crash", host, set_up.busy_s - 1)
+    cut = Fault(round(random.uniform(0.6, 1.2), 3), "cut", restart.place, set_up.busy_s - 1)
+    if set_up.max_bytes:
+        yield cut
+    elif set_up.join_timeout == 2 and random.random() < 0.6:
+        yield Fault(cut.at, "deploy", host, 1)
+        yield Fault(cut.at + 1, "cut", host, cut.lasts + 5)
+    elif random.random() < 0.6:
+        yield cut
+        yield restart
+    else:
+        yield cut._replace(kind="choke", lasts=cut.lasts + 3)
+
+
+def _mixed(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:
+    kinds = [kind for kind, share in _KINDS.items() if random.random() < share]
+    if random.random() < 0.4:  # otherwise the network fails first
+        random.shuffle(kinds)
+    kinds += [kind for kind in kinds if random.random() < 0.2]
     former = None
     for kind in kinds[:4]:
         # Trouble comes in clusters: often around the end of the former fault, and on the same host.
-        at = random.uniform(0, 0.5 * BUSY_S)
+        at = random.uniform(0, 0.5 * set_up.busy_s)
         if former and random.random() < 0.6:
             at = former.at + max(0, former.lasts + random.uniform(-3, 0.5))
-        if random.random() < 0.4:
+        if random.random() < 0.3:
             host = random.choice(set_up.hosts)
-        place = host
-        if kind in ("cut", "delay") and len(set_up.regions) > 1 and random.random() < 0.5:
-            place = random.choice(set_up.regions)
-        lasts = random.choice([0.2, 1, 3] if kind in ("crash", "kill", "deploy") else [1, 3, 5, 6, 8])
-        by = random.choice({"delay": [0.05, 0.15, 0.4], "skew": [-90, -3, -0.3, 0.3, 3, 90]}.get(kind, [0]))
-        former = Fault(round(at, 3), kind, place, lasts, by)
+        former = _fault(random, set_up, kind, host, at)
         yield former
         if kind == "deploy" and random.random() < 0.3:  # it rolls on, since each deploy waits for the one before
             yield from (former._replace(place=other) for other in set_up.hosts if other != host)
+
+
+def _fault(random: Random, set_up: SetUp, kind: str, host: str, at: float) -> Fault:
+    lasts = random.choice([0.2, 1, 3] if kind in RESTARTS else _LENGTHS)
+    fault = Fault(round(at, 3), kind, host, lasts, random.choice(_AMOUNTS.get(kind, [0])))
+    if kind in ("kill", "stall"):
+        return fault._replace(process=random.choice(["replica", random.randrange(set_up.workers)]))
+    if kind in RESTARTS:
+        fault = fault._replace(loses_disk=set_up.disk and random.random() < 0.4)
+    if kind in (*OF_LINKS, "crash", "power") and len(set_up.regions) > 1 and random.random() < 0.5:
+        return fault._replace(place=region_of(host))
+    if kind in OF_LINKS and set_up.n > 2 and random.random() < 0.4:
+        return fault._replace(towards=random.choice([other for other in set_up.hosts if other != host]))
+    return fault
+
+
+def _finale(random: Random, set_up: SetUp) -> Fault:
+    """A crash after the last request, which shows what the other hosts or the disks really have."""
+    at = set_up.busy_s + random.choice([0.5, 2])
+    if set_up.disk and random.random() < 0.7:
+        return Fault(at, "crash", "all", 0.2)
+    return _fault(random, set_up, "crash", set_up.hosts[1], at)._replace(lasts=0.2)
+
+
+def _aimed(random: Random, set_up: SetUp, requests: list[Request], count: int) -> list[Request]:
+    """`requests`, of which `count` bring a fault with them."""
+    aimed = list(requests)
+    targets = [index for index, each in enumerate(requests) if _is_worth_a_fault(each)]
+    for index in random.sample(targets, min(len(targets), count)):
+        aimed[index] = _with_fault(random, set_up, requests[index])
+    return aimed
+
+
+def _is_worth_a_fault(request: Request) -> bool:
+    return request.at != AT_THE_END and (bool(request.then) or request.name in ("hold", "redeem", "incr", "put"))
+
+
+def _with_fault(random: Random, set_up: SetUp, request: Request) -> Request:
+    if request.then and random.random() < 0.6:  # the reader is slow to hear of the write
+        [read] = request.then
+        return request._replace(inside=Fault(0, "stall", read.host, random.choice([0.3, 0.3, 4]), process=read.worker))
+    [kind] = random.choices(["stall", "cut", "kill", "power"], [4, 2, 3, 1])
+    fault = _fault(random, set_up, kind, request.host, 0)._replace(lasts=random.choice([0.3, 0.3, 0.3, 4]))
+    if isinstance(fault.process, int):
+        fault = fault._replace(process=request.worker)
+    if kind in RESTARTS and random.random() < 0.4:
+        return request._replace(then=(fault, *request.then))
+    return request._replace(inside=fault, turns=random.randrange(8))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from tests.swarm.plan import region_of
+from tests.swarm.plan import OF_LINKS, is_in
+
+_REMOVALS = ("delete", "clear", "change", "revoke", "log_out")
 
 
 @dataclass(frozen=True, eq=False)
@@ -27,10 +30,35 @@ class Call:
     def key(self) -> str:
         return self.args[0]
 
+    @property
+    def is_cancelled(self) -> bool:
+        return isinstance(self.error, CancelledError)
+
+    @property
+    def takes_effect(self) -> bool:
+        """A removal does so even if it is cancelled (docs/waiting.md)."""
+        return self.ok or (self.is_cancelled and self.name in _REMOVALS)
+
+    @property
+    def skips_nobody(self) -> bool:
+        """Whether it has made a `wait_replicated` without `skip_stalled`, and with success."""
+        return self.name == "put" and self.result is True
+
+    @property
+    def waits_for(self) -> str | None:
+        """Whose acks it has awaited: those of its "region", or of "all"."""
+        if self.skips_nobody:
+            return self.args[3]
+        return "region" if self.ok and self.name in (*_REMOVALS, "log_in", "save", "redeem") else None
+
     def __str__(self) -> str:
-        outcome = repr(self.error or self.result) if self.ok or self.error else "no answer"
-        arguments = ", ".join(map(repr, self.args))
+        outcome = _brief(self.error or self.result) if self.ok or self.error else "no answer"
+        arguments = ", ".join(map(_brief, self.args))
         return f"{self.began:7.3f} {self.ended:7.3f}  {self.host}/{self.worker}  {self.name}({arguments}) -> {outcome}"
+
+
+def _brief(value: object) -> str:
+    return repr(value[:24] if isinstance(value, str) else value)
 
 
 class Trouble(NamedTuple):
@@ -41,17 +69,33 @@ class Trouble(NamedTuple):
     began: float
     ended: float
     by: float = 0.0
+    towards: str | None = None
+    process: int | str | None = None
+    loses_disk: bool = False
 
     def strikes(self, host: str) -> bool:
-        return self.place in (host, region_of(host))
+        return is_in(host, self.place)
+
+    def separates(self, one: str, other: str) -> bool:
+        if self.kind not in OF_LINKS:
+            return self.strikes(one) or self.strikes(other)
+        outside = [host for host in (one, other) if not self.strikes(host)]
+        return len(outside) == 1 and is_in(outside[0], self.towards or "all")
 
     def __str__(self) -> str:
-        by = f" by {self.by} s" if self.by else ""
-        return f"{self.began:7.3f} {self.ended:7.3f}  {self.place:6}  {self.kind}{by}"
+        options = [
+            f"{name}={getattr(self, name)}"
+            for name, usual in self._field_defaults.items()
+            if getattr(self, name) != usual
+        ]
+        return " ".join([f"{self.began:7.3f} {self.ended:7.3f}  {self.place:6}  {self.kind}", *options])
 
 
-class Violation(NamedTuple):
+class Check(NamedTuple):
+    """Something that the product owes, and whether it `holds`."""
+
     rule: str
+    holds: bool
     evidence: tuple
 
     def __str__(self) -> str:

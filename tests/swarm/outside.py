@@ -16,6 +16,10 @@ class Outside:
     revisions: Counter[str] = field(default_factory=Counter)  # the database: how often each row has changed
     cookies: dict[str, str] = field(default_factory=dict)  # the session token in the browser of each user
 
+    def read(self, key: str) -> tuple[int, float]:
+        """The revision of a row, and the time of this query."""
+        return self.revisions[key], self.now()
+
     def update(self, key: str) -> int:
         self.revisions[key] += 1
         return self.revisions[key]

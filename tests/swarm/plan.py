@@ -5,6 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+PARTITION_TTL = 1
+
+OF_LINKS = ("cut", "delay", "flap", "choke")
+KILLS = ("crash", "power", "kill")
+RESTARTS = (*KILLS, "deploy")
+
 
 @dataclass(frozen=True)
 class SetUp:
@@ -14,10 +20,25 @@ class SetUp:
     one_copy_per_host: bool | str = False
     shared_memory: bool = False
     disk: bool = False
-    maxsize: int | None = None  # None: the cache never fills
+    durable: bool = False  # durability="safe"
+    maxsize: int | None = None
+    max_bytes: int | None = None  # so few that the keys fill them, and key GC runs
+    follower_max_bytes: int | None = None
+    join_timeout: float | None = None
+    close_timeout: float | None = None
+    session_ttl: float = 1800
     django: bool = False  # the node is that of Django's cache
     session_alias: bool = False  # Django's sessions have an alias with a NAMESPACE
     distributed_lock: bool = False  # of dogpile.cache
+
+    @property
+    def fills(self) -> bool:
+        return bool(self.maxsize or self.max_bytes)
+
+    @property
+    def busy_s(self) -> float:
+        """Requests arrive for so long. Keys take longer to fill a cache than values."""
+        return 16 if self.max_bytes else 10
 
     @property
     def hosts(self) -> list[str]:
@@ -32,14 +53,27 @@ class Request(NamedTuple):
     entry_point: str
     name: str
     args: tuple
+    cancelled_after: float | None = None
+    inside: Fault | None = None  # it strikes when the threads of the host have had so many `turns`
+    turns: int = 0
+    then: tuple[Request | Fault, ...] = ()  # these begin the moment that the request returns
+
+    @property
+    def key(self) -> str:
+        return self.args[0]
 
 
 class Fault(NamedTuple):
+    """The arguments of `Simulation.fault`."""
+
     at: float
     kind: str
-    place: str  # a host or a region
+    place: str  # a host, a region or "all"
     lasts: float
     by: float = 0.0
+    towards: str | None = None
+    process: int | str | None = None
+    loses_disk: bool = False
 
 
 @dataclass(frozen=True)
@@ -47,6 +81,10 @@ class Plan:
     seed: int
     set_up: SetUp
     steps: tuple[Request | Fault, ...]
+
+
+def is_in(host: str, place: str) -> bool:
+    return place in (host, region_of(host), "all")
 
 
 def region_of(host: str) -> str:

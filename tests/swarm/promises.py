@@ -5,47 +5,93 @@ from __future__ import annotations
 from math import ceil, inf
 
 from tests.swarm.history import Call, Trouble
-from tests.swarm.plan import SetUp, region_of
+from tests.swarm.plan import KILLS, OF_LINKS, RESTARTS, SetUp, region_of
 
 # The manual gives no figure for the first three, so these are what the swarm demands.
 RECOVERY_S = 3.0  # from the end of a fault until its hosts work together again
 SPREAD_S = 0.5  # "one network delay"
 _DETOUR_S = 6.0  # the same, while a third host that may relay the write is in trouble
-_SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
+SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
-_REPORT_S = 1.2  # a worker reports its hits once a second
-_DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
+_LEASE_S = 3.05  # a follower trusts its entries for three seconds
+_HICCUP_S = 0.75  # a call waits a second for its region
+_RESEND_S = 0.4  # until TCP repeats what a cut has held up
 _STAMP_S = 0.005  # writes within this time may be ordered either way
 _TICK_S = 0.25
 
-_OF_LINKS = ("cut", "delay")
-KILLS = ("crash", "kill")
-RESTARTS = (*KILLS, "deploy")
-
 
 class Promises:
+    """Sorts the faults by what they excuse.
+
+    - A *hiccup* is alone, and too brief for any timeout. It makes a write late, and excuses nothing else.
+    - The fault of a worker beside a replica process excuses only the calls of that worker.
+    - Any other fault separates hosts, until they have recovered.
+    """
+
     def __init__(self, set_up: SetUp, troubles: list[Trouble]) -> None:
         self.set_up = set_up
-        self._hosts = set_up.hosts
-        self._troubles = [trouble for trouble in troubles if trouble.kind != "skew"]
-        self._skews = [trouble for trouble in troubles if trouble.kind == "skew"]
-        self._spreads: dict[tuple[str, int], _Spread] = {}
+        self.hosts = set_up.hosts
+        self._skews = [each for each in troubles if each.kind == "skew"]
+        rest = [each for each in troubles if each.kind != "skew"]
+        self._hiccups = [each for each in rest if _is_hiccup(each, rest)]
+        self._troubles = [each for each in rest if each not in self._hiccups]
+        self._spreads: dict[Call, _Spread] = {}
+
+    # ---- faults ---------------------------------------------------------------------------------------------------
 
     def troubles(self, begin: float, end: float) -> list[Trouble]:
-        """The faults that have an effect in this span, except those of clocks."""
+        """The faults that have an effect in this span, except hiccups and those of clocks."""
         return [each for each in self._troubles if each.began <= end and begin <= each.ended + RECOVERY_S]
+
+    def of_hosts(self, begin: float, end: float) -> list[Trouble]:
+        """Those that concern more than one worker."""
+        return [each for each in self.troubles(begin, end) if not self._is_of_a_worker(each)]
+
+    def _is_of_a_worker(self, trouble: Trouble) -> bool:
+        return self.set_up.one_copy_per_host == "process" and isinstance(trouble.process, int)
+
+    def of_process(self, call: Call, begin: float, end: float) -> list[Trouble]:
+        """Those that have stopped the process of `call`, or its replica."""
+        own = [each for each in self.troubles(begin, end) if each.kind not in OF_LINKS and each.strikes(call.host)]
+        return [each for each in own if not self._is_of_a_worker(each) or each.process == call.worker]
+
+    def lag(self, begin: float, end: float) -> float:
+        """How much hiccups may delay a message in this span."""
+        return sum(_lag(each) for each in self._hiccups if each.began <= end and begin <= each.ended + _lag(each))
+
+    def is_calm(self, begin: float, end: float) -> bool:
+        return not (self.troubles(begin, end) or self.lag(begin, end)) and self.clock_error(end) == _STAMP_S
 
     def connected(self, one: str, other: str, begin: float, end: float, despite: Trouble | None = None) -> bool:
         """Whether both hosts ran and reached each other throughout."""
-        for trouble in self.troubles(begin, end):
-            struck = trouble.strikes(one) + trouble.strikes(other)
-            if trouble is not despite and (struck == 1 if trouble.kind in _OF_LINKS else struck):
-                return False
-        return True
+        return not any(each is not despite and each.separates(one, other) for each in self.of_hosts(begin, end))
 
     def neighbours(self, one: Call, other: Call, begin: float, end: float) -> bool:
         """Whether the calls ran among the connected nodes of one region."""
-        return region_of(one.host) == region_of(other.host) and self.connected(one.host, other.host, begin, end)
+        if region_of(one.host) != region_of(other.host) or not self.connected(one.host, other.host, begin, end):
+            return False
+        return not (self.of_process(one, begin, end) or self.of_process(other, begin, end))
+
+    def in_outage(self, call: Call) -> bool:
+        """Whether the process of `call` may have been a follower without a replica (docs/waiting.md)."""
+        stops = self.of_process(call, call.began, call.ended)
+        return bool(self.set_up.one_copy_per_host) and any(each.kind in ("kill", "stall", "pause") for each in stops)
+
+    def heirs(self, deploy: Trouble) -> list[str]:
+        """The hosts that a closing host can reach in its time."""
+        moments = [deploy.began + tick * _TICK_S for tick in range(int(_CLOSE_S / _TICK_S))]
+        # A deploy begins only when the former one is ready, so these never stand in each other's way.
+        troubles = [each for each in self.troubles(deploy.began, moments[-1]) if each.kind != "deploy"]
+        if any(each.kind in KILLS for each in troubles):
+            return []
+        others = Promises(self.set_up, troubles)
+        return [
+            host
+            for host in self.hosts
+            if host != deploy.place and any(others.connected(host, deploy.place, at, at + SPREAD_S) for at in moments)
+        ]
+
+    # ---- writes ---------------------------------------------------------------------------------------------------
 
     def clock_error(self, until: float) -> float:
         """How far stamps may be from true time. They can stay ahead after the clock is right again."""
@@ -55,87 +101,95 @@ class Promises:
         """Whether the write `later` must win."""
         return later.began > earlier.ended + 2 * self.clock_error(later.ended)
 
-    def must_see(self, read: Call, write: Call, *, confirmed: bool = False) -> bool:
-        """Whether `write` has surely reached the process of `read`. `confirmed`: it has waited for its region."""
-        if not write.ok or read.began <= write.ended:
-            return False
-        if self.clock_error(read.ended) > 1:  # a write from the future is delayed or refused
-            return False
-        same_process = (read.host, read.worker) == (write.host, write.worker)
-        if (confirmed or same_process) and self.neighbours(read, write, write.began, read.ended):
-            return True
-        restarts = [each for each in self.troubles(write.began, write.ended) if each.kind in RESTARTS]
-        if any(each.strikes(write.host) and each.ended >= write.began for each in restarts):
-            return False
-        start = write.host, int(write.ended / _TICK_S)
-        if start not in self._spreads:
-            self._spreads[start] = _Spread(self, *start)
-        ticks = range(int(read.began / _TICK_S), ceil(read.ended / _TICK_S) + 1)
-        return all(read.host in self._spreads[start].shown_at(tick) for tick in ticks)
-
     def may_remove(self, removal: Call, write: Call, read: Call) -> bool:
         """Whether a delete or a clear can explain that `read` misses `write`."""
         if removal.began > read.ended:
             return False
         return not (self.is_later(write, removal) and self.must_see(write, removal))
 
-    def keeps(self, use: Call, read: Call, calls: list[Call]) -> bool:
-        """Whether a full cache must still find a value that `use` has written or read."""
-        if use.ended > read.began or self.troubles(read.began, read.ended):
+    def must_see(self, read: Call, write: Call) -> bool:
+        """Whether `write` has surely reached the process of `read`."""
+        if not write.takes_effect or read.began <= write.ended:
             return False
-        troubles = self.troubles(use.began, read.ended)
-        if any(trouble.kind in KILLS for trouble in troubles):
+        if self.clock_error(read.ended) > 1:  # a write from the future is delayed or refused
             return False
-        denial_s = _DENIAL_S if self.set_up.one_copy_per_host == "process" else 60
-        if any(_is_remembered_miss(call, read, denial_s) for call in calls):
-            return False
-        if self.set_up.disk and self.set_up.workers == 1:
+        if self._sees_at_once(read, write):
             return True
-        if self.set_up.one_copy_per_host and not self._is_reported(use, read):
+        if self._may_die_unsent(write) or self._may_trust_its_lease(read):
             return False
-        since = [call for call in calls if call.began <= read.ended and call.ended + SPREAD_S >= use.began]
-        if any(call.name == "crawl" for call in since):  # all other keys together take under half of the room
-            return False
-        deploys = [trouble for trouble in troubles if trouble.kind == "deploy"]
-        return all(region_of(each.place) in map(region_of, self.heirs(each)) for each in deploys)
+        return self._has_spread(write, read) or self._has_bootstrapped(read, write)
 
-    def _is_reported(self, use: Call, read: Call) -> bool:
-        """Whether the replica has the value of `use` again, if that was a hit on a worker's last copy."""
-        if use.name != read.name:
-            return True
-        reported = use.ended + _REPORT_S
-        if reported > read.began:
+    def _sees_at_once(self, read: Call, write: Call) -> bool:
+        span = write.began, read.ended
+        if (read.host, read.worker) == (write.host, write.worker):
+            return write.ok and not any(each.kind in RESTARTS for each in self.of_process(read, *span))
+        if read.host not in self._acknowledged(write) or not self.connected(read.host, read.host, *span):
             return False
-        return not any(each.kind == "pause" for each in self.troubles(use.began, reported))
+        return write.skips_nobody or not self.of_process(read, *span)
 
-    def heirs(self, deploy: Trouble) -> list[str]:
-        """The hosts that a closing host can reach in its time."""
-        moments = [deploy.began + tick * _TICK_S for tick in range(int(_CLOSE_S / _TICK_S))]
-        troubles = [each for each in self.troubles(deploy.began, moments[-1]) if each is not deploy]
-        # A deploy begins only when the former one is ready, so these never stand in each other's way.
-        others = Promises(self.set_up, [each for each in troubles if each.kind != "deploy"])
-        if any(each.kind in KILLS for each in troubles):
+    def _acknowledged(self, write: Call) -> list[str]:
+        """The hosts for which `write` has waited."""
+        span = write.began, write.ended
+        if write.waits_for is None or self.of_process(write, *span):
             return []
-        return [
-            host
-            for host in self._hosts
-            if host != deploy.place and any(others.connected(host, deploy.place, at, at + SPREAD_S) for at in moments)
-        ]
+        awaited = [host for host in self.hosts if write.waits_for == "all" or region_of(host) == region_of(write.host)]
+        return [host for host in awaited if self.connected(host, write.host, *span)]
+
+    def _may_die_unsent(self, write: Call) -> bool:
+        if self._acknowledged(write) or (self.set_up.durable and write.ok):
+            return False
+        stops = self.of_process(write, write.began, write.ended + _TICK_S)
+        queued_until = max((each.ended + RECOVERY_S for each in stops), default=write.ended)
+        stops = self.of_process(write, write.began, queued_until)
+        return any(each.kind in RESTARTS and each.ended >= write.began for each in stops)
+
+    def _may_trust_its_lease(self, read: Call) -> bool:
+        """Whether the reader has stood still, and has not yet read what came meanwhile."""
+        stalls = filter(self._is_of_a_worker, self.of_process(read, read.began, read.ended))
+        return any(
+            each.kind == "stall" and read.began < min(each.ended + SPREAD_S, each.began + _LEASE_S) for each in stalls
+        )
+
+    def _has_spread(self, write: Call, read: Call) -> bool:
+        stalls = filter(self._is_of_a_worker, self.of_process(write, write.ended, write.ended + _TICK_S))
+        sent = max([write.ended, *(each.ended + RECOVERY_S for each in stalls if each.kind == "stall")])
+        if read.began < sent:
+            return False
+        if write not in self._spreads:
+            self._spreads[write] = _Spread(self, write, sent, self._acknowledged(write))
+        ticks = range(int(read.began / _TICK_S), ceil(read.ended / _TICK_S) + 1)
+        return all(read.host in self._spreads[write].shown_at(tick) for tick in ticks)
+
+    def _has_bootstrapped(self, read: Call, write: Call) -> bool:
+        """A host that restarts beside healthy peers has their entries as soon as it serves."""
+        match self.troubles(write.began, read.ended):
+            case [restart] if restart.kind in RESTARTS and not all(map(restart.strikes, self.hosts)):
+                return write.ended + SPREAD_S + self.lag(write.began, restart.began) < restart.began
+        return False
 
 
-def _is_remembered_miss(call: Call, read: Call, denial_s: float) -> bool:
-    """A replica that has found a value on no other one does not ask again for a while. That miss is judged itself."""
-    is_same = (call.host, call.name, call.key) == (read.host, read.name, read.key)
-    return is_same and call.result is None and read.began - denial_s < call.ended < read.began
+def _lag(trouble: Trouble) -> float:
+    lasts = trouble.ended - trouble.began
+    return {"delay": 4 * trouble.by, "stall": lasts, "pause": lasts, "cut": lasts + _RESEND_S}.get(trouble.kind, inf)
+
+
+def _is_hiccup(trouble: Trouble, troubles: list[Trouble]) -> bool:
+    def is_near(other: Trouble) -> bool:
+        aftermath_s = _lag(other) if _lag(other) <= _HICCUP_S else RECOVERY_S
+        return other.began <= trouble.ended + _lag(trouble) and trouble.began <= other.ended + aftermath_s
+
+    return sum(map(_lag, filter(is_near, troubles))) <= _HICCUP_S
 
 
 class _Spread:
     """The hosts that a write has reached at the least, tick by tick."""
 
-    def __init__(self, promises: Promises, host: str, tick: int) -> None:
+    def __init__(self, promises: Promises, write: Call, sent: float, acknowledged: list[str]) -> None:
         self._promises = promises
-        self._first = tick
-        self._has = {host: (tick + 1) * _TICK_S}  # since when some process of a host has the write
+        self._write = write
+        self._first = int(sent / _TICK_S)
+        self._has = dict.fromkeys([write.host, *acknowledged], sent)  # since when some process of a host has it
+        self._is_with_an_heir = False  # a closing host has given it to some other one
         self._shown: list[set[str]] = [set()]  # the hosts whose processes all have it
 
     def shown_at(self, tick: int) -> set[str]:
@@ -146,28 +200,41 @@ class _Spread:
     def _advance(self, now: float) -> None:
         promises = self._promises
         shown = set(self._shown[-1])
-        for trouble in promises.troubles(now - _TICK_S, now):
+        troubles = promises.of_hosts(now - SPREAD_S, now)
+        for trouble in troubles:
             if trouble.kind in RESTARTS and trouble.began >= now - _TICK_S:
-                shown.discard(trouble.place)
-                self._restart(trouble)
-        sent = now - (_DETOUR_S if promises.troubles(now - SPREAD_S, now) else SPREAD_S)
-        sources = [host for host, since in self._has.items() if since <= sent]
-        for host in promises.set_up.hosts:
-            if host not in shown and any(promises.connected(source, host, sent, now) for source in sources):
+                for host in filter(trouble.strikes, promises.hosts):
+                    shown.discard(host)
+                    self._restart(trouble, host)
+        if self._is_with_an_heir and not troubles:
+            self._has = dict.fromkeys(promises.hosts, now) | self._has
+        for host in promises.hosts:
+            if host not in shown and self._arrives(host, now, _DETOUR_S if troubles else SPREAD_S):
                 shown.add(host)
                 self._has.setdefault(host, now)
         self._shown.append(shown)
 
-    def _restart(self, restart: Trouble) -> None:
+    def _arrives(self, host: str, now: float, way_s: float) -> bool:
         promises = self._promises
-        host = restart.place
-        since = self._has.pop(host, inf)
-        if since == inf:
-            return
-        if restart.kind == "deploy":
-            heirs = promises.heirs(restart)
-            if len(heirs) == promises.set_up.n - 1:  # it waits for one of them, and any one will do
-                self._has[host] = restart.ended
-        saving = restart.began - _SAVED_S
-        if promises.set_up.disk and since <= saving and promises.connected(host, host, saving, restart.began, restart):
+        for source, since in self._has.items():
+            sent = now - (SPREAD_S if source == host else way_s) - promises.lag(now - way_s, now)
+            if since <= sent and promises.connected(source, host, sent, now):
+                return True
+        return False
+
+    def _restart(self, restart: Trouble, host: str) -> None:
+        since = self._has.pop(host, None)
+        if since is not None and self._is_saved(restart, host, since):
             self._has[host] = since
+        promises = self._promises
+        hands_over = restart.kind == "deploy" and len(promises.heirs(restart)) == promises.set_up.n - 1
+        self._is_with_an_heir = hands_over and (since is not None or self._is_with_an_heir)
+
+    def _is_saved(self, restart: Trouble, host: str, since: float) -> bool:
+        promises = self._promises
+        if not promises.set_up.disk or restart.loses_disk:
+            return False
+        if promises.set_up.durable and host == self._write.host and since == self._write.ended and self._write.ok:
+            return True
+        moments = [since, restart.began - SAVED_S]
+        return since <= moments[1] and any(promises.connected(host, host, at, at + SAVED_S, restart) for at in moments)

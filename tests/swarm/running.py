@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from itertools import product
+from functools import cached_property
 from math import inf
 
 from crdtcache import NoAnswer, native
-from crdtcache.testing import Simulation, sleep
+from crdtcache.testing import Simulation
 from crdtcache.testing.engine.shrinking import fewer
 from tests.swarm import outside
-from tests.swarm.clients import AT_THE_END
-from tests.swarm.entry_points import ENTRY_POINTS, django_cache
-from tests.swarm.history import Call, Trouble, Violation
-from tests.swarm.plan import Fault, Plan, Request, SetUp
-from tests.swarm.promises import RECOVERY_S, RESTARTS, SPREAD_S, Promises
+from tests.swarm.entry_points import django_cache
+from tests.swarm.history import Call, Check, Trouble
+from tests.swarm.operating import Operator
+from tests.swarm.plan import RESTARTS, Fault, Plan, Request
+from tests.swarm.promises import Promises
 from tests.swarm.workloads import WORKLOADS
-from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
 _SERVICE = "tests.swarm.service"
-_PATIENCE_S = 120  # for faults and requests to end
-_START_S = 10  # for a killed host to get ready, once all others have recovered
-_POLL_S = 0.25
 
 
 @dataclass(frozen=True)
@@ -31,7 +28,21 @@ class Outcome:
     calls: list[Call]
     troubles: list[Trouble]
     log: list
-    violation: Violation | None
+
+    @cached_property
+    def checks(self) -> list[Check]:
+        promises = Promises(self.plan.set_up, self.troubles)
+        return [*_mishaps(self.calls, promises, self.log), *_checks(self.calls, promises)]
+
+    @property
+    def violation(self) -> Check | None:
+        return next((check for check in self.checks if not check.holds), None)
+
+    def tally(self) -> tuple[Counter[str], Counter[str]]:
+        """By rule: the checks of these calls in a cache without faults and with room for all, and the excused ones."""
+        ideal = Promises(replace(self.plan.set_up, maxsize=None, max_bytes=None), [])
+        possible = Counter(check.rule for check in _checks(self.calls, ideal))
+        return possible, possible - Counter(check.rule for check in self.checks)
 
     def story(self) -> str:
         lines = [(each.began, str(each)) for each in (*self.calls, *self.troubles)]
@@ -41,15 +52,11 @@ class Outcome:
 
 def run(plan: Plan) -> Outcome:
     simulation = _simulation(plan)
-    outside.current = outside.Outside(plan.set_up, lambda: simulation.now)
+    operator = Operator(simulation, plan)
+    outside.current = outside.Outside(plan.set_up, operator.now)
     with django_cache.configured(plan.set_up), simulation:
-        operator = _Operator(simulation)
-        operator.carry_out(plan)
-        calls = operator.calls()
-        troubles = operator.troubles()
-        log = list(simulation.log)
-    violation = next(_violations(calls, Promises(plan.set_up, troubles), log), None)
-    return Outcome(plan, calls, troubles, log, violation)
+        operator.carry_out()
+        return Outcome(plan, operator.calls(), operator.troubles(), list(simulation.log))
 
 
 def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
@@ -70,7 +77,9 @@ def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
     keys = {each.key for each in outcome.violation.evidence if isinstance(each, Call)}
 
     def is_related(step: Request | Fault) -> bool:
-        return isinstance(step, Fault) or step.args[0] in keys or step.name in ("clear", "crawl")
+        if isinstance(step, Fault) or step.inside or any(map(is_related, step.then)):
+            return True
+        return step.key in keys or step.name in ("clear", "crawl", "browse")
 
     still_fails(tuple(filter(is_related, outcome.plan.steps)))
     fewer(best.plan.steps, still_fails)
@@ -82,8 +91,11 @@ def _simulation(plan: Plan) -> Simulation:
     settings = {"one_copy_per_host": set_up.one_copy_per_host}
     if set_up.disk:
         settings["path"] = "/cache"
-    if set_up.maxsize:
-        settings["maxsize"] = set_up.maxsize
+    if set_up.durable:
+        settings["durability"] = "safe"
+    for limit in ("maxsize", "max_bytes", "follower_max_bytes", "join_timeout", "close_timeout"):
+        if getattr(set_up, limit):
+            settings[limit] = getattr(set_up, limit)
     return Simulation(
         _SERVICE,
         modules=[_SERVICE],
@@ -96,107 +108,20 @@ def _simulation(plan: Plan) -> Simulation:
     )
 
 
-class _Operator:
-    """Makes each step at its time. As the manual demands, a deploy waits until the former one is ready."""
-
-    def __init__(self, simulation: Simulation) -> None:
-        self._simulation = simulation
-        self._requests = []  # pairs of the plan's step and the simulation's
-        self._faults = []
-        self._waiting_deploys: list[Fault] = []
-
-    def carry_out(self, plan: Plan) -> None:
-        start = self._simulation.now
-        for step in (step for step in plan.steps if step.at != AT_THE_END):
-            self._wait_until(start + step.at)
-            if isinstance(step, Request):
-                self._request(step)
-            elif step.kind == "deploy":
-                self._waiting_deploys.append(step)
-            else:
-                self._strike(step)
-        self._wait_for_all()
-        recovered = max((trouble.ended + RECOVERY_S for trouble in self.troubles()), default=0)
-        if recovered < inf:
-            self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
-        self._wait_for_workers(plan.set_up)
-        for step in plan.steps:
-            if step.at == AT_THE_END:
-                self._request(step)
-        self._wait_for_all()
-
-    def calls(self) -> list[Call]:
-        return [
-            Call(
-                *step[1:],
-                began=made.began,
-                ended=inf if made.ended is None else made.ended,
-                ok=made.answered and made.error is None,
-                result=made.result,
-                error=made.error,
-            )
-            for step, made in self._requests
-            if made.answered or made.ended != made.began or step.at == AT_THE_END  # else its worker was down
-        ]
-
-    def troubles(self) -> list[Trouble]:
-        return [
-            Trouble(step.kind, step.place, made.began, inf if made.ended is None else made.ended, step.by)
-            for step, made in self._faults
-        ]
-
-    def _request(self, step: Request) -> None:
-        if step.name in NEED_A_COOKIE and step.args[0] not in outside.current.cookies:
-            return
-        handler = getattr(ENTRY_POINTS[step.entry_point], step.name)
-        self._requests.append((step, self._simulation.request(handler, *step.args, at=step.host, worker=step.worker)))
-
-    def _strike(self, step: Fault) -> None:
-        self._simulation.fault(step.kind, step.place, step.lasts, by=step.by)
-        sleep(1e-6)  # a deploy begins in a thread of its own
-        self._faults.append((step, self._simulation.steps[-1]))
-
-    def _wait_until(self, moment: float) -> None:
-        while self._waiting_deploys:
-            if all(made.ended is not None for step, made in self._faults if step.kind == "deploy"):
-                self._strike(self._waiting_deploys.pop(0))
-            elif self._simulation.now + _POLL_S <= moment:
-                sleep(_POLL_S)
-            else:
-                break
-        sleep(max(0, moment - self._simulation.now))
-
-    def _wait_for_all(self) -> None:
-        deadline = self._simulation.now + _PATIENCE_S
-        while self._simulation.now < deadline and self._is_busy():
-            self._wait_until(self._simulation.now + _POLL_S)
-
-    def _wait_for_workers(self, set_up: SetUp) -> None:
-        """A crash ends when its host starts again. A load balancer sends no requests until that host is ready."""
-        deadline = self._simulation.now + _START_S
-        for host, worker in product(set_up.hosts, range(set_up.workers)):
-            while self._simulation.now < deadline and self._is_down(host, worker):
-                sleep(_POLL_S)
-
-    def _is_down(self, host: str, worker: int) -> bool:
-        probe = self._simulation.request(bool, at=host, worker=worker)
-        return probe.ended is not None and not probe.answered
-
-    def _is_busy(self) -> bool:
-        return bool(self._waiting_deploys) or any(made.ended is None for _, made in self._faults + self._requests)
+def _checks(calls: list[Call], promises: Promises) -> Iterator[Check]:
+    for workload in WORKLOADS:
+        yield from workload.checks(calls, promises)
 
 
-def _violations(calls: list[Call], promises: Promises, log: list) -> Iterator[Violation]:
+def _mishaps(calls: list[Call], promises: Promises, log: list) -> Iterator[Check]:
     for record in log:
         if "Traceback" in record.text:
-            yield Violation("the product logs no exception", (record.process, record.text))
+            yield Check("the product logs no exception", False, (record.process, record.text))
     for trouble in promises.troubles(inf, inf):
-        yield Violation("a restarted host gets ready", (trouble,))
+        yield Check("a restarted host gets ready", False, (trouble,))
     for call in calls:
-        if not call.ok and not _may_fail(call, promises):
-            yield Violation("a call succeeds, except in an outage", (call,))
-    for workload in WORKLOADS:
-        yield from workload.violations(calls, promises)
+        if not (call.ok or call.is_cancelled or _may_fail(call, promises)):
+            yield Check("a call succeeds, except in an outage", False, (call,))
 
 
 def _may_fail(call: Call, promises: Promises) -> bool:

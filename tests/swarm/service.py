@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import time
 
 from django.core.cache import cache
@@ -12,13 +13,17 @@ import crdtcache.contrib.dogpile  # noqa: F401 - it registers the backend, which
 from crdtcache import Node
 from crdtcache.contrib.sessions import Sessions
 from tests.swarm import outside
+from tests.swarm.entry_points.flask_cache import cache_of
+from tests.swarm.plan import PARTITION_TTL
 
 world = outside.current
 node = cache.node if world.set_up.django else Node.from_env()
 node.start().wait_ready(60)
 
-sessions = Sessions(node, ttl="30m")
+sessions = Sessions(node, ttl=world.set_up.session_ttl)
 prices = node.namespace("prices", ttl="1h")
+rights = node.namespace("rights", ttl="1h", partition_ttl=PARTITION_TTL)
+flask_cache = functools.cache(functools.partial(cache_of, node))
 region = make_region().configure(
     "crdtcache",
     expiration_time=3600,
@@ -27,18 +32,36 @@ region = make_region().configure(
 
 
 def query(key, takes):
-    revision = world.revisions[key]
+    row = world.read(key)
     time.sleep(takes)
-    return revision
+    return row
 
 
 async def aquery(key, takes):
-    revision = world.revisions[key]
+    row = world.read(key)
     await asyncio.sleep(takes)
-    return revision
+    return row
 
 
 price = node.cached(ttl="1h", key="price:{key}")(query)
-tagged_price = node.cached(ttl="1h", key="tagged:{key}", tags=["row:{key}"])(query)
+tagged_price = node.cached(ttl="1h", key="tagged:{key}", tags=["table:{key}", "row:{key}"])(query)
+role = node.cached(ttl="1h", key="role:{key}", partition_ttl=PARTITION_TTL)(query)
 aprice = node.cached(ttl="1h", key="aprice:{key}")(aquery)
-atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}"])(aquery)
+atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "table:{key}"])(aquery)
+arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)
+
+
+@node.cached(ttl="1h", key="offer:{key}")
+def offer(key, takes):
+    """It inherits its tags."""
+    row = tagged_price(key, takes / 2)
+    time.sleep(takes / 2)
+    return row
+
+
+@node.cached(ttl="1h", key="report:{key}")
+def report(key, takes):
+    """It learns its tag from the query."""
+    row = query(key, takes)
+    node.add_tags(f"row:{key}")
+    return row

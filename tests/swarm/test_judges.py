@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from asyncio import CancelledError
+from dataclasses import replace
+
 import pytest
 
 from tests.swarm.entry_points.holding import Held
@@ -21,7 +24,9 @@ def hold(at, host, *, takes=1, owned=True, token=None):
 
 def broken(calls, *troubles, **set_up):
     promises = Promises(SetUp(**set_up), list(troubles))
-    return [violation.rule for workload in WORKLOADS for violation in workload.violations(calls, promises)]
+    return sorted(
+        {check.rule for workload in WORKLOADS for check in workload.checks(calls, promises) if not check.holds}
+    )
 
 
 PUT = call(1, 1, "put", "old", None)
@@ -30,13 +35,13 @@ INCR = call(1, 1, "incr", 4)
 
 # In these, eu-2 has missed something.
 UNLESS_CUT_OFF = {
-    "the later write wins": [PUT, call(2, 1, "delete"), call(3, 2, "get", result="old")],
-    "a value in use stays": [PUT, call(20, 2, "get")],
+    "the later write wins": [PUT, call(2, 1, "delete"), call(3, 2, "get", "one", result="old")],
+    "a value in use stays": [PUT, call(20, 2, "get", "one")],
     "a user stays logged in": [LOG_IN, call(1.1, 2, "visit")],
     "the next request sees a save": [LOG_IN, call(2, 1, "save", 1, result=True), call(3, 2, "visit", result=0)],
     "a log-out is final": [LOG_IN, call(2, 1, "log_out", False), call(3, 2, "visit", result=0)],
-    "an invalidation beats an older load": [call(1, 1, "change", result=1), call(2, 2, "load", result=0)],
-    "a clear beats an older load": [call(1, 1, "clear", result=1), call(2, 2, "load", result=0)],
+    "an invalidation beats an older load": [call(1, 1, "change", result=1), call(2, 2, "load", result=(0, 0))],
+    "a clear beats an older load": [call(1, 1, "clear", result=1), call(2, 2, "load", result=(0, 0))],
     "a lock has one holder": [hold(1, 1, takes=4), hold(2, 2)],
     "fencing tokens rise": [hold(1, 1, token=7), hold(3, 2, token=7)],
     "a free lock is granted": [call(20, 2, "hold", 30, False, 0, 0)],
@@ -45,9 +50,12 @@ UNLESS_CUT_OFF = {
     "increments add up": [INCR, call(20, 2, "count", result=0)],
 }
 ALWAYS = {
+    "a revoked value ends in time": [call(1, 1, "revoke", result=1), call(5.6, 2, "authorize", result=(0, 0))],
+    "a lock expires": [hold(1, 2, takes=31)],
+    "an idle session ends": [LOG_IN, call(1900, 2, "visit", result=0)],
     "a holder keeps its lock": [hold(1, 2, owned=False)],
-    "a read returns only what was written": [PUT, call(2, 2, "get", result="other")],
-    "an entry expires": [call(1, 1, "put", "old", 1), call(3.2, 2, "get", result="old")],
+    "a read returns only what was written": [PUT, call(2, 2, "get", "one", result="other")],
+    "an entry expires": [call(1, 1, "put", "old", 1), call(3.2, 2, "get", "one", result="old")],
     "an increment counts at most once": [INCR, call(2, 2, "count", result=8)],
 }
 
@@ -66,13 +74,13 @@ def test_only_a_cut_of_the_host_itself_can_be_an_excuse(rule):
 )
 def test_an_unsent_write_needs_a_disk_or_a_close_that_outlasts_the_cut(stop, cut_ends, disk, must_stay):
     troubles = Trouble("cut", "eu-1", 0, cut_ends), Trouble(stop, "eu-1", 5, 21)
-    assert bool(broken([PUT, call(40, 2, "get")], *troubles, disk=disk)) == must_stay
+    assert bool(broken([PUT, call(40, 2, "get", "one")], *troubles, disk=disk)) == must_stay
 
 
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
-    calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get")]
+    calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get", "one")]
     assert not broken(calls, maxsize=150)
-    assert broken([*calls, call(5, 1, "get", result="old")], maxsize=150)
+    assert broken([*calls, call(5, 1, "get", "one", result="old")], maxsize=150)
 
 
 @pytest.mark.parametrize("rival_at", [1.001, 5])
@@ -94,3 +102,54 @@ def test_a_paused_call_may_not_free_a_code(rival_at):
 def test_only_a_follower_in_an_outage_may_count_on_its_own(sharing, paused, total, is_excused):
     calls = [INCR, call(2, 1, "incr", 64), call(19, 2, "incr", 16), call(20, 2, "count", result=total)]
     assert bool(broken(calls, Trouble("pause", paused, 10, 19), one_copy_per_host=sharing)) != is_excused
+
+
+@pytest.mark.parametrize("rule", UNLESS_CUT_OFF)
+@pytest.mark.parametrize(
+    "trouble",
+    [
+        Trouble("delay", "eu-2", 0, 30, by=0.05),
+        Trouble("pause", "eu-2", 0.6, 0.9),
+        Trouble("stall", "eu-2", 0, 10, process=1),
+        Trouble("kill", "eu-2", 0, 10, process=1),
+        Trouble("cut", "eu-2", 0, 10, towards="eu-3"),
+    ],
+    ids=lambda trouble: trouble.kind,
+)
+def test_a_hiccup_or_the_fault_of_another_worker_or_link_is_no_excuse(rule, trouble):
+    assert broken(UNLESS_CUT_OFF[rule], trouble, workers=2, one_copy_per_host="process") == [rule]
+
+
+def test_a_holder_in_another_region_is_no_excuse():
+    calls = [hold(1, 1, takes=4), replace(hold(1.01, 1, takes=0.1), host="us-1"), hold(2, 2)]
+    assert not broken(calls[:2], regions=("eu", "us"))
+    assert broken(calls, regions=("eu", "us")) == ["a lock has one holder"]
+
+
+def test_a_session_in_use_outlives_its_host_in_a_full_cache():
+    calls = [LOG_IN, call(2, 2, "crawl", 200), call(20, 2, "visit")]
+    crash = Trouble("crash", "eu-1", 9, 10)
+    assert not broken(calls, crash, maxsize=200)
+    assert broken([*calls, call(5, 1, "visit", result=0)], crash, maxsize=200) == ["a user stays logged in"]
+
+
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
+    calls = [PUT, call(2, 1, "crawl", 200), call(20, 2, "get", "one")]
+    crash = Trouble("power", "all", 9, 10, loses_disk=loses_disk)
+    assert bool(broken(calls, crash, maxsize=200, disk=True)) != loses_disk
+
+
+def test_a_cancelled_delete_takes_effect():
+    delete = replace(call(2, 1, "delete"), ok=False, error=CancelledError())
+    assert broken([PUT, delete, call(3, 2, "get", "one", result="old")]) == ["the later write wins"]
+
+
+@pytest.mark.parametrize(("until", "is_excused"), [(4.5, True), (6, False)])
+def test_a_stalled_follower_trusts_its_entries_only_for_its_lease(until, is_excused):
+    calls = [PUT, call(2.5, 1, "delete"), call(until, 2, "get", "plain", result="old")]
+    assert bool(broken(calls, Trouble("stall", "eu-2", 2, until, process=0), one_copy_per_host="process")) != is_excused
+
+
+def test_a_healthy_cache_does_not_repeat_a_query():
+    assert broken([call(at, 1, "load", result=(0, at)) for at in (1, 3)]) == ["a result is reused"]

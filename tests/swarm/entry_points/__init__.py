@@ -1,10 +1,17 @@
 """The same request handlers, written for each way into the cache. The workloads say what a handler must do.
 
 Each takes the `service` module of its process. A handler that removes something returns when its region has that.
+`WRITES`, `READS` and `LOADERS` list the ways in which an entry point can serve `put`, `get` and `load`.
 """
 
 from __future__ import annotations
 
-from tests.swarm.entry_points import async_node, django_cache, dogpile_region, node
+from tests.swarm.entry_points import async_node, django_cache, dogpile_region, flask_cache, node
 
-ENTRY_POINTS = {"node": node, "async": async_node, "django": django_cache, "dogpile": dogpile_region}
+ENTRY_POINTS = {
+    "node": node,
+    "async": async_node,
+    "django": django_cache,
+    "dogpile": dogpile_region,
+    "flask": flask_cache,
+}

@@ -10,6 +10,8 @@ from crdtcache import LockError, LockNotOwnedError
 from crdtcache.contrib.sessions import SessionEnded
 from tests.swarm.entry_points.holding import Held
 
+WRITES = ("one", "region", "all")
+READS = ("one",)
 LOADERS = ("function", "tag", "namespace")
 
 
@@ -17,15 +19,20 @@ async def _confirm(service):
     await service.node.areplicated(to="region", timeout=1, skip_stalled=True)
 
 
-async def put(service, key, value, ttl):
+async def put(service, key, value, ttl, how):
     await service.node.aset(key, value, ttl)
+    return how != "one" and (await service.node.areplicated(to=how)).ok
 
 
-async def get(service, key):
+async def get(service, key, how="one"):
     return await service.node.afetch(key)
 
 
-async def delete(service, key):
+async def touch(service, key, ttl):
+    return await service.node.atouch(key, ttl)
+
+
+async def delete(service, key, how):
     await service.node.adelete(key)
     await _confirm(service)
 
@@ -70,6 +77,22 @@ async def change(service, key, loader):
         await service.node.ainvalidate_tags(f"row:{key}")
     else:
         await service.node.adelete(service.aprice.key(key, 0))
+    await _confirm(service)
+    return revision
+
+
+async def authorize(service, key, loader):
+    if loader == "namespace":
+        return await service.rights.aget_or_set(key, partial(service.aquery, key, 0))
+    return await service.arole(key, 0)
+
+
+async def revoke(service, key, loader):
+    revision = service.world.update(key)
+    if loader == "namespace":
+        await service.rights.adelete(key)
+    else:
+        await service.node.adelete(service.arole.key(key, 0))
     await _confirm(service)
     return revision
 

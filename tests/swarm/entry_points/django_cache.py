@@ -14,6 +14,7 @@ from django.test import override_settings
 from crdtcache import LockError, LockNotOwnedError
 from tests.swarm.entry_points.holding import Held
 
+WRITES = READS = ("one", "many")
 LOADERS = ("function", "get_or_set")
 
 
@@ -32,16 +33,28 @@ def configured(set_up):
     )
 
 
-def put(service, key, value, ttl):
-    cache.set(key, value, ttl)
+def put(service, key, value, ttl, how):
+    if how == "many":
+        cache.set_many({"other": 0, key: value}, ttl)
+    else:
+        cache.set(key, value, ttl)
 
 
-def get(service, key):
+def get(service, key, how="one"):
+    if how == "many":
+        return cache.get_many(["other", key]).get(key)
     return cache.get(key)
 
 
-def delete(service, key):
-    cache.delete(key)
+def touch(service, key, ttl):
+    return cache.touch(key, ttl)
+
+
+def delete(service, key, how):
+    if how == "many":
+        cache.delete_many(["other", key])
+    else:
+        cache.delete(key)
 
 
 def log_in(service, user):

@@ -4,21 +4,27 @@ from __future__ import annotations
 
 from dogpile.cache.api import NO_VALUE
 
-LOADERS = ("one", "many")
+WRITES = READS = LOADERS = ("one", "many")
 
 
-def put(service, key, value, ttl):
+def put(service, key, value, ttl, how):
     assert ttl is None, "dogpile.cache has no TTL for one key"
-    service.region.set(key, value)
+    if how == "many":
+        service.region.set_multi({"another": 0, key: value})
+    else:
+        service.region.set(key, value)
 
 
-def get(service, key):
-    value = service.region.get(key)
+def get(service, key, how):
+    value = service.region.get_multi(["another", key])[1] if how == "many" else service.region.get(key)
     return None if value is NO_VALUE else value
 
 
-def delete(service, key):
-    service.region.delete(key)
+def delete(service, key, how):
+    if how == "many":
+        service.region.delete_multi(["another", key])
+    else:
+        service.region.delete(key)
 
 
 def load(service, key, loader, takes):
@@ -29,5 +35,5 @@ def load(service, key, loader, takes):
 
 def change(service, key, loader):
     revision = service.world.update(key)
-    service.region.delete(key)
+    delete(service, key, loader)
     return revision

@@ -9,28 +9,50 @@ from crdtcache import LockError, LockNotOwnedError
 from crdtcache.contrib.sessions import SessionEnded
 from tests.swarm.entry_points.holding import Held
 
-LOADERS = ("function", "tag", "namespace")
+WRITES = ("one", "many", "region", "all")
+READS = ("one", "one", "plain", "plain-many")
+LOADERS = ("function", "tag", "inherited-tag", "added-tag", "namespace")
 
 
 def _confirm(service):
     service.node.wait_replicated(to="region", timeout=1, skip_stalled=True)
 
 
-def put(service, key, value, ttl):
-    service.node.set(key, value, ttl)
+def put(service, key, value, ttl, how):
+    if how == "many":
+        service.node.set_many({"other": 0, key: value}, ttl)
+    else:
+        service.node.set(key, value, ttl)
+    return how in ("region", "all") and service.node.wait_replicated(to=how).ok
 
 
-def get(service, key):
+def get(service, key, how="one"):
+    if how == "plain":
+        return service.node.get(key)
+    if how == "plain-many":
+        return service.node.get_many(["other", key]).get(key)
     return service.node.fetch(key)
 
 
-def delete(service, key):
-    service.node.delete(key)
+def touch(service, key, ttl):
+    return service.node.touch(key, ttl)
+
+
+def delete(service, key, how):
+    if how == "many":
+        service.node.delete_many(["other", key])
+    else:
+        service.node.delete(key)
     _confirm(service)
 
 
 def crawl(service, prefix, pages):
-    service.node.set_many({f"{prefix}:{number}": "<html>" for number in range(pages)})
+    service.node.set_many({f"{prefix}:{number}": "<html>" * 16 for number in range(pages)})
+
+
+def browse(service, prefix, pages):
+    for number in range(pages):
+        service.node.fetch(f"{prefix}:{number}")
 
 
 def log_in(service, user):
@@ -62,17 +84,39 @@ def log_out(service, user, everywhere):
 def load(service, key, loader, takes):
     if loader == "namespace":
         return service.prices.get_or_set(key, lambda: service.query(key, takes))
-    return (service.tagged_price if loader == "tag" else service.price)(key, takes)
+    functions = {
+        "function": service.price,
+        "tag": service.tagged_price,
+        "inherited-tag": service.offer,
+        "added-tag": service.report,
+    }
+    return functions[loader](key, takes)
 
 
 def change(service, key, loader):
     revision = service.world.update(key)
     if loader == "namespace":
         service.prices.clear()
-    elif loader == "tag":
+    elif loader.endswith("tag"):
         service.node.invalidate_tags(f"row:{key}")
     else:
         service.price.invalidate(key, 0)
+    _confirm(service)
+    return revision
+
+
+def authorize(service, key, loader):
+    if loader == "namespace":
+        return service.rights.get_or_set(key, lambda: service.query(key, 0))
+    return service.role(key, 0)
+
+
+def revoke(service, key, loader):
+    revision = service.world.update(key)
+    if loader == "namespace":
+        service.rights.delete(key)
+    else:
+        service.role.invalidate(key, 0)
     _confirm(service)
     return revision
 

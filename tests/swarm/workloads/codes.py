@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
-from itertools import combinations
+from itertools import permutations
 
 from tests.swarm.clients import AT_THE_END
-from tests.swarm.history import Violation, named
+from tests.swarm.history import Check, named
 
 
 def requests(clients):
     random = clients.random
     for key, at in zip(clients.keys("redeem", "code", 5), clients.times(5), strict=True):
         for _ in range(3):
-            yield clients.request(at + random.choice([0, 0, 0.001, 0.05, 3]), "redeem", key)
+            yield clients.impatient(clients.request(at + random.choice([0, 0, 0.001, 0.02, 3]), "redeem", key))
         yield clients.request(AT_THE_END, "redeem", key)
 
 
-def violations(calls, promises):
+def checks(calls, promises):
     for key in sorted({call.key for call in named(calls, "redeem")}):
         tries = named(calls, "redeem", key=key)
         if any(promises.may_remove(clear, tries[0], tries[-1]) for clear in named(calls, "clear")):
             continue
-        winners = [call for call in tries if call.result]
-        if not winners and not any(promises.troubles(call.began, call.ended) for call in tries):
-            yield Violation("a code has a winner", tuple(tries))
-        for first, second in combinations(winners, 2):
-            end = max(first.ended, second.ended)
-            together = promises.neighbours(first, second, first.began, end) and promises.clock_error(end) < 1
-            if together or promises.must_see(second, first):
-                yield Violation("a code is redeemed once", (first, second))
+        if tries[-1].ok and not any(promises.troubles(call.began, call.ended) for call in tries):
+            yield Check("a code has a winner", any(call.result for call in tries), tuple(tries))
+        for winner, other in permutations(tries, 2):
+            if winner.result and _excludes(winner, other, promises):
+                yield Check("a code is redeemed once", not other.result, (winner, other))
+
+
+def _excludes(winner, other, promises):
+    begin = min(winner.began, other.began)
+    end = max(winner.ended, other.ended)
+    together = promises.neighbours(winner, other, begin, end) and promises.clock_error(end) < 1
+    return together or promises.must_see(other, winner)

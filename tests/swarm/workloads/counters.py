@@ -5,7 +5,7 @@ Each increment is another power of four, so the digits of a sum say how often it
 
 from __future__ import annotations
 
-from tests.swarm.history import Violation, answered, named
+from tests.swarm.history import Check, answered, named
 
 _BASE = 4
 
@@ -14,31 +14,26 @@ def requests(clients):
     for key in clients.keys("incr", "counter", 2):
         for number, at in enumerate(clients.times(14)):
             if clients.random.random() < 0.7:
-                yield clients.request(at, "incr", key, _BASE**number)
+                yield clients.impatient(clients.request(at, "incr", key, _BASE**number))
             else:
                 yield clients.request(at, "count", key)
         yield from clients.at_the_end("count", key)
 
 
-def violations(calls, promises):
+def checks(calls, promises):
     clears = named(calls, "clear")
     for read in answered(calls, "count"):
         total = read.result or 0
         made = [incr for incr in named(calls, "incr", key=read.key) if incr.began <= read.ended]
         counted = [incr for incr in made if total // incr.args[1] % _BASE]
-        if total != sum(incr.args[1] for incr in counted):
-            yield Violation("an increment counts at most once", (read,))
+        yield Check("an increment counts at most once", total == sum(incr.args[1] for incr in counted), (read,))
         if _is_of_an_outage(read, counted, promises):
             continue
         for incr in made:
-            is_missing = incr not in counted and promises.must_see(read, incr)
-            if is_missing and not any(promises.may_remove(clear, incr, read) for clear in clears):
-                yield Violation("increments add up", (incr, read))
+            if promises.must_see(read, incr) and not any(promises.may_remove(clear, incr, read) for clear in clears):
+                yield Check("increments add up", incr in counted, (incr, read))
 
 
 def _is_of_an_outage(read, counted, promises):
-    """In an outage a lookup misses, or a follower has only what it has counted itself (docs/waiting.md)."""
-    if promises.connected(read.host, read.host, read.began, read.ended):
-        return False
-    is_own = all((incr.host, incr.worker) == (read.host, read.worker) for incr in counted)
-    return read.result is None or (is_own and bool(promises.set_up.one_copy_per_host))
+    """In an outage a follower has only what it has counted itself (docs/waiting.md)."""
+    return promises.in_outage(read) and all((incr.host, incr.worker) == (read.host, read.worker) for incr in counted)

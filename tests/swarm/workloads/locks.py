@@ -5,8 +5,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from tests.swarm.clients import AT_THE_END
-from tests.swarm.history import Violation, answered, named
+from tests.swarm.history import Check, answered, named
+from tests.swarm.promises import SPREAD_S
 
 
 def requests(clients):
@@ -15,54 +18,62 @@ def requests(clients):
         ttl = random.choice([2.5, 30])
         renew = random.random() < 0.5
         for at in clients.times(9):
-            yield clients.request(
-                at, "hold", key, ttl, renew, random.choice([0, 0, 0.5]), random.choice([0.05, 0.5, 1, 3])
-            )
+            patience = random.choice([0, 0, 0.5])
+            takes = random.choice([0.05, 0.05, 0.5, 1, 3])
+            yield clients.impatient(clients.request(at, "hold", key, ttl, renew, patience, takes))
         yield clients.request(AT_THE_END, "hold", key, ttl, renew, 0, 0)
 
 
-def violations(calls, promises):
+def checks(calls, promises):
     for call in answered(calls, "hold"):
         others = [other for other in named(calls, "hold", key=call.key) if other is not call]
         if any(promises.may_remove(clear, call, call) for clear in named(calls, "clear")):
             continue
-        if call.result is None:
-            if not promises.troubles(call.began, call.ended) and all(_is_over(o, call, promises) for o in others):
-                yield Violation("a free lock is granted", (call,))
-        elif not any(_may_replace(other, call, promises) for other in others):
-            yield from _of_a_holder(call, [other for other in others if other.result], promises)
+        if not promises.troubles(call.began, call.ended) and all(_is_over(each, call, promises) for each in others):
+            yield Check("a free lock is granted", call.result is not None, (call,))
+        if call.result:
+            yield from _of_a_holder(call, promises)
+            for other in others:
+                if other.result and other.result.entered > call.result.entered:
+                    yield from _of_a_successor(call, other, promises)
 
 
-def _of_a_holder(call, holders, promises):
+def _expiry(call, promises):
+    """The earliest time at which the lock may end by itself."""
+    _, ttl, renew, *_ = call.args
+    error = promises.clock_error(call.ended)
+    if renew and error < 0.5 and not promises.of_process(call, call.began, call.ended):
+        return call.ended + ttl
+    return call.began + ttl - 2 * error
+
+
+def _of_a_holder(call, promises):
     _, ttl, renew, *_ = call.args
     held = call.result
-    expires = call.began + ttl - 2 * promises.clock_error(call.ended)
-    if renew and promises.clock_error(call.ended) < 0.5:
-        expires = call.ended + ttl
-    if not held.owned and held.left < expires and promises.neighbours(call, call, call.began, call.ended):
-        yield Violation("a holder keeps its lock", (call,))
-    for other in holders:
-        later = other.result
-        if later.entered < held.entered or not promises.neighbours(call, other, call.began, later.entered):
-            continue
-        if later.entered < min(held.left, expires):
-            yield Violation("a lock has one holder", (call, other))
-        elif held.token is not None and later.token <= held.token and promises.clock_error(other.ended) < 1:
-            yield Violation("fencing tokens rise", (call, other))
+    if held.left < _expiry(call, promises) and promises.neighbours(call, call, call.began, call.ended):
+        yield Check("a holder keeps its lock", held.owned, (call,))
+    if not renew and held.left > held.entered + ttl + 2 * promises.clock_error(call.ended):
+        yield Check("a lock expires", not held.owned, (call,))
 
 
-def _may_replace(rival, call, promises):
-    """Each region and each side of a partition has a winner. When they meet, the entry of the later one stays."""
-    tried_until = rival.result.entered if rival.result else rival.ended
-    if rival.began > call.ended or tried_until < call.began - 2 * promises.clock_error(call.ended):
-        return False
-    if promises.neighbours(rival, call, min(rival.began, call.began), max(tried_until, call.result.entered)):
-        return False
-    return not rival.ok or rival.result is not None or rival.ended > rival.began
+def _of_a_successor(call, other, promises):
+    held = call.result
+    later = other.result
+    if promises.neighbours(call, other, call.began, later.entered):
+        expiry = _expiry(call, promises)
+    elif promises.must_see(other, replace(call, ended=held.entered)):  # the claim has arrived, but perhaps no renewal
+        expiry = call.began + call.args[1] - 2 * promises.clock_error(call.ended)
+    else:
+        return
+    yield Check("a lock has one holder", later.entered >= min(held.left, expiry), (call, other))
+    if held.token is not None and promises.clock_error(other.ended) < 1:
+        yield Check("fencing tokens rise", later.token > held.token, (call, other))
 
 
 def _is_over(other, call, promises):
-    """Whether `other` can be no reason to refuse the lock to `call`."""
+    """Whether `other` can be no reason to refuse the lock to `call`. A cancelled one frees it too."""
     if other.began > call.ended or other.ended + other.args[1] + 1 + 2 * promises.clock_error(call.ended) < call.began:
         return True
+    if other.is_cancelled:
+        other = replace(other, ok=True, ended=other.ended + SPREAD_S)
     return not promises.troubles(other.began, other.ended) and promises.must_see(call, other)

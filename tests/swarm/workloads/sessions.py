@@ -2,51 +2,81 @@
 
 from __future__ import annotations
 
-from tests.swarm.history import Violation, answered, named
+from tests.swarm.history import Check, answered, named
+from tests.swarm.keeping import Keeping
+from tests.swarm.promises import SPREAD_S
 
 NEED_A_COOKIE = ("visit", "save", "log_out")
 
 
 def requests(clients):
-    random = clients.random
-    for user in clients.keys("log_in", "user", 5):
-        first, *later = clients.times(8)
-        saves = random.choice([0, 0.4])
-        yield clients.request(first, "log_in", user, sticky=True)
-        for cart, at in enumerate(later, 1):
-            if random.random() < saves:
-                yield clients.request(at, "save", user, cart, random.choice([0, 0.02, 0.5]), sticky=True)
-            else:
-                yield clients.request(at, "visit", user, sticky=True)
-        if random.random() < 0.5:
-            yield clients.request(random.choice(later), "log_out", user, random.random() < 0.3)
+    regulars = 3 if clients.set_up.fills else 1
+    for number, user in enumerate(clients.keys("log_in", "user", 6)):
+        yield from _of_a_regular(clients, user) if number < regulars else _of_a_shopper(clients, user)
         yield from clients.at_the_end("visit", user)
 
 
-def violations(calls, promises):
+def _of_a_regular(clients, user):
+    """One who makes a request every second, always to the same worker."""
+    log_in = clients.request(round(clients.random.uniform(0.1, 0.3) * clients.set_up.busy_s, 3), "log_in", user)
+    yield log_in
+    for second in range(1, int(clients.set_up.busy_s + 1 - log_in.at)):
+        yield log_in._replace(at=log_in.at + second, name="visit")
+
+
+def _of_a_shopper(clients, user):
+    random = clients.random
+    first, *later = clients.times(7)
+    saves = random.choice([0, 0.4])
+    yield from clients.echoed(clients.request(first, "log_in", user, sticky=True), "visit")
+    for cart, at in enumerate(later, 1):
+        if random.random() < saves:
+            save = clients.request(at, "save", user, cart, random.choice([0, 0.02, 0.5]), sticky=True)
+            yield from clients.echoed(clients.impatient(save), "visit")
+        else:
+            yield clients.request(at, "visit", user, sticky=True)
+    if random.random() < 0.6:
+        log_out = clients.request(random.choice(later), "log_out", user, random.random() < 0.3)
+        yield from clients.echoed(clients.impatient(log_out), "visit")
+
+
+def checks(calls, promises):
+    keeping = Keeping(calls, promises)
     for log_in in answered(calls, "log_in"):
-        for visit in answered(calls, "visit", key=log_in.key):
-            own = [call for call in calls if call.key == visit.key and call.began <= visit.ended]
+        related = [call for call in calls if call.key == log_in.key or _clears(call, log_in, promises)]
+        for visit in answered(related, "visit"):
+            own = [call for call in related if call.began <= visit.ended and call is not visit]
             # The write of each cart. A save that failed or was not answered may have been stored all the same.
             writes = {0: log_in} | {save.args[1]: save for save in named(own, "save")}
             if visit.result is not None:
-                yield from _of_a_hit(visit, writes, own, promises)
-            elif not named(own, "log_out") and _must_exist(visit, writes, calls, promises):
-                yield Violation("a user stays logged in", (log_in, visit))
+                yield from _of_a_hit(visit, writes[visit.result], own, promises)
+            for log_out in named(own, "log_out"):
+                if promises.must_see(visit, log_out) and _is_final(log_out, writes, promises):
+                    yield Check("a log-out is final", visit.result is None, (log_out, visit))
+            if _is_live(visit, log_in, own, promises) and _is_kept(visit, writes, own, promises, keeping):
+                yield Check("a user stays logged in", visit.result is not None, (log_in, visit))
 
 
-def _of_a_hit(visit, writes, own, promises):
-    source = writes[visit.result]
+def _clears(call, log_in, promises):
+    is_spared = promises.set_up.session_alias and call.entry_point == log_in.entry_point == "django"
+    return call.name == "clear" and not is_spared
+
+
+def _ttl(visit, promises):
+    return 1_209_600 if visit.entry_point == "django" else promises.set_up.session_ttl
+
+
+def _of_a_hit(visit, source, own, promises):
     for save in answered(own, "save"):
-        if save.result and promises.is_later(save, source) and promises.must_see(visit, save, confirmed=True):
-            yield Violation("the next request sees a save", (source, save, visit))
-    for log_out in named(own, "log_out"):
-        if promises.must_see(visit, log_out, confirmed=True) and _is_final(log_out, writes, promises):
-            yield Violation("a log-out is final", (source, log_out, visit))
+        if save.result and promises.must_see(visit, save):
+            yield Check("the next request sees a save", not promises.is_later(save, source), (source, save, visit))
+    last = max((call for call in own if call.began < visit.began), key=lambda call: call.ended)
+    if visit.began - last.ended > _ttl(visit, promises) * 31 / 30 + 1 + 2 * promises.clock_error(visit.ended):
+        yield Check("an idle session ends", False, (last, visit))
 
 
 def _is_final(log_out, writes, promises):
-    if not (promises.is_later(log_out, writes[0]) or promises.must_see(log_out, writes[0], confirmed=True)):
+    if not (promises.is_later(log_out, writes[0]) or promises.must_see(log_out, writes[0])):
         return False
     # Django's log-out wins only over the saves of the connected processes of its region.
     return log_out.entry_point != "django" or all(
@@ -57,22 +87,23 @@ def _is_final(log_out, writes, promises):
     )
 
 
-def _must_exist(visit, writes, calls, promises):
-    log_in = writes[0]
-    clears = named(calls, "clear")
-    if visit.entry_point == "django" and promises.set_up.session_alias:
-        clears = [clear for clear in clears if clear.entry_point != "django"]
-    if any(promises.may_remove(clear, log_in, visit) for clear in clears):
+def _is_live(visit, log_in, own, promises):
+    if named(own, "log_out") or any(promises.may_remove(clear, log_in, visit) for clear in named(own, "clear")):
         return False
-    if not promises.must_see(visit, log_in, confirmed=True):
-        return False
-    if promises.set_up.maxsize is None:
-        return True
+    ttl = _ttl(visit, promises)
+    expiry = log_in.began + ttl
+    for hit in answered(own, "visit"):
+        if hit.result is not None and hit.ended + SPREAD_S < expiry and promises.is_calm(hit.began, visit.ended):
+            expiry = hit.began + ttl
+    return visit.ended < expiry - 2 * promises.clock_error(visit.ended) and promises.must_see(visit, log_in)
+
+
+def _is_kept(visit, writes, own, promises, keeping):
     stored = {cart: write for cart, write in writes.items() if write.result is not False}
-    seen = [write for write in stored.values() if promises.must_see(visit, write, confirmed=True)]
+    seen = [write for write in stored.values() if promises.must_see(visit, write)]
     for cart, write in stored.items():
-        uses = [write, *(hit for hit in answered(calls, "visit", key=visit.key) if hit.result == cart)]
+        hits = [hit for hit in answered(own, "visit") if hit.result == cart]
         is_replaced = any(promises.is_later(other, write) for other in seen)
-        if not is_replaced and not any(promises.keeps(use, visit, calls) for use in uses):
+        if not is_replaced and not keeping.keeps(write, hits, visit):
             return False
     return True

@@ -2,73 +2,99 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from tests.swarm.clients import entry_point_of
-from tests.swarm.history import Violation, answered, named
-from tests.swarm.plan import region_of
+from tests.swarm.entry_points import ENTRY_POINTS
+from tests.swarm.history import Check, answered, named
+from tests.swarm.keeping import Keeping
+from tests.swarm.promises import SPREAD_S
 
 
 def requests(clients):
-    random = clients.random
     for key in clients.keys("put", "value", 8):
-        changes = random.choice([0, 0, 0.3, 0.6])
-        expires = random.random() < 0.2 and entry_point_of(key) != "dogpile"
-        for number, at in enumerate(clients.times(7)):
-            if number and random.random() >= changes:
-                yield clients.request(at, "get", key, sticky=True)
-            elif number and random.random() < 0.3:
-                yield clients.request(at, "delete", key)
-            else:
-                ttl = random.choice([1, 4, 3600]) if expires else None
-                yield clients.request(at, "put", key, f"v{number}", ttl, sticky=True)
-        yield from clients.at_the_end("get", key)
+        yield from _of_a_key(clients, key)
+    for key in clients.keys("touch", "ticket", 1):
+        first, *later = clients.times(7)
+        yield clients.request(first, "put", key, "v0", 4, "one")
+        for at in later:
+            name, argument = clients.random.choice([("touch", 4), ("get", "one")])
+            yield clients.request(at, name, key, argument)
+        yield from clients.at_the_end("get", key, "one")
 
 
-def violations(calls, promises):
-    for read in answered(calls, "get"):
-        puts = [put for put in named(calls, "put", key=read.key) if put.began <= read.ended]
-        removals = named(calls, "delete", key=read.key) + named(calls, "clear")
-        if read.result is None:
-            yield from _of_a_miss(read, puts, removals, calls, promises)
-        else:
-            yield from _of_a_hit(read, puts, removals, promises)
-
-
-def _of_a_hit(read, puts, removals, promises):
-    source = next((put for put in puts if put.args[1] == read.result), None)
-    if source is None:
-        yield Violation("a read returns only what was written", (read,))
-        return
-    ttl = source.args[2]
-    if ttl and read.began > source.ended + ttl + 1 + 2 * promises.clock_error(read.ended):
-        yield Violation("an entry expires", (source, read))
-    for write in puts + removals:
-        if write.name == "clear" and _may_miss(write, source, promises):
+def _of_a_key(clients, key):
+    random = clients.random
+    ways = ENTRY_POINTS[entry_point_of(key)]
+    changes = random.choice([0, 0, 0.3, 0.6])
+    expires = random.random() < 0.2 and entry_point_of(key) != "dogpile"
+    # Large values have paths of their own: on disk, in shared memory and on a choked link.
+    size = random.choice([0, 0, 0, 0, 600, 0 if clients.set_up.max_bytes else 40_000])
+    for number, at in enumerate(clients.times(6)):
+        if number and random.random() >= changes:
+            yield clients.request(at, "get", key, random.choice(ways.READS), sticky=True)
             continue
-        if promises.is_later(write, source) and promises.must_see(read, write, confirmed=write in removals):
-            yield Violation("the later write wins", (source, write, read))
+        if number and random.random() < 0.4:
+            write = clients.request(at, "delete", key, random.choice(["one", "many"]))
+        else:
+            ttl = random.choice([1, 4, 3600]) if expires else None
+            value = f"v{number} {random.randbytes(size).hex()}".strip()
+            write = clients.request(at, "put", key, value, ttl, random.choice(ways.WRITES), sticky=True)
+        yield from clients.echoed(clients.impatient(write), "get", random.choice(ways.READS))
+    yield from clients.at_the_end("get", key, "one")
 
 
-def _may_miss(clear, put, promises):
+def checks(calls, promises):
+    keeping = Keeping(calls, promises)
+    for read in answered(calls, "get"):
+        own = [call for call in calls if call.began <= read.ended and (call.key == read.key or call.name == "clear")]
+        if read.result is not None:
+            yield from _of_a_hit(read, own, promises)
+        puts = named(own, "put")
+        seen = [put for put in puts if promises.must_see(read, put)]
+        if not seen:
+            continue
+        winners = [put for put in puts if not any(promises.is_later(other, put) for other in seen)]
+        if all(_must_be_there(put, read, own, promises, keeping) for put in winners):
+            yield Check("a value in use stays", read.result is not None, (*winners, read))
+
+
+def _of_a_hit(read, own, promises):
+    source = next((put for put in named(own, "put") if put.args[1] == read.result), None)
+    yield Check("a read returns only what was written", source is not None, (read,))
+    if source is None:
+        return
+    if ttl := source.args[2]:
+        extended = max(call.ended for call in [source, *named(own, "touch")])
+        holds = read.began <= extended + ttl + 1 + 2 * promises.clock_error(read.ended)
+        yield Check("an entry expires", holds, (source, read))
+    for write in named(own, "put", "delete", "clear"):
+        if promises.must_see(read, write) and not _may_miss(write, source, promises):
+            yield Check("the later write wins", not promises.is_later(write, source), (source, write, read))
+
+
+def _may_miss(write, put, promises):
     """Beside a namespace, Django's clear misses a foreign key that is still on its way (docs/django.md)."""
-    return promises.set_up.session_alias and put.entry_point != "django" and not promises.must_see(clear, put)
+    if write.name != "clear" or not promises.set_up.session_alias:
+        return False
+    return put.entry_point != "django" and not promises.must_see(write, put)
 
 
-def _of_a_miss(read, puts, removals, calls, promises):
-    seen = [put for put in puts if promises.must_see(read, put)]
-    winners = [put for put in puts if not any(promises.is_later(other, put) for other in seen)]
+def _must_be_there(put, read, own, promises, keeping):
+    if read.ended > _expiry(put, own, promises) - 2 * promises.clock_error(read.ended):
+        return False
+    if any(promises.may_remove(removal, put, read) for removal in named(own, "delete", "clear")):
+        return False
+    if read.args[1].startswith("plain") and (keeping.is_full(read) or promises.in_outage(read)):
+        return False  # such a lookup waits for neither
+    return keeping.keeps(put, [hit for hit in answered(own, "get") if hit.result == put.args[1]], read)
 
-    def must_be_there(put):
-        ttl = put.args[2]
-        if ttl and read.ended > put.began + ttl - 2 * promises.clock_error(read.ended):
-            return False
-        if any(promises.may_remove(removal, put, read) for removal in removals):
-            return False
-        if promises.set_up.maxsize is None:
-            return promises.connected(read.host, read.host, read.began, read.ended)
-        uses = [put, *(hit for hit in answered(calls, "get", key=read.key) if hit.result == put.args[1])]
-        if read.entry_point in ("django", "dogpile"):  # they ask only their region for an evicted value
-            uses = [use for use in uses if region_of(use.host) == region_of(read.host)]
-        return any(promises.keeps(use, read, calls) for use in uses)
 
-    if seen and all(map(must_be_there, winners)):
-        yield Violation("a value in use stays", (*winners, read))
+def _expiry(put, own, promises):
+    """The earliest time at which any process may find the entry expired."""
+    ttl = put.args[2] or inf
+    expiry = put.began + ttl
+    for touch in answered(own, "touch"):
+        if touch.result and touch.ended + SPREAD_S < expiry and promises.is_calm(touch.began, touch.began + ttl):
+            expiry = max(expiry, touch.began + ttl)
+    return expiry

@@ -1,0 +1,43 @@
+"""The traffic that fills a cache. `crawl` writes pages, and `browse` reads them. Neither is judged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tests.swarm.clients import Clients, some
+from tests.swarm.plan import Request
+
+_PAGES = 40  # in a second of steady traffic
+
+
+def requests(clients: Clients) -> Iterator[Request]:
+    if clients.set_up.max_bytes:
+        yield from _steady_writes(clients)
+    elif clients.set_up.maxsize:
+        reads = 1 if clients.set_up.disk else 3  # without a disk, what they evict is gone
+        [traffic] = clients.random.choices([_bursts, _steady_writes, _steady_reads], [3, 1, reads])
+        yield from traffic(clients)
+
+
+def _bursts(clients: Clients) -> Iterator[Request]:
+    random = clients.random
+    set_up = clients.set_up
+    for number in range(random.choice([1, 1, 2])):
+        at = round(random.uniform(0, 0.6 * set_up.busy_s), 3)
+        for host in random.choice([set_up.hosts, some(random, set_up.hosts)]):
+            yield clients.request(at, "crawl", f"node-page-{number}-{host}", set_up.maxsize)._replace(host=host)
+
+
+def _steady_writes(clients: Clients) -> Iterator[Request]:
+    for second in range(clients.set_up.busy_s):
+        for host in clients.set_up.hosts:
+            yield clients.request(second, "crawl", f"node-page-{second}-{host}", _PAGES)._replace(host=host)
+
+
+def _steady_reads(clients: Clients) -> Iterator[Request]:
+    """Each host writes a part of the pages. The first then reads them all, so it evicts while the others do not."""
+    hosts = clients.set_up.hosts
+    for number in range(clients.set_up.maxsize // _PAGES + 1):
+        prefix = f"node-page-{number}"
+        yield clients.request(0, "crawl", prefix, _PAGES)._replace(host=hosts[number % len(hosts)])
+        yield clients.request(3 + number, "browse", prefix, _PAGES)._replace(host=hosts[0], worker=0)

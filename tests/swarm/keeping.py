@@ -1,0 +1,126 @@
+"""Which values a full cache must still find (docs/guarantees.md, docs/memory.md)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import inf
+
+from tests.swarm.history import Call, Trouble, named
+from tests.swarm.plan import KILLS, OF_LINKS, RESTARTS, region_of
+from tests.swarm.promises import SAVED_S, SPREAD_S, Promises
+
+_REPORT_S = 1.2  # a worker reports its hits once a second
+_DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
+_SPARE_PAGES = 80  # so many fit beside all keys of the workloads
+
+
+class Keeping:
+    def __init__(self, calls: list[Call], promises: Promises) -> None:
+        self._promises = promises
+        set_up = self._set_up = promises.set_up
+        self._has_disk = set_up.disk and (set_up.one_copy_per_host or set_up.workers == 1)  # each replica has one
+        self._traffic = named(calls, "crawl", "browse")
+        self._misses = [call for call in named(calls, "get", "visit") if call.result is None]
+
+    def is_full(self, read: Call) -> bool:
+        pages = sum(call.args[1] for call in self._traffic if call.began <= read.ended)
+        return self._set_up.fills and pages > _SPARE_PAGES
+
+    def keeps(self, write: Call, hits: list[Call], read: Call) -> bool:
+        """Whether `read` must find the value of `write`, which `hits` have returned."""
+        if not self.is_full(read):
+            return True
+        if write.ended > read.began or not write.ok or self._remembers_a_miss(read):
+            return False
+        uses = [use for use in self._uses(write, hits) if use.ended <= read.began and self._is_reported(use, read)]
+        for host in self._asked_by(read):
+            if self._is_on_disk(host, write, read):
+                return True
+            if any(self._counts_on(host, use) and self._stays(host, use, read) for use in reversed(uses)):
+                return True
+        return False
+
+    def _uses(self, write: Call, hits: list[Call]) -> list[Call]:
+        """Key GC may forget an idle value of which a follower has a copy. A later hit on that copy saves nothing."""
+        if not (self._set_up.max_bytes and self._set_up.one_copy_per_host):
+            return [write, *hits]
+        uses = [write]
+        for hit in hits:
+            if self._pages(uses[-1], hit)[hit.host] > _SPARE_PAGES:
+                break
+            uses.append(hit)
+        return uses
+
+    def _asked_by(self, read: Call) -> list[str]:
+        """The hosts from which `read` gets an evicted value (docs/regions.md)."""
+        promises = self._promises
+        span = read.began, read.ended
+        is_hasty = read.name == "get" and read.entry_point not in ("node", "async")
+        if promises.in_outage(read) or (is_hasty and promises.lag(*span)):
+            return []
+        if promises.of_hosts(*span):  # the way to any other may lead through the trouble
+            return [read.host] if promises.connected(read.host, read.host, *span) else []
+        return [host for host in promises.hosts if not is_hasty or region_of(host) == region_of(read.host)]
+
+    def _remembers_a_miss(self, read: Call) -> bool:
+        """A replica that has found a value nowhere does not ask again for a while. That miss is judged itself."""
+        since = read.began - (_DENIAL_S if self._set_up.one_copy_per_host == "process" else 60)
+        return any(
+            (miss.host, miss.key) == (read.host, read.key) and since < miss.ended < read.began for miss in self._misses
+        )
+
+    def _is_reported(self, use: Call, read: Call) -> bool:
+        """Whether the replica has the value of `use` again, if that was a hit on a worker's last copy."""
+        if not self._set_up.one_copy_per_host:
+            return True
+        reported = use.ended
+        if use.name == read.name:
+            reported += _REPORT_S + self._promises.lag(use.began, read.began)
+        return reported <= read.began and not self._promises.of_process(use, use.began, reported)
+
+    def _counts_on(self, host: str, use: Call) -> bool:
+        """The use of a session counts on every replica (docs/sessions.md)."""
+        if host == use.host:
+            return True
+        return use.name == "visit" and not self._promises.of_hosts(use.began, use.ended + _REPORT_S + SPREAD_S)
+
+    def _pages(self, use: Call, read: Call) -> Counter[str]:
+        """How many pages each host has used between these calls."""
+        pages = Counter()
+        for call in self._traffic:
+            if call.began <= read.ended and use.began <= call.ended + SPREAD_S:
+                pages[call.host] += call.args[1]
+        return pages
+
+    def _stays(self, host: str, use: Call, read: Call) -> bool:
+        """Whether the value stays in the memory of `host`, or of those that it hands the value to."""
+        pages = self._pages(use, read)
+        restarts = [each for each in self._promises.of_hosts(use.began, read.ended) if each.kind in RESTARTS]
+        if any(each.kind == "deploy" for each in restarts) and pages:  # the heirs get those pages too
+            return False
+        if all(self._is_restored(each, use, read) for each in restarts if each.strikes(host)):
+            return pages[host] <= _SPARE_PAGES
+        if any(each.kind in KILLS for each in restarts) or self._promises.of_hosts(read.began, read.ended):
+            return False
+        return all(region_of(each.place) in map(region_of, self._promises.heirs(each)) for each in restarts)
+
+    def _is_restored(self, restart: Trouble, use: Call, read: Call) -> bool:
+        """Whether a host has its memory back from its disk. The order of eviction may be another."""
+        if not self._has_disk or restart.loses_disk or restart.began < use.ended + _REPORT_S + SAVED_S:
+            return False
+        if any(restart.began < call.ended and call.began < read.ended for call in self._traffic):
+            return False
+        return all(each is restart or each.kind in OF_LINKS for each in self._promises.of_hosts(use.began, read.ended))
+
+    def _is_on_disk(self, host: str, write: Call, read: Call) -> bool:
+        """Each disk also saves the values that its host has only received. Key GC forgets them."""
+        if not self._has_disk or self._set_up.max_bytes:
+            return False
+        saved = write.ended + SPREAD_S + SAVED_S
+        if host != write.host and (self._promises.troubles(write.began, saved) or read.began < saved):
+            return False
+        own = [each for each in self._promises.of_hosts(write.began, read.ended) if each.strikes(host)]
+        if any(each.loses_disk for each in own):
+            return False
+        first_kill = min((each.began for each in own if each.kind in KILLS), default=inf)
+        return first_kill == inf or not self._promises.of_process(write, write.began, saved)

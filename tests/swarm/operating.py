@@ -1,0 +1,161 @@
+"""Makes the requests and faults of a plan, and records what they did."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+import queue
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
+
+from crdtcache.testing import Simulation, sleep
+from crdtcache.testing.virtual.scheduler import current
+from tests.swarm import outside
+from tests.swarm.clients import AT_THE_END
+from tests.swarm.entry_points import ENTRY_POINTS
+from tests.swarm.history import Call, Trouble
+from tests.swarm.plan import KILLS, Fault, Plan, Request
+from tests.swarm.promises import RECOVERY_S, SPREAD_S
+from tests.swarm.workloads.sessions import NEED_A_COOKIE
+
+_PATIENCE_S = 120  # for faults and requests to end
+_START_S = 10  # for a killed host to get ready, once all others have recovered
+_COLD_START_S = 40  # if no host is left that was ready, they may search for one for 30 s
+_POLL_S = 0.25
+_INSTANT_S = 1e-6
+_AIM_S = 0.1  # for a host to have its turns
+
+
+class Operator:
+    """Makes each step at its time. As the manual demands, a deploy waits until the former one is ready."""
+
+    def __init__(self, simulation: Simulation, plan: Plan) -> None:
+        self._simulation = simulation
+        self._plan = plan
+        self._readings = itertools.count()
+        self._requests = []  # pairs of an `_Attempt` and the simulation's record
+        self._faults = []  # pairs of a `Trouble` without an end and the simulation's record
+        self._waiting_deploys: list[Fault] = []
+
+    def now(self) -> float:
+        """The true time. Each reading is a little later, which orders the events of one instant."""
+        return self._simulation.now + next(self._readings) * 1e-12
+
+    def carry_out(self) -> None:
+        self._due = queue.Queue()  # made here, so that it waits in virtual time
+        start = self._simulation.now
+        for step in self._plan.steps:
+            if step.at != AT_THE_END:
+                self._wait_until(start + step.at)
+                self._make(step)
+        self._wait_for_all()
+        recovered = max((trouble.ended + RECOVERY_S for trouble in self.troubles()), default=0)
+        if recovered < inf:
+            self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
+        self._wait_for_workers()
+        for step in self._plan.steps:
+            if step.at == AT_THE_END:
+                self._make(step)
+        self._wait_for_all()
+
+    def calls(self) -> list[Call]:
+        calls = []
+        for attempt, made in self._requests:
+            call = attempt.call
+            if call.ended == inf and made.ended is not None:  # it has died with its process
+                call = replace(call, ended=made.ended + _INSTANT_S)
+            calls.append(call)
+        return calls
+
+    def troubles(self) -> list[Trouble]:
+        return [trouble._replace(ended=made.ended or inf) for trouble, made in self._faults]
+
+    def _make(self, step: Request | Fault) -> None:
+        if isinstance(step, Request):
+            self._request(step)
+        elif step.kind == "deploy":
+            self._waiting_deploys.append(step)
+        else:
+            self._strike(step)
+
+    def _request(self, step: Request) -> None:
+        if step.name in NEED_A_COOKIE and step.key not in outside.current.cookies:
+            return
+        attempt = _Attempt(step, self.now, self._due)
+        made = self._simulation.request(attempt.handler, at=step.host, worker=step.worker)
+        if made.ended is None or step.at == AT_THE_END:  # else its worker is down
+            self._requests.append((attempt, made))
+        if step.inside:
+            [host] = self._simulation._hosts_at(step.host)
+            current().await_turns(host.machine, step.turns, _AIM_S)
+            self._make(step.inside)
+
+    def _strike(self, step: Fault) -> None:
+        options = {name: getattr(step, name) for name in Fault._field_defaults}
+        trouble = Trouble(step.kind, step.place, self.now(), inf, **options)
+        self._simulation.fault(step.kind, step.place, step.lasts, **options)
+        if step.kind == "deploy":
+            sleep(_INSTANT_S)  # it begins in a thread of its own
+        self._faults.append((trouble, self._simulation.steps[-1]))
+
+    def _wait_until(self, moment: float) -> None:
+        while (left_s := moment - self._simulation.now) > _INSTANT_S:
+            is_deploying = any(trouble.kind == "deploy" and made.ended is None for trouble, made in self._faults)
+            if self._waiting_deploys and not is_deploying:
+                self._strike(self._waiting_deploys.pop(0))
+            with suppress(queue.Empty):
+                for step in self._due.get(timeout=min(left_s, _POLL_S)):
+                    self._make(step)
+
+    def _wait_for_all(self) -> None:
+        deadline = self._simulation.now + _PATIENCE_S
+        while self._simulation.now < deadline and self._is_busy():
+            self._wait_until(self._simulation.now + _POLL_S)
+
+    def _wait_for_workers(self) -> None:
+        """A crash ends when its host starts again. A load balancer sends no requests until that host is ready."""
+        kills = [trouble for trouble in self.troubles() if trouble.kind in KILLS]
+        is_cold = all(any(kill.strikes(host) for kill in kills) for host in self._simulation.hosts)
+        deadline = self._simulation.now + (_COLD_START_S if is_cold else _START_S)
+        while self._simulation.now < deadline and not all(host.is_ready for host in self._simulation._hosts):
+            sleep(_POLL_S)
+
+    def _is_busy(self) -> bool:
+        if self._waiting_deploys or not self._due.empty():
+            return True
+        return any(made.ended is None for _, made in self._faults + self._requests)
+
+
+class _Attempt:
+    """Serves one request in its worker, notes the outcome in `call`, and puts the steps that follow it into `due`."""
+
+    def __init__(self, step: Request, now: Callable[[], float], due: queue.Queue) -> None:
+        self._step = step
+        self._now = now
+        self._due = due
+        self._function = getattr(ENTRY_POINTS[step.entry_point], step.name)
+        self.handler = self._aserve if inspect.iscoroutinefunction(self._function) else self._serve
+        self.call = Call(step.host, step.worker, step.entry_point, step.name, step.args, now(), inf, ok=False)
+
+    def _serve(self, service: object) -> None:
+        self.call = replace(self.call, began=self._now())
+        self._note(lambda: self._function(service, *self._step.args))
+
+    async def _aserve(self, service: object) -> None:
+        self.call = replace(self.call, began=self._now())
+        task = asyncio.create_task(self._function(service, *self._step.args))
+        await asyncio.wait([task], timeout=self._step.cancelled_after)
+        if task.cancel():
+            await asyncio.wait([task])
+        self._note(task.result)
+
+    def _note(self, outcome: Callable[[], object]) -> None:
+        try:
+            self.call = replace(self.call, result=outcome(), ok=True, ended=self._now())
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is judged
+            self.call = replace(self.call, error=error.with_traceback(None), ended=self._now())
+        if self._step.then:
+            self._due.put(self._step.then)
