@@ -10,9 +10,10 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,11 +40,14 @@ def main() -> int:
     first.add_argument("--seed", type=int, help="the first seed; without --seeds, show its run, shrunk if it fails")
     first.add_argument("--fresh", action="store_true", help="begin at a random seed")
     parser.add_argument("--bug", choices=BUGS, help="plant this bug, and stop at the first seed that finds it")
-    parser.add_argument("--patch", type=Path, nargs="+", help="the same for each of these results of `git diff`")
+    parser.add_argument("--suited", action="store_true", help="skip the plans that lack what this bug needs")
+    parser.add_argument("--patch", type=Path, nargs="+", help="plant each of these results of `git diff` in turn")
     parser.add_argument("--stop", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--plan", type=int, help="keep the plan of this seed, so that seeds vary only the timing")
     parser.add_argument("--jobs", type=_positive, default=1, help="processes")
     given = parser.parse_args()
+    if given.suited and not given.bug:
+        parser.error("--suited needs --bug")
     gc.freeze()  # each run ends with a collection, which need not look at the modules
     if given.seed is not None and given.seeds is None and not given.patch:
         return _show(_plan(given.plan, given.seed), given.bug)
@@ -51,6 +55,9 @@ def main() -> int:
     seeds = range(start, start + (given.seeds or 20))
     if given.patch:
         return try_all(given.patch, seeds, given.jobs)
+    if given.suited:
+        suited = (seed for seed in range(start, start + 1_000 * len(seeds)) if BUGS[given.bug].suits(draw(seed)))
+        seeds = islice(suited, len(seeds))
     reports = _reports(partial(_report, given.bug, given.plan), seeds, given.jobs)
     return _sweep(reports, stops=given.stop or bool(given.bug))
 
@@ -101,7 +108,7 @@ def _print_excuses(reports: list[Report]) -> None:
     print(f"{checks.total():7} {excused.total() / max(1, checks.total()):8.0%}  in all")
 
 
-def _reports(report_of: Callable[[int], Report], seeds: range, jobs: int) -> Iterator[Report]:
+def _reports(report_of: Callable[[int], Report], seeds: Iterable[int], jobs: int) -> Iterator[Report]:
     if jobs == 1:
         yield from map(report_of, seeds)
         return

@@ -1,18 +1,22 @@
-"""Faults that the product once had, planted again to show that the swarm finds them. No plan is staged for them."""
+"""Faults that the product once had, planted again to show that the swarm finds them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 import pytest
+
+from tests.swarm import suited
+from tests.swarm.plan import Plan
 
 
 class Bug(NamedTuple):
     target: str
     replacement: object
     rules: tuple[str, ...]  # those that it breaks
+    suits: Callable[[Plan], bool]
 
 
 def _delete_the_lock(entry, grant):
@@ -34,30 +38,71 @@ _STALE = ("a revoked value ends in time",)
 _LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed once", "increments add up")
 
 BUGS = {
-    "release-frees-successor": Bug("crdtcache.cache.lock_entry.LockEntry._end", _delete_the_lock, _LOCKS),
+    "release-frees-successor": Bug(
+        "crdtcache.cache.lock_entry.LockEntry._end",
+        _delete_the_lock,
+        _LOCKS,
+        suited.outlives_a_lock,
+    ),
+    "other-region-ends-lock": Bug(
+        "crdtcache.core.map.reservations.Reservations.note_win",
+        lambda *_: None,
+        (*_LOCKS, "a code is redeemed once"),
+        suited.locks_in_two_regions,
+    ),
     "load-survives-clear": Bug(
         "crdtcache.contrib.django.clear_outside",
         _delete_known_keys,
         ("a clear beats an older load", "the later write wins"),
-    ),
-    "deploy-loses-workers-values": Bug(
-        "crdtcache.core.follower_relay.FollowerRelay.wants_back", lambda *_: False, _LOSSES
-    ),
-    "close-gives-up-in-an-outage": Bug(
-        "crdtcache.core.repair.handover.Handover.awaits_return", lambda *_: False, _LOSSES
-    ),
-    "other-region-ends-lock": Bug(
-        "crdtcache.core.map.reservations.Reservations.note_win", lambda *_: None, (*_LOCKS, "a code is redeemed once")
-    ),
-    "replaced-host-ends-doubt": Bug("crdtcache.core.partitions.Partitions._give_up", lambda *_: None, _STALE),
-    "restart-behind-cut-unnoticed": Bug("crdtcache.core.partitions.Partitions._is_silent", lambda *_: False, _STALE),
-    "choked-link-unnoticed": Bug("crdtcache.core.spread.arrivals.Arrival._follow", _trust_any_link, _STALE),
-    "heal-refuses-sessions": Bug("crdtcache.core.map.forgotten_horizon.Horizon._may_have", lambda *_: True, _LOSSES),
-    "survivor-evicts-sessions": Bug(
-        "crdtcache.core.map.protected_values.ProtectedValues.add", lambda *_: None, _LOSSES
+        suited.clears_beside_an_alias,
     ),
     "dogpile-stores-invalidated-load": Bug(
-        "crdtcache.contrib.dogpile._Loads.began", lambda *_: None, ("an invalidation beats an older load",)
+        "crdtcache.contrib.dogpile._Loads.began",
+        lambda *_: None,
+        ("an invalidation beats an older load",),
+        suited.loads_by_dogpile,
+    ),
+    "deploy-loses-workers-values": Bug(
+        "crdtcache.core.follower_relay.FollowerRelay.wants_back",
+        lambda *_: False,
+        _LOSSES,
+        suited.evicts_under_followers,
+    ),
+    "close-gives-up-in-an-outage": Bug(
+        "crdtcache.core.repair.handover.Handover.awaits_return",
+        lambda *_: False,
+        (*_LOSSES, "the later write wins", "a log-out is final"),
+        suited.deploys_as_a_cut_ends,
+    ),
+    "replaced-host-ends-doubt": Bug(
+        "crdtcache.core.partitions.Partitions._give_up",
+        lambda *_: None,
+        _STALE,
+        suited.replaces_a_cut_off_host,
+    ),
+    "restart-behind-cut-unnoticed": Bug(
+        "crdtcache.core.partitions.Partitions._is_silent",
+        lambda *_: False,
+        _STALE,
+        suited.restarts_behind_a_cut,
+    ),
+    "choked-link-unnoticed": Bug(
+        "crdtcache.core.spread.arrivals.Arrival._follow",
+        _trust_any_link,
+        _STALE,
+        suited.chokes,
+    ),
+    "heal-refuses-sessions": Bug(
+        "crdtcache.core.map.forgotten_horizon.Horizon._may_have",
+        lambda *_: True,
+        _LOSSES,
+        suited.forgets_keys_in_a_cut,
+    ),
+    "survivor-evicts-sessions": Bug(
+        "crdtcache.core.map.protected_values.ProtectedValues.add",
+        lambda *_: None,
+        _LOSSES,
+        suited.crashes_beside_a_reader,
     ),
 }
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from tests.swarm.clients import Clients, some
 from tests.swarm.plan import Request
 
-_PAGES = 40  # in a second of steady traffic
+_PAGES = 40  # in a second of steady reads
 
 
 def requests(clients: Clients) -> Iterator[Request]:
@@ -29,9 +29,14 @@ def _bursts(clients: Clients) -> Iterator[Request]:
 
 
 def _steady_writes(clients: Clients) -> Iterator[Request]:
-    for second in range(clients.set_up.busy_s):
-        for host in clients.set_up.hosts:
-            yield clients.request(second, "crawl", f"node-page-{second}-{host}", _PAGES)._replace(host=host)
+    """For key GC, one host writes far more than the others. It alone cannot be expected to keep what it uses."""
+    set_up = clients.set_up
+    rates = dict.fromkeys(set_up.hosts, 30)
+    if set_up.max_bytes:
+        rates[clients.random.choice(set_up.hosts)] = 100
+    for second in range(set_up.busy_s):
+        for host, pages in rates.items():
+            yield clients.request(second, "crawl", f"node-page-{second}-{host}", pages)._replace(host=host)
 
 
 def _steady_reads(clients: Clients) -> Iterator[Request]:

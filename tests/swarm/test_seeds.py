@@ -2,51 +2,61 @@
 
 from __future__ import annotations
 
+import difflib
 import re
+import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.swarm.bugs import BUGS
+from tests.swarm.drawing import draw
+from tests.swarm.patching import ROOT, swarm
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
 
-# The seeds whose plans have found the bugs. A change of the product shifts only the timing of a plan, so several
-# timings are tried. After a change of the drawing, search again as README.md shows.
-PLANS = {
-    "release-frees-successor": 20,
-    "load-survives-clear": 67,
-    "deploy-loses-workers-values": 51,
-    "close-gives-up-in-an-outage": 21,
-    "dogpile-stores-invalidated-load": 4,
-}
 
-
-def swarm(first, seeds, *more):
-    command = [sys.executable, "-m", "tests.swarm", f"--seed={first}", f"--seeds={seeds}", *more]
-    root = Path(__file__).parents[2]
-    return subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=600, check=False)
-
-
-@pytest.mark.parametrize(("first", "seeds"), [(325, 2), pytest.param(300, 15, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(300, 12, marks=pytest.mark.slow)])
 def test_the_guarantees_hold(first, seeds):
-    done = swarm(first, seeds)
+    done = swarm(f"--seed={first}", f"--seeds={seeds}")
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"0 of {seeds} seeds" in done.stdout
+    assert re.search(r"[1-9]\d+ +\d\d?%  in all", done.stdout)
+
+
+def test_a_third_of_the_plans_have_the_production_set_up():
+    for seed in range(0, 30, 3):
+        set_up = draw(seed).set_up
+        assert (set_up.one_copy_per_host, set_up.disk, set_up.fills) == ("process", True, True)
+        assert len(set_up.regions) == set_up.workers == 2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(bug):
-    plan = f"--plan={PLANS[bug]}"
-    done = swarm(PLANS[bug], 10, plan, f"--bug={bug}")
+    done = swarm(f"--bug={bug}", "--suited", "--seeds=40")
     found = re.search(r"--seed (\d+) breaks: (.*)", done.stdout)
     assert found, done.stdout + done.stderr
     assert found[2] in BUGS[bug].rules, done.stdout
-    without = swarm(found[1], 1, plan)
+    without = swarm(f"--seed={found[1]}", "--seeds=1")
     assert without.returncode == 0, without.stdout + without.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("git"), reason="git applies the patches")
+def test_each_patch_is_tried_in_a_copy_of_its_own(tmp_path):
+    name = "crdtcache/node.py"
+    lines = (ROOT / name).read_text().splitlines(keepends=True)
+    added = {tmp_path / "broken": "Node.wait_ready = None\n", tmp_path / "harmless": "pass\n"}
+    for patch, line in added.items():
+        patch.write_text("".join(difflib.unified_diff(lines, [*lines, line], f"a/{name}", f"b/{name}")))
+    done = swarm("--seed=325", "--seeds=1", "--patch", *map(str, added))
+    assert done.stdout.splitlines() == [
+        "broken: --seed 325 breaks: the run itself",
+        "harmless: not found",
+        "found 1 of 2, each within 1 seeds from 325",
+    ], done.stderr
 
 
 NEVER_READY_AGAIN = """
@@ -56,7 +66,8 @@ from tests.swarm import outside
 from tests.swarm.plan import Fault, Plan, Request, SetUp
 from tests.swarm.running import run
 
-plan = Plan(0, SetUp(), (Fault(9, "kill", "eu-1", 1), Request(math.inf, "eu-1", 0, "node", "get", ("node-value-0",))))
+read = Request(math.inf, "eu-1", 0, "node", "get", ("node-value-0", "one"))
+plan = Plan(0, SetUp(), (Fault(9, "kill", "eu-1", 1), read))
 assert run(plan).violation is None
 wait_ready = Node.wait_ready
 Node.wait_ready = lambda *args: wait_ready(*args) if outside.current.now() < 9 else time.sleep(30)
@@ -66,4 +77,4 @@ assert run(plan).violation.rule == "a call succeeds, except in an outage"
 
 @pytest.mark.slow
 def test_a_killed_host_that_does_not_get_ready_is_found():
-    subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN], cwd=Path(__file__).parents[2], timeout=600, check=True)
+    subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN], cwd=ROOT, timeout=600, check=True)

@@ -1,0 +1,70 @@
+"""Which plans have what a planted bug needs. The tests skip the others, so they are quick without a lucky seed."""
+
+from __future__ import annotations
+
+from tests.swarm.plan import Fault, Plan, Request
+
+
+def _kinds(plan: Plan) -> list[str]:
+    return [step.kind for step in plan.steps if isinstance(step, Fault)]
+
+
+def _calls(plan: Plan, name: str, entry_point: str | None = None) -> bool:
+    requests = [step for step in plan.steps if isinstance(step, Request)]
+    return any(step.name == name and entry_point in (None, step.entry_point) for step in requests)
+
+
+def _in_a_long(plan: Plan, kind: str) -> bool:
+    has_fault = any(isinstance(step, Fault) and step.kind == kind and step.lasts > 8 for step in plan.steps)
+    return has_fault and plan.set_up.n == 2 and not _calls(plan, "clear")
+
+
+def outlives_a_lock(plan: Plan) -> bool:
+    holds = [step.args for step in plan.steps if isinstance(step, Request) and step.name == "hold"]
+    return not _calls(plan, "clear") and sum(takes > ttl and not renew for _, ttl, renew, _, takes in holds) > 2
+
+
+def locks_in_two_regions(plan: Plan) -> bool:
+    return len(plan.set_up.regions) > 1 and _calls(plan, "hold") and not _calls(plan, "clear")
+
+
+def clears_beside_an_alias(plan: Plan) -> bool:
+    return plan.set_up.session_alias and _calls(plan, "clear")
+
+
+def loads_by_dogpile(plan: Plan) -> bool:
+    return _calls(plan, "load", "dogpile")
+
+
+def evicts_under_followers(plan: Plan) -> bool:
+    set_up = plan.set_up
+    keeps_copies = set_up.one_copy_per_host and not (set_up.follower_max_bytes or set_up.shared_memory)
+    has_burst = any(isinstance(step, Request) and step.args[1:] == (set_up.maxsize,) for step in plan.steps)
+    return bool(keeps_copies) and has_burst and not set_up.disk
+
+
+def deploys_as_a_cut_ends(plan: Plan) -> bool:
+    if plan.set_up.disk or plan.set_up.fills or _kinds(plan) != ["cut", "deploy"]:
+        return False
+    cut, deploy = (step for step in plan.steps if isinstance(step, Fault))
+    return cut.place == deploy.place and cut.at + 3 < deploy.at < cut.at + cut.lasts
+
+
+def replaces_a_cut_off_host(plan: Plan) -> bool:
+    return _in_a_long(plan, "cut") and _kinds(plan) == ["cut", "crash"] and not plan.set_up.disk
+
+
+def restarts_behind_a_cut(plan: Plan) -> bool:
+    return _in_a_long(plan, "cut") and _kinds(plan) == ["deploy", "cut"]
+
+
+def chokes(plan: Plan) -> bool:
+    return _in_a_long(plan, "choke")
+
+
+def forgets_keys_in_a_cut(plan: Plan) -> bool:
+    return _in_a_long(plan, "cut") and bool(plan.set_up.max_bytes)
+
+
+def crashes_beside_a_reader(plan: Plan) -> bool:
+    return _calls(plan, "browse") and _kinds(plan) == ["crash"] and not plan.set_up.disk
