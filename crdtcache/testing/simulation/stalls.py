@@ -36,7 +36,7 @@ _AT_A_QUERY: Final = "at a query"
 _CHANCES: Final = {_BEFORE_A_WRITE: 0.15, _AT_A_QUERY: 0.1}
 _SHORTEST_S: Final = 0.3
 _LONGEST_S: Final = 60.0
-_OUTLASTING: Final = 0.4  # the share of the seeds
+_OUTLASTING: Final = 4  # one of this many seeds, because such a run takes twice as long
 _LONGEST_LOCK_S: Final = 120.0
 _RIVALS: Final = 3
 _POLL_S: Final = 0.25
@@ -65,7 +65,7 @@ class Stalls:
         self._steps = steps
         self._without = without
         self._draws: dict[int, random.Random] = {}  # for the requests that may yet stall, by their numbers
-        self._may_outlast = random.Random(f"{scheduler.seed} locks").random() < _OUTLASTING
+        self._may_outlast = scheduler.seed % _OUTLASTING == 1
         self._expiry: _Expiry | None = None
 
     def install(self, patches: Patches, adapters: Collection[type]) -> None:

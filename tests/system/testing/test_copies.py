@@ -45,9 +45,7 @@ def _own_folder(monkeypatch, tmp_path):
 
 @pytest.fixture
 def orders():
-    module = importlib.import_module("orders")
-    with closing(module.connection):
-        yield module
+    return importlib.import_module("orders")
 
 
 def write(**modules):
@@ -206,13 +204,13 @@ def test_a_table_and_a_metric_serve_all_processes_and_later_tests():
     sqlmodel.SQLModel.metadata.remove(main.WrittenRow.__table__)
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "os.mkdir('once')",
-        "sqlalchemy.create_engine('sqlite:///db').connect().exec_driver_sql('CREATE TABLE once (id)')",
-    ],
-)
+CREATE_A_TABLE = """
+with sqlalchemy.create_engine("sqlite:///db", poolclass=sqlalchemy.NullPool).begin() as db:
+    db.exec_driver_sql("CREATE TABLE once (id)")
+"""
+
+
+@pytest.mark.parametrize("line", ["os.mkdir('once')", CREATE_A_TABLE], ids=["folder", "table"])
 def test_an_import_that_would_fail_in_a_second_real_process_fails(line):
     needed("sqlalchemy")
     write(main=f"import os, sqlalchemy\n{line}")

@@ -1,5 +1,6 @@
 """A service that can name its database in many ways. Each says "real" unless a test replaces it."""
 
+import atexit
 import sqlite3
 import threading
 import time
@@ -19,6 +20,7 @@ CONFIG = {"databases": {"main": "real"}}
 REPLICAS = ["real"]
 state = SimpleNamespace(database="real")
 connection = sqlite3.connect("real", check_same_thread=False)
+atexit.register(connection.close)
 connect = partial(str, "real")
 client = None
 mutex = threading.Lock()
