@@ -99,6 +99,9 @@ def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
         return _long_partition(random, set_up, host)
     if set_up.fills and not set_up.disk and random.random() < 0.35:  # here nearly any fault excuses a loss
         return iter(())
+    if not (set_up.fills or set_up.disk) and random.random() < 0.2:  # only its close can save what this host wrote
+        cut = Fault(round(random.uniform(0, 2), 3), "cut", host, 6)
+        return iter([cut, _fault(random, set_up, "deploy", host, cut.at + random.uniform(3, 6))])
     return _mixed(random, set_up, host)
 
 
