@@ -1,0 +1,124 @@
+"""Runs the site on two simulated hosts of this machine, and puts it under load."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import httpx
+
+from tests.bench.processes import PATIENCE_S
+from tests.bench.servers import redis_server
+from tests.bench.service.catalog import ON_A_PAGE
+from tests.ports import free_port
+from tests.system.followers.support import replicas_in
+from tests.waiting import eventually
+
+SERVERS = {
+    "FastAPI": "uvicorn tests.bench.service.on_fastapi:app --timeout-worker-healthcheck=60 --port={}",
+    "Django": "gunicorn tests.bench.service.on_django:app --timeout=120 --bind=127.0.0.1:{}",
+}
+_HOSTS = 2
+_VISITORS = 200
+_HERE = Path(__file__).parent
+
+
+class Run(NamedTuple):
+    """What some seconds of full load have shown."""
+
+    rate: float  # requests a second
+    hit_ratio: float  # of the products
+    failed: int
+
+
+class Deployment:
+    """The site with a full cache and logged-in visitors. It runs until `stack` is closed."""
+
+    def __init__(self, stack: ExitStack, framework: str, *, on_redis: bool = False) -> None:
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.servers: list[subprocess.Popen[bytes]] = []
+        self.urls: list[str] = []
+        self._loads = self.folder / "loads"
+        self._loads.touch()
+        self._client = stack.enter_context(httpx.Client(timeout=PATIENCE_S, trust_env=False))
+        hosts = _with_redis(stack) if on_redis else _in_production(self.folder)
+        stack.callback(self._stop)
+        for variables in hosts:
+            self._start(framework, variables)
+        for url in self.urls:
+            eventually(partial(self._is_up, url), PATIENCE_S)
+        self.tokens = [self.get(f"{url}/log-in").raise_for_status().text for url in self.urls * (_VISITORS // _HOSTS)]
+        self.fill()
+
+    def get(self, url: str, token: str = "") -> httpx.Response:
+        return self._client.get(url, headers={"Cookie": f"sessionid={token}", "Connection": "close"})
+
+    def fill(self) -> None:
+        """Read all products on each host."""
+        for url in self.urls:
+            self.get(f"{url}/fill").raise_for_status()
+
+    def run(self, seconds: int, invalidations: float, *, batched: bool = False) -> Run:
+        """Keep eight requests open on each host. Each invalidates so many products on average."""
+        page = f"page?invalidations={invalidations}{'&batched=1' if batched else ''}"
+        wrk = ["wrk", "--threads=1", "--connections=8", "--timeout=30", f"--duration={seconds}"]
+        wrk += ["--script", str(_HERE / "visitors.lua")]
+        loads_before = self._loads.stat().st_size
+        commands = [[*wrk, f"{url}/{page}", "--", *self.tokens] for url in self.urls]
+        clients = [subprocess.Popen(command, stdout=subprocess.PIPE) for command in commands]
+        outputs = [client.communicate()[0].split() for client in clients]
+        requests = sum(int(words[-2]) for words in outputs)
+        failed = sum(int(words[-1]) for words in outputs)
+        loads = self._loads.stat().st_size - loads_before
+        return Run(requests / seconds, 1 - loads / (ON_A_PAGE * requests), failed)
+
+    def _start(self, framework: str, variables: dict[str, str]) -> None:
+        port = free_port()
+        command = [sys.executable, "-m", *SERVERS[framework].format(port).split(), "--workers=2", "--log-level=error"]
+        environment = {**os.environ, **variables, "SITE_LOADS": str(self._loads)}
+        self.servers.append(subprocess.Popen(command, cwd=_HERE.parents[2], env=environment))
+        self.urls.append(f"http://127.0.0.1:{port}")
+
+    def _is_up(self, url: str) -> bool:
+        try:
+            return self.get(f"{url}/log-in").is_success
+        except httpx.TransportError:
+            return False
+
+    def _stop(self) -> None:
+        for server in self.servers:
+            server.terminate()
+        for server in self.servers:
+            server.wait()
+        eventually(lambda: not replicas_in(self.folder), PATIENCE_S)
+
+
+def _with_redis(stack: ExitStack) -> list[dict[str, str]]:
+    """The variables of each host, for one new Redis server."""
+    port = stack.enter_context(redis_server("--bind", "127.0.0.1")).get_connection_kwargs()["port"]
+    return [{"SITE_REDIS": f"redis://127.0.0.1:{port}"}] * _HOSTS
+
+
+def _in_production(folder: Path) -> list[dict[str, str]]:
+    """The variables of each host, as in docs/production.md. Processes with the same TMPDIR form a host."""
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(_HOSTS)]
+    shared = {
+        "CRDTCACHE_PEERS": ",".join(addresses),
+        "CRDTCACHE_CLUSTER": "bench",
+        "CRDTCACHE_SECRET": secrets.token_urlsafe(32),
+        "CRDTCACHE_ONE_COPY_PER_HOST": "process",
+        "CRDTCACHE_JOIN_TIMEOUT": "1d",
+        "CRDTCACHE_CLOSE_TIMEOUT": "25s",
+    }
+    hosts = []
+    for address in addresses:
+        home = tempfile.mkdtemp(dir=folder)
+        hosts.append({**shared, "TMPDIR": home, "CRDTCACHE_PATH": f"{home}/cache", "CRDTCACHE_LISTEN": address})
+    return hosts

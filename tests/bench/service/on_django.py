@@ -1,0 +1,67 @@
+"""The site on Django: sessions in the cache, `get_or_set` and `delete`. Only the backend differs for Redis."""
+
+import secrets
+from functools import partial
+
+from django.conf import settings
+from django.core.cache import cache
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse
+from django.urls import path
+
+from tests.bench.service.catalog import ON_A_PAGE, PRODUCTS, REDIS_URL, TTL_S, key_of, load, popular, render
+
+if REDIS_URL:
+    backend = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": REDIS_URL}
+else:
+    backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
+
+settings.configure(
+    ALLOWED_HOSTS=["127.0.0.1"],
+    CACHES={"default": {**backend, "TIMEOUT": TTL_S}},
+    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    ROOT_URLCONF=__name__,
+    SECRET_KEY="the key of a site that serves only a benchmark on loopback",
+    SESSION_ENGINE="django.contrib.sessions.backends.cache",
+)
+
+
+def rows_at_once(products):
+    wanted = {key_of(product): product for product in products}
+    rows = cache.get_many(wanted)
+    missed = {key: load(product) for key, product in wanted.items() if key not in rows}
+    cache.set_many(missed)
+    rows.update(missed)
+    return [rows[key_of(product)] for product in products]
+
+
+def page(request):
+    user = request.session["user"]
+    if "batched" in request.GET:
+        rows = rows_at_once(popular(ON_A_PAGE))
+    else:
+        rows = [cache.get_or_set(key_of(product), partial(load, product)) for product in popular(ON_A_PAGE)]
+    for product in popular(float(request.GET["invalidations"])):
+        cache.delete(key_of(product))
+    return HttpResponse(render(user, rows))
+
+
+def log_in(request):
+    request.session.create()
+    request.session["user"] = secrets.token_hex(4)
+    return HttpResponse(request.session.session_key)
+
+
+def fill(_request):
+    rows_at_once(PRODUCTS)
+    return HttpResponse()
+
+
+def digest(_request):
+    return HttpResponse(str(cache.node.digest()))
+
+
+urlpatterns = [path("page", page), path("log-in", log_in), path("fill", fill), path("digest", digest)]
+app = get_wsgi_application()
+if not REDIS_URL:
+    cache.node.start().wait_ready(60)

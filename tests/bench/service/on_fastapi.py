@@ -1,0 +1,96 @@
+"""The site on FastAPI: `Sessions` and a cached function, or the same by hand on `redis.asyncio`."""
+
+import json
+import secrets
+
+from fastapi import FastAPI, Request
+from fastapi.responses import PlainTextResponse
+
+from crdtcache import Node
+from crdtcache.contrib.fastapi import lifespan
+from crdtcache.contrib.sessions import Sessions
+from tests.bench.service.catalog import ON_A_PAGE, PRODUCTS, REDIS_URL, TTL_S, key_of, load, popular, render
+
+
+class OnNode:
+    def __init__(self):
+        self.node = Node.from_env()
+        self.lifespan = lifespan(self.node)
+        sessions = Sessions(self.node, ttl=TTL_S)
+        self.log_in = sessions.alog_in
+        self.session = sessions.aget
+
+        @self.node.cached(key="product:{product}", ttl=TTL_S)
+        async def row(product):
+            return load(product)
+
+        self.row = row
+
+    async def invalidate(self, product):
+        self.row.invalidate(product)
+
+
+class OnRedis:
+    lifespan = None
+
+    def __init__(self):
+        from redis.asyncio import Redis
+
+        self.redis = Redis.from_url(REDIS_URL)
+
+    async def log_in(self, user):
+        token = secrets.token_urlsafe()
+        await self.redis.set(f"session:{token}", json.dumps({"user": user}), ex=TTL_S)
+        return token
+
+    async def session(self, token):
+        return json.loads(await self.redis.getex(f"session:{token}", ex=TTL_S))
+
+    async def row(self, product):
+        return await self._decode_or_load(product, await self.redis.get(key_of(product)))
+
+    async def rows(self, products):
+        texts = await self.redis.mget(list(map(key_of, products)))
+        return [await self._decode_or_load(*each) for each in zip(products, texts, strict=True)]
+
+    async def _decode_or_load(self, product, text):
+        if text is not None:
+            return json.loads(text)
+        row = load(product)
+        await self.redis.set(key_of(product), json.dumps(row), ex=TTL_S)
+        return row
+
+    async def invalidate(self, product):
+        await self.redis.delete(key_of(product))
+
+
+shop = OnRedis() if REDIS_URL else OnNode()
+app = FastAPI(lifespan=shop.lifespan)
+
+
+@app.get("/page")
+async def page(request: Request):
+    session = await shop.session(request.cookies["sessionid"])
+    if "batched" in request.query_params:
+        rows = await shop.rows(popular(ON_A_PAGE))
+    else:
+        rows = [await shop.row(product) for product in popular(ON_A_PAGE)]
+    for product in popular(float(request.query_params["invalidations"])):
+        await shop.invalidate(product)
+    return PlainTextResponse(render(session["user"], rows))
+
+
+@app.get("/log-in")
+async def log_in():
+    return PlainTextResponse(await shop.log_in(secrets.token_hex(4)))
+
+
+@app.get("/fill")
+async def fill():
+    for product in PRODUCTS:
+        await shop.row(product)
+
+
+@app.get("/digest")
+def digest():
+    return PlainTextResponse(str(shop.node.digest()))
