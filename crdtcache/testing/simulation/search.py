@@ -99,7 +99,7 @@ class _Search:
                 raise _explained(name, failure, partial(self._run, seed))
             tally.add(self._steps)
         tally.check(wants_faults=bool(self._arguments["faults"]))
-        sys.stdout.write(f"{tally}\n")
+        sys.stderr.write(f"{tally}\n")
 
     def _needs_spread_calls(self) -> bool:
         """Beside requests or staged faults, calls prepare and check, so they stay on one worker and take no time."""

@@ -100,14 +100,14 @@ def test_faults_meet_a_test_that_makes_only_calls(capsys):
     with pytest.raises(AssertionError, match="lost"):
         chaos(Shop, faults=["cut"])(test)()
     chaos(RepairedShop, seeds=3, faults=["crash"])(test)()
-    report = capsys.readouterr().out
+    report = capsys.readouterr().err
     assert all(f"requests on node-{number}: answered (" in report for number in (1, 2, 3))
     assert "faults during requests: crash (" in report
 
 
 def test_a_fault_meets_requests_that_all_come_at_once(capsys):
     chaos(RepairedShop, 2, seeds=1, faults=["cut"])(lambda sim: sim.request("add", 1))()
-    assert "faults during requests: cut (1)" in capsys.readouterr().out
+    assert "faults during requests: cut (1)" in capsys.readouterr().err
 
 
 def test_a_test_fails_if_no_fault_meets_a_request():
