@@ -16,7 +16,9 @@ import msgpack
 from crdtcache.core.entry import Key, Packed, key_bytes
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import HALVES, PLAIN, RICH, encode_small, encode_tree, substitute
+from crdtcache.values.libraries.arrays import content_in_pieces, is_raw_array, with_content
 from crdtcache.values.object_graphs import writing
+from crdtcache.values.registry import WRITERS
 
 #: An argument above this many bytes is not encoded whole. That saves memory, but it must be walked twice.
 LARGE = 8_000_000
@@ -52,8 +54,25 @@ class LargeArgument:
                 pairs.sort(key=lambda pair: b"".join(self._of_items([pair[0]])))
             yield msgpack.Packer().pack_map_header(len(pairs))
             yield from self._of_items(list(chain.from_iterable(pairs)))
+        elif kind not in WRITERS and is_raw_array(part) and part.nbytes > _PIECE:
+            yield from self._of_array(part)
         else:
             yield from self._of_object(part)
+
+    def _of_array(self, array: Any) -> Iterator[bytes]:
+        self._format = RICH
+        empty, _, _ = substitute(array.flat[:0])
+        name, _, mark = cast("list[object]", empty)
+        content = content_in_pieces(array, _PIECE)
+        fields = with_content(array, content)
+        yield msgpack.Packer().pack_array_header(3) + _packed(name) + msgpack.Packer().pack_array_header(len(fields))
+        for field in fields:
+            if field is content:
+                yield _BYTES_HEAD + array.nbytes.to_bytes(4)
+                yield from content
+            else:
+                yield from self._of_items([field])
+        yield _packed(mark)
 
     def _of_object(self, part: object) -> Iterator[bytes]:
         with writing(None):

@@ -36,6 +36,7 @@ from crdtcache.core.wire.array_heads import check_heads, walk
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
 from crdtcache.values.class_names import home
+from crdtcache.values.libraries.arrays import is_raw_array
 from crdtcache.values.native_format import new_format
 from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
 from crdtcache.values.pydantic_models import TOO_OLD, is_old_model
@@ -87,11 +88,11 @@ def encode_small(value: object, most: int) -> Value:
         return encode_tree(value)
     with writing(None):
         try:
-            return _within((None, {}), _pack_quickly, value, most)[0]
+            return _within((most, {}), _pack_quickly, value, most)[0]
         except (_NoRoom, ValueTooLarge):
             return None
         except Exception as error:
-            if not fails_again(error, _within, (None, {}), _pack_quickly, value, most):
+            if not fails_again(error, _within, (most, {}), _pack_quickly, value, most):
                 raise
         return encode(value)  # its slow path may succeed, and else names the cause
 
@@ -226,7 +227,7 @@ def substitute(part: Any) -> tuple[object, bool, bool]:
 def _refuse_large_array(part: Any) -> None:
     """Raises `ValueTooLarge` for an array of numpy above the limit, before its encoder copies it."""
     limit = _thread.packing[0] if _thread.packing else None
-    if limit is not None and home(type(part)) == "numpy.ndarray" and part.nbytes > limit and not part.dtype.hasobject:
+    if limit is not None and is_raw_array(part) and part.nbytes > limit:
         raise ValueTooLarge.of_value(part.nbytes, limit, at_least=True)
 
 

@@ -6,9 +6,11 @@ as a time with nanoseconds, are stored like an array without dimensions.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
+from crdtcache.values.class_names import home
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
 
@@ -21,8 +23,37 @@ def _write(array: Any) -> list[object]:
         return ["texts", shape, list(array.flat), dtype.coerce, missing]
     if dtype.hasobject:
         return ["fields", shape, [[name, array[name]] for name in dtype.names], _described(dtype)]
-    order = "F" if array.flags.f_contiguous and not array.flags.c_contiguous else "C"
-    return ["bytes", shape, array.tobytes(order), _described(dtype), order]
+    return with_content(array, array.tobytes(_order(array)))
+
+
+def _order(array: Any) -> str:
+    return "F" if array.flags.f_contiguous and not array.flags.c_contiguous else "C"
+
+
+def is_raw_array(part: Any) -> bool:
+    """Whether `part` is an array that is stored as the bytes of its items."""
+    return home(type(part)) == "numpy.ndarray" and not part.dtype.hasobject
+
+
+def with_content(array: Any, content: object) -> list[object]:
+    """The stored form of a raw array, with `content` for the bytes of its items."""
+    return ["bytes", list(array.shape), content, _described(array.dtype), _order(array)]
+
+
+def content_in_pieces(array: Any, most: int) -> Iterator[bytes]:
+    """The bytes of the items of a raw array, in pieces of at most `most` bytes or one item."""
+    return _rows_in_pieces(array.T if _order(array) == "F" else array, most)
+
+
+def _rows_in_pieces(array: Any, most: int) -> Iterator[bytes]:
+    if array.nbytes <= most or not array.ndim:
+        yield array.tobytes()
+    elif rows := most * len(array) // array.nbytes:
+        for start in range(0, len(array), rows):
+            yield array[start : start + rows].tobytes()
+    else:
+        for row in range(len(array)):
+            yield from _rows_in_pieces(array[row, ...], most)
 
 
 def _described(dtype: Any) -> object:

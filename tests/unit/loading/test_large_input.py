@@ -24,7 +24,17 @@ class Upload:
 
 register(Upload, name="tests.large.Upload")
 
+
+def numbers(size):
+    return needed("numpy").arange(size // 8)
+
+
 ARGUMENTS = {
+    "array": numbers,
+    "array by columns": lambda size: numbers(size).reshape(-1, 2).T,
+    "array with gaps": lambda size: numbers(2 * size).reshape(2, -1)[:, ::-2],
+    "array of records": lambda size: numbers(size).view([("at", "M8[s]"), ("level", ">f4", 2)]),
+    "arrays in a dict": lambda size: {"pixels": numbers(size), "labels": numbers(80)},
     "text": lambda size: "x" * size,
     "accents": lambda size: "é" * size,
     "bytes": bytes,
