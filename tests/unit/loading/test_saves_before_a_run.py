@@ -86,3 +86,34 @@ def test_a_result_of_another_process_counts_as_a_run():
         SAVERS["writes"](cluster[1], there)(5, "nails")
         cluster.advance("1s")
         assert (here("screws"), here("nails"), here.cache_info().misses) == (0, 5, 0)
+
+
+def adding_badge_of(cache, levels):
+    return cache.cached(key="badge:{name}")(lambda name: cache.add_tags("levels") or levels[-1])
+
+
+def framed_badge_of(cache, levels):
+    badge = adding_badge_of(cache, levels)
+    return cache.cached(key="framed:{name}")(lambda name: badge(name).lower())
+
+
+@pytest.mark.parametrize("reader", [badge_of, adding_badge_of, framed_badge_of])
+@pytest.mark.parametrize("saver", SAVERS)
+def test_the_saving_process_obeys_the_invalidation_of_another(saver, reader):
+    with MemoryCluster(2) as cluster:
+        levels = ["gold"]
+        badge = reader(cluster[0], levels)
+        SAVERS[saver](cluster[0], badge)("gold", "ada")
+        levels.append("tin")
+        cluster[1].invalidate_tags("levels")
+        cluster.advance("1s")
+        assert badge("ada") == "tin"
+
+
+def test_a_later_put_does_not_bring_an_invalidated_one_back():
+    cache = Node()
+    badge = cache.cached(key="badge:{name}")(lambda name: cache.get_or_set("level", "tin", tags=["levels"]))
+    badge.put("gold", "ada")
+    cache.invalidate_tags("levels")
+    badge.put("tin", "bob")
+    assert badge("ada") == "tin"
