@@ -16,7 +16,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Annotated, Any, TypeAlias
 
 try:
-    from fastapi import Depends
+    from fastapi import Depends, routing
     from starlette.requests import HTTPConnection
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.fastapi needs FastAPI ({error}): pip install fastapi") from error
@@ -24,6 +24,8 @@ except ImportError as error:
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import StateError
+from crdtcache.loading.cached import Cached
+from crdtcache.values.registry import expect_results
 
 __all__ = ["Cache", "current", "lifespan"]
 
@@ -40,6 +42,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
 
     @asynccontextmanager
     async def lifecycle(app: Any) -> AsyncIterator[Mapping[str, Any]]:
+        _expect_response_models(app)
         async with node:
             await node.aready(ready_timeout)  # else the first requests would find no session
             if inner is None:
@@ -49,6 +52,14 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
                     yield {"crdtcache": node, **(state or {})}
 
     return lifecycle
+
+
+def _expect_response_models(app: Any) -> None:
+    """Let this process read what the cached routes of `app` have returned in other processes."""
+    flattened = getattr(routing, "iter_route_contexts", iter)  # older releases keep included routes in one list
+    for route in flattened(getattr(app, "routes", ())):
+        if isinstance(getattr(route, "endpoint", None), Cached):
+            expect_results(getattr(route, "response_model", None))
 
 
 async def current(connection: HTTPConnection) -> Node[Any, Any]:

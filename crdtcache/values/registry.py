@@ -21,7 +21,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 import msgpack
 
@@ -207,6 +207,15 @@ def learning_classes() -> AbstractContextManager[None]:
     The classes are those of objects that this process has made. Stored bytes still cannot add one.
     """
     return assigned(_is_learning, True)
+
+
+def expect_results(hint: object) -> None:
+    """Let this process read the record classes in a type such as `list[Order]`, before a run has returned one."""
+    if isinstance(hint, type):
+        with suppress(Exception):  # a class may be unfit for objects, as `BaseModel` itself is
+            _learn(hint)
+    for part in get_args(hint):
+        expect_results(part)
 
 
 def _learn(kind: type) -> None:
