@@ -2,27 +2,27 @@
 
 A route of FastAPI may change its `Response`, `BackgroundTasks` or `Request` argument, and a view of Flask may use the
 global request. Their state is compared before and after the run, so the work of dependencies and hooks does not count:
-those also run before a hit. No framework shows who has read a header, so a key without the request gets a warning.
+those also run before a hit. Reading a part of the request that the key lacks counts too (`request_reads`). What a hook
+has taken from the request, such as the current user, does not show, so a key without the request gets a warning.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
+import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 from crdtcache.loading.call_keys import KeyOf
 from crdtcache.loading.loader_api import Loads
+from crdtcache.loading.request_reads import PARTS, reads_of
 from crdtcache.values.libraries import name_of
 
 State: TypeAlias = dict[str, object]
 """Values that a run must leave as they are, each under the words that describe its change."""
 Probe: TypeAlias = Callable[[], State]
-
-#: Werkzeug keeps these attributes in the `__dict__` of a request from their first use on.
-_PARSED: Final = frozenset({"args", "form", "stream", "authorization", "accept_languages", "accept_mimetypes"})
 
 
 def probes_of(produce: Callable[[], Any], arguments: Iterable[object], key_of: KeyOf | None) -> list[Probe]:
@@ -36,8 +36,31 @@ def probes_of(produce: Callable[[], Any], arguments: Iterable[object], key_of: K
             if (read := _reader_for(kind)) is not None:
                 probes.append(functools.partial(read, argument))
     if _is_flask_view(produce):
-        probes.append(functools.partial(_of_flask, key_of))
+        probes.append(_of_flask)
+    if probes and key_of.repeats:  # a key function may hold any part of the request
+        probes += _probes_of_reads(produce, key_of)
     return probes
+
+
+def _probes_of_reads(produce: Callable[[], Any], key_of: KeyOf) -> Iterator[Probe]:
+    """If `produce` is a route, a probe for the parts of its request that the key lacks."""
+    if _is_flask_view(produce):
+        yield functools.partial(_of_reads, _flask_request(), PARTS)
+    if not isinstance(produce, functools.partial):
+        return
+    for name, request in produce.keywords.items():
+        is_request = _reader_for(request.__class__) is _of_request
+        if is_request and _calls(produce, request.scope.get("endpoint")):
+            yield functools.partial(_of_reads, request, _parts_outside(key_of, name))
+
+
+def _parts_outside(key_of: KeyOf, name: str) -> list[str]:
+    """The parts of the request in the parameter `name` that the key does not hold."""
+    paths = key_of.attributes_of(name)
+    held = {re.split(r"\W", path)[0] for path in paths}
+    if "url" in paths or "url.query" in paths:
+        held.add("query_params")
+    return [part for part in PARTS if part not in held]
 
 
 class RouteWatch:
@@ -68,8 +91,8 @@ def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: 
         return
     cache.note_once(
         f"request {key_of.name}",
-        f"the key of the route {key_of.name} leaves out the request, so all queries, headers and users get one answer; "
-        f"if only the URL matters, {cure}, and else cache the function that loads its data",
+        f"the key of the route {key_of.name} leaves out the request, so a stored answer serves all users; "
+        f"if it takes only GET and only the URL matters, {cure}, else cache the function that loads its data",
     )
 
 
@@ -86,6 +109,11 @@ def _of_tasks(tasks: Any) -> State:
 
 def _of_request(request: Any) -> State:
     return {"changes the session": repr(request.scope.get("session"))}
+
+
+def _of_reads(request: object, parts: Iterable[str]) -> State:
+    reads = reads_of(request)
+    return {f"reads a part of the request that its key lacks (request.{part})": reads[part] for part in parts}
 
 
 _READERS: Final[dict[str, Callable[[Any], State]]] = {
@@ -108,19 +136,24 @@ def _is_flask_view(produce: Callable[[], Any]) -> bool:
         return False
     view = flask.current_app.view_functions.get(flask.request.endpoint)
     if (kind := getattr(view, "view_class", None)) is not None:
-        view = getattr(kind, flask.request.method.lower(), kind.dispatch_request)
-    return isinstance(produce, functools.partial) and inspect.unwrap(view) is inspect.unwrap(produce.func)
+        view = getattr(kind, flask.request.environ["REQUEST_METHOD"].lower(), kind.dispatch_request)
+    return _calls(produce, view)
 
 
-def _of_flask(key_of: KeyOf) -> State:
+def _calls(produce: Callable[[], Any], route: Any) -> bool:
+    return isinstance(produce, functools.partial) and inspect.unwrap(route) is inspect.unwrap(produce.func)
+
+
+def _flask_request() -> object:
+    return sys.modules["flask"].request._get_current_object()  # noqa: SLF001 - public, by Flask's manual
+
+
+def _of_flask() -> State:
     # Reading `flask.session` would add "Vary: Cookie" to the response, so the session is taken from the context.
     proxies = vars(sys.modules["flask.globals"])
     context = vars(proxies.get("request_ctx", proxies.get("app_ctx")))
     session = context.get("_session", context.get("session"))
-    state: State = {
+    return {
         "uses the session": (getattr(session, "accessed", None), getattr(session, "modified", None)),
         "calls after_this_request": len(context.get("_after_request_functions", ())),
     }
-    if key_of.repeats:  # only a key function can read the request
-        state["reads a part of the request that its key lacks"] = _PARSED.intersection(vars(proxies["request"]))
-    return state

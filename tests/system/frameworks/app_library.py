@@ -13,7 +13,18 @@ from uuid import UUID
 
 import flask
 import jinja2
-from fastapi import BackgroundTasks, Cookie, Depends, FastAPI, Header, HTTPException, Query, Request, Response
+from fastapi import (
+    APIRouter,
+    BackgroundTasks,
+    Cookie,
+    Depends,
+    FastAPI,
+    Header,
+    HTTPException,
+    Query,
+    Request,
+    Response,
+)
 from fastapi.responses import JSONResponse, RedirectResponse, StreamingResponse
 from fastapi.templating import Jinja2Templates
 from fastapi.testclient import TestClient
@@ -21,7 +32,8 @@ from flask.views import MethodView
 from pydantic import BaseModel
 from starlette.middleware.sessions import SessionMiddleware
 
-from crdtcache import CrdtCacheError
+from crdtcache import CrdtCacheError, Node
+from crdtcache.contrib.fastapi import lifespan
 
 
 class Genre(enum.StrEnum):
@@ -44,6 +56,14 @@ class MemberWithPin(Member):
 
 class Author(BaseModel):
     name: str
+
+
+class Review(BaseModel):
+    stars: int
+
+
+class Summary(BaseModel):
+    words: int
 
 
 @dataclass
@@ -94,6 +114,28 @@ def fastapi_inputs(app, cached):
     def connection(n: int, database: Annotated[object, Depends(connect)]):
         return n
 
+
+def fastapi_requests(app, cached):
+    @app.get("/unread-request")
+    @cached(ignore=["request"])
+    def unread_request(request: Request, n: int):
+        return [request.app.title, n]
+
+    @app.get("/header-beside-url")
+    @cached(key="card:{request.url}")
+    async def header_beside_url(request: Request):
+        return request.headers["X-Card"]
+
+    @app.get("/query-beside-path")
+    @cached(key="aisle:{request.url.path}")
+    def query_beside_path(request: Request):
+        return request.query_params["n"]
+
+    @app.get("/header-in-key")
+    @cached(key="holder:{request.headers[x-card]}")
+    def header_in_key(request: Request):
+        return request.headers["X-Card"]
+
     @app.get("/request")
     @cached()
     def whole_request(request: Request):
@@ -110,6 +152,23 @@ def fastapi_outputs(app, cached):
     @cached()
     def response_model(n: int):
         return MemberWithPin(name=f"member {n}", pin="0000")
+
+    router = APIRouter()
+
+    @router.get("/router", response_model=list[Review])
+    @cached()
+    def reviews(n: int):
+        return [Review(stars=n)]
+
+    app.include_router(router)
+
+    @cached()
+    async def ask(words, schema, base):
+        return schema(words=words)
+
+    @app.get("/schema")
+    async def summary(n: int):
+        return await ask(n, Summary, BaseModel)
 
     @app.get("/unset", response_model_exclude_unset=True)
     @cached()
@@ -233,6 +292,15 @@ def flask_results(app, cached):
 
 
 def flask_requests(app, cached):
+    @app.before_request
+    def choose_language():
+        flask.g.language = flask.request.args.get("language")
+
+    @app.route("/form", methods=["GET", "POST"])
+    @cached()
+    def form():
+        return "thanks" if flask.request.method == "POST" else "<form>"
+
     @app.get("/query")
     @cached()
     def query():
@@ -276,11 +344,12 @@ class Site:
     """Both applications, with each route under the decorator that `cached` makes."""
 
     def __init__(self, cached):
-        api = FastAPI()
+        api = FastAPI(lifespan=lifespan(Node(listen=None)))
         api.add_middleware(SessionMiddleware, secret_key="for tests")
-        for add in fastapi_inputs, fastapi_outputs, fastapi_effects:
+        for add in fastapi_inputs, fastapi_requests, fastapi_outputs, fastapi_effects:
             add(api, cached)
-        self._api = api
+        with TestClient(api):  # runs the lifespan, which closes its node
+            self._api = api
         self._pages = flask.Flask(__name__)
         self._pages.secret_key = "for tests"
         for add in flask_results, flask_requests:

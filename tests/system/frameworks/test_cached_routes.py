@@ -29,6 +29,8 @@ ROUTES = [
     ("fastapi", "/json-response", HIT, ""),
     ("fastapi", "/redirect", HIT, ""),
     ("fastapi", "/template", HIT, ""),
+    ("fastapi", "/router", HIT, ""),
+    ("fastapi", "/schema", [0, 1, 2, 2], ""),  # the second process reads its first result after a miss
     ("fastapi", "/response-model", HIT_AFTER_OWN_RUN, ""),
     ("fastapi", "/models-in-dict", HIT_AFTER_OWN_RUN, ""),
     ("fastapi", "/exception", NOT_STORED, ""),
@@ -39,7 +41,11 @@ ROUTES = [
     ("fastapi", "/task", NOT_STORED, "adds a background task"),
     ("fastapi", "/session", NOT_STORED, "changes the session"),
     ("fastapi", "/request", DIFFERS, "it is a request"),
-    ("fastapi", "/ignored-request", DIFFERS, "leaves out the request"),
+    ("fastapi", "/ignored-request", NOT_STORED, "(request.query_params)"),
+    ("fastapi", "/unread-request", HIT, "leaves out the request"),
+    ("fastapi", "/header-beside-url", NOT_STORED, "(request.headers)"),
+    ("fastapi", "/query-beside-path", NOT_STORED, "(request.query_params)"),
+    ("fastapi", "/header-in-key", HIT, ""),
     ("flask", "/text/{n}", HIT, ""),
     ("flask", "/jsonify/{n}", HIT, ""),
     ("flask", "/tuple/{n}", HIT, ""),
@@ -55,7 +61,8 @@ ROUTES = [
     ("flask", "/class", NOT_STORED, "reads a part of the request"),
     ("flask", "/session/{n}", NOT_STORED, "uses the session"),
     ("flask", "/after/{n}", NOT_STORED, "calls after_this_request"),
-    ("flask", "/header", DIFFERS, "leaves out the request"),
+    ("flask", "/header", NOT_STORED, "(request.headers)"),
+    ("flask", "/form", NOT_STORED, "(request.method)"),
 ]
 
 
