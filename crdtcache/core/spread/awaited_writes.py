@@ -7,7 +7,7 @@ from functools import partial
 from itertools import filterfalse
 
 from crdtcache.core import compat
-from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.replica_state import ReplicaState
 
 
@@ -38,12 +38,8 @@ class AwaitedWrites:
         # A peer that has pruned the row of a writer does not name its writes. They come with the first session.
         if any(link.hello.origin not in context.frontier or link.prune_mark > context.prune_mark for link in full):
             return False
-        earlier = [
-            key
-            for key, (stamp, _) in self._map.large.awaited.items()
-            if stamp_ms(stamp) <= self._state.detector.own.generation
-        ]
-        return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
+        started = (self._state.detector.own.generation + 1 << COUNTER_BITS) - 1
+        return not self._fetches_large_value(started, reading.mono_ns)
 
     def missing(self) -> Callable[[Reading], bool]:
         """A function that says whether the writes that are missing now have come, with their large values."""
@@ -62,5 +58,15 @@ class AwaitedWrites:
         gaps, lwwmap = self._state.gaps, self._map
         if any(gaps.target(origin) and lwwmap.context.reach(origin) < stamp for origin, stamp in named.items()):
             return False
-        earlier = [key for key, (stamp, _) in lwwmap.large.awaited.items() if stamp <= latest]
-        return not any(self._state.fetches.asks(key, reading.mono_ns) for key in earlier)
+        return not self._fetches_large_value(latest, reading.mono_ns)
+
+    def _fetches_large_value(self, latest: int, now_ns: int) -> bool:
+        """Whether a large value that was written up to the stamp `latest` is still on its way.
+
+        It stops at the first one, because a joiner asks after each chunk, and may await thousands of values.
+        """
+        awaited = self._map.large.awaited
+        fetches = self._state.fetches
+        if awaited:
+            fetches.advance(now_ns)  # or `asks` would do so, and change `awaited` during the loop
+        return any(stamp <= latest and fetches.asks(key, now_ns) for key, (stamp, _) in awaited.items())

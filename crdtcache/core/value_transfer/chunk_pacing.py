@@ -20,6 +20,7 @@ _DELAY_NS = MS // 2  # the queueing delay that is tolerated, or a quarter of the
 _BYTES_PER_MS = 12_500  # a link is taken to carry 100 Mbit/s, until it was measured
 _LEAST_PART = 4_096  # the smallest chunk in bytes; smaller ones cost more time than they save
 _FEWEST, _MOST = 2 * _LEAST_PART, 8_000_000  # the bounds of the window, in bytes
+_BULK = 500_000
 # The most unanswered requests on one link. It stays well below 1,024, at which the peer would close the link.
 _MOST_OWED = 512
 _ROUND = 8  # the least number of chunks between two adjustments of the window
@@ -50,6 +51,10 @@ class FetchPace:
         Requesting twice as many bytes keeps the sender busy. Delays are no longer measured here.
         """
         self.window, self._follows = min(_MOST, max(_FEWEST, 2 * window)), True
+
+    def widen(self) -> None:
+        """Allow the window of a bulk transfer. Busy hosts delay all chunks, which would keep it at its least."""
+        self.window = max(self.window, _BULK)
 
     def may_ask(self, round_trip_ms: int) -> bool:
         """Whether one more chunk may be requested now."""

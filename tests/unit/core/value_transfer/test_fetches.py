@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from crdtcache import Tuning
 from crdtcache.core.entry import VALUE
 from crdtcache.core.map import large_values
 from crdtcache.core.value_transfer.fetches import PROMISED
@@ -126,3 +129,19 @@ def test_a_caller_that_joins_a_refetch_gets_a_poll_that_ignores_answers_about_ot
         world.inject(name, "b", Part("k", version.stamp - 1, version.origin, 0, 0, ABSENT, b""))
     world.carry()
     assert world.get("b", "k") == "v"
+
+
+@pytest.mark.parametrize("is_bootstrap", [True, False])
+def test_only_a_bootstrap_requests_large_values_in_bulk(is_bootstrap):
+    world = World("a" if is_bootstrap else "ab", tuning=Tuning())
+    world.run(10)
+    for number in range(100):
+        world.put("a", number, bytes(40_000))
+    world.run(10)
+    joiner = world.add("b") if is_bootstrap else world["b"]
+    world["a"]._state.disk_reads.request = lambda *_: None  # no chunk comes, so the first window stays
+    world.link_all()
+    world.run(500)
+    (link,) = joiner._state.links.values()
+    assert len(joiner.map.large.awaited) == 100
+    assert (link.values.pace.waiting > 400_000) == is_bootstrap
