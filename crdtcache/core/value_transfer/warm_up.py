@@ -28,7 +28,7 @@ from crdtcache.core.wire.messages import Warm, WarmReply
 REPLY_BYTES: Final = 1_000_000
 """A reply ends with the value that exceeds this size. So little is in the way of a write that follows it."""
 
-READINESS_MS: Final = 30_000
+READINESS_MS: Final = 45_000
 """The longest time for which the copy to a new disk delays readiness."""
 
 _PATIENCE_NS: Final = 30_000 * MS  # each side gives up on the other one after so long without a message of the copy
