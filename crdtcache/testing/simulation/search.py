@@ -46,8 +46,8 @@ def chaos(
             assert sim.call(Shop.items) >= {call.args[0] for call in calls if call.result}
 
     `seeds` is their number, or a list. The test's first parameter after `self` gets the simulation, and the others get
-    fixtures, which all runs share. A failure names its seed and the steps that suffice, and leaves a picture of them in
-    the current folder.
+    fixtures, which all runs share. If it is named `sim`, it may also follow the mocks of `@mock.patch`. A failure names
+    its seed and the steps that suffice, and leaves a picture of them in the current folder.
 
     It prints the requests by host and outcome, and the faults that met them. The test fails if no fault did, or if no
     request used a node. If a test makes only calls, they are spread over the hosts and over time until `settle`.
@@ -65,12 +65,20 @@ def chaos(
         if inspect.iscoroutinefunction(test) or len(parameters) <= position:
             raise ArgumentTypeError(f"write `def {test.__name__}(sim):`; only the handlers of requests can be async")
         del parameters[position]
+        names_sim_later = any(each.name == "sim" for each in parameters)
 
         @wraps(test)
         def run_all(*args: Any, **fixtures: Any) -> None:
             __tracebackhide__ = True
-            search = _Search(lambda sim: test(*args[:position], sim, *args[position:], **fixtures), arguments)
-            search.try_all(test.__name__, chosen)
+
+            def run(sim: Simulation) -> None:
+                __tracebackhide__ = True
+                if names_sim_later and "sim" not in fixtures:  # `mock.patch` fills the parameters before it
+                    test(*args, sim=sim, **fixtures)
+                else:
+                    test(*args[:position], sim, *args[position:], **fixtures)
+
+            _Search(run, arguments).try_all(test.__name__, chosen)
 
         vars(run_all)["__signature__"] = signature.replace(parameters=parameters)
         return run_all
@@ -135,6 +143,9 @@ def _failures() -> tuple[type[BaseException], ...]:
 def _explained(name: str, first: _Failure, run: Callable[[Collection[int]], _Failure | None]) -> BaseException:
     """The error of the smallest run, with notes."""
     seed = first.sim.seed
+    if not first.sim.steps:
+        first.error.add_note(f"Seed {seed} failed before any request or fault. All seeds share fixtures and databases.")
+        return first.error
     again = run(())
     if again is not None and str(again.sim) == str(first.sim):
         sim, error = _shrunk(first, run)

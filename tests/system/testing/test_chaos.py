@@ -6,6 +6,7 @@ import secrets
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -202,3 +203,38 @@ def test_a_seed_repeats_in_another_process_with_another_hash_seed_and_the_other_
 def test_a_node_imports_nothing_of_it():
     code = "import sys, crdtcache; crdtcache.Node(); sys.exit('crdtcache.testing' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
+
+
+@mock.patch.object(Shop, "items", return_value="outer")
+@chaos(Shop, 1, seeds=1, faults=[])
+def test_the_simulation_may_follow_the_mock_of_an_outer_patch(items, sim, tmp_path):
+    sim.call("add", tmp_path.name)
+    assert sim.call("items") == items.return_value
+
+
+@chaos(Shop, 1, seeds=1, faults=[])
+@mock.patch.object(Shop, "items", return_value="inner")
+def test_the_simulation_may_follow_the_mock_of_an_inner_patch(items, sim, tmp_path):
+    sim.call("add", tmp_path.name)
+    assert sim.call("items") == items.return_value
+
+
+@chaos(Shop, 1, seeds=1, faults=[])
+@mock.patch.object(Shop, "items", return_value="later")
+def test_the_simulation_may_precede_a_mock(sim, items, tmp_path):
+    sim.call("add", tmp_path.name)
+    assert sim.call("items") == items.return_value
+
+
+def test_a_failure_before_any_step_leaves_no_picture(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    table = tmp_path / "table"
+
+    @chaos(Shop, 1, seeds=2, faults=[])
+    def forgets_to_reset(sim):
+        table.mkdir()
+        sim.call("add", 1)
+
+    with pytest.raises(FileExistsError, match="Seed 1 failed before any request"):
+        forgets_to_reset()
+    assert list(tmp_path.iterdir()) == [table]
