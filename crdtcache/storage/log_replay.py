@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from itertools import compress
 from math import inf
+from operator import not_
 from typing import Final
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key
@@ -65,16 +66,17 @@ class _Survey:
                 self.used.setdefault(key)
                 self._recent.setdefault(key)
         seen = self._seen
-        mask = bytearray([key not in seen for key in row.keys])
+        mask = bytearray(map(not_, map(seen.__contains__, row.keys)))
+        if not any(mask):
+            return True
         count = len(seen)
         seen.update(row.keys)
-        if len(seen) - count < sum(mask):  # a key is twice in this row
+        if len(seen) - count < mask.count(True):  # a key is twice in this row
             last = {key: place for place, key in enumerate(row.keys)}
             mask = bytearray([mask[place] and last[key] == place for place, key in enumerate(row.keys)])
-        if any(mask):
-            self._count(row, mask)
-            self._find_recent(row, mask)
-            self.masks.append((number, bytes(mask)))
+        self._count(row, mask)
+        self._find_recent(row, mask)
+        self.masks.append((number, bytes(mask)))
         return True
 
     def _has_room(self) -> bool:
@@ -93,8 +95,8 @@ class _Survey:
         """Note the sizes of the recent values of `row`, and move the used entries from `mask` to `used_entries`."""
         recent = self._recent
         if row.in_memory and self._has_room():
-            for place in reversed(range(len(mask))):
-                if mask[place] and row.in_memory[place]:
+            for place in reversed(list(compress(range(len(mask)), row.in_memory))):
+                if mask[place]:
                     recent.setdefault(row.keys[place])
         used = []
         for place in compress(range(len(mask)), map(recent.__contains__, row.keys)):
@@ -160,7 +162,7 @@ class Replay:
         chosen = survey.finish()
         self._restore_used(survey, chosen)
         for pairs in self._other_entries(survey):
-            self._restore(list(self._with_values(pairs, chosen)), used=False)
+            self._restore(list(self._with_values(pairs, chosen)) if chosen else pairs, used=False)
         for piece in reversed(survey.horizon):
             with self._lock:
                 persistence.restore_horizon(piece, self._stamp)
@@ -209,6 +211,7 @@ class Replay:
     def _with_values(self, pairs: Iterable[tuple[Key, Entry]], chosen: set[Key]) -> Iterator[tuple[Key, Entry]]:
         for pair in pairs:
             if pair[0] in chosen:
+                chosen.remove(pair[0])
                 with suppress(OSError):  # the value stays evicted, and its lookup reports the failure
                     pair = pair[0], self._values.read(*pair) or pair[1]
             yield pair

@@ -7,10 +7,11 @@ So one thread at a time may change the index, while others read it without a loc
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 _ITEM: Final = struct.Struct(">16sIIII")
+_head: Final = struct.Struct(">I").unpack_from
 _NAME: Final = struct.Struct(">16sII")  # the beginning of an item, which no other item has
 
 
@@ -32,7 +33,8 @@ class ValueIndex:
         self.count = 0
 
     def _bucket_of(self, record_id: bytes) -> int:
-        return int.from_bytes(record_id[:3]) % len(self._buckets)
+        head: int = _head(record_id)[0]
+        return head % len(self._buckets)
 
     def __contains__(self, record_id: bytes) -> bool:
         return record_id in self._buckets[self._bucket_of(record_id)]
@@ -53,12 +55,14 @@ class ValueIndex:
                 found.append(Position(*_ITEM.unpack_from(bucket, at)))
         return found
 
-    def add(self, segment: int, slots: Iterable[tuple[bytes, int, int]]) -> None:
+    def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
         """Add records of `segment`, each given by its id, offset and size."""
         buckets = self._buckets
-        for record_id, offset, size in slots:
-            buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, segment, offset, size, 0)
-            self.count += 1
+        count = len(buckets)
+        pack = _ITEM.pack
+        for record_id, offset, size in slots:  # with `_bucket_of` inlined, since a start adds all records
+            buckets[_head(record_id)[0] % count] += pack(record_id, segment, offset, size, 0)
+        self.count += len(slots)
 
     def remove(self, record_id: bytes, segment: int, offset: int) -> bool:
         """Remove a record, and return whether it was there."""

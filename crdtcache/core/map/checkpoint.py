@@ -10,6 +10,7 @@ last byte has done no harm: its entries were offers like those of any peer, and 
 from __future__ import annotations
 
 from collections.abc import Collection
+from operator import itemgetter
 from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
@@ -66,8 +67,10 @@ def restore(
     journal = lwwmap.journal
     unsaved, listening = journal.unsaved, journal.listening
     journal.unsaved, journal.listening = None, False  # restored entries need no saving and cause no events
+    offered = entries
     try:
-        for key, entry in take_new(lwwmap, take_ghosts(lwwmap, entries, reading), reading)[1]:
+        offered = take_ghosts(lwwmap, entries, reading)
+        for key, entry in take_new(lwwmap, offered, reading)[1]:
             lwwmap.offer(key, entry, reading, None)
         coming, lwwmap.large.news = lwwmap.large.news, []
         # The map now waits for the large values of restored ghosts, but no peer is about to send them. End each wait,
@@ -81,7 +84,8 @@ def restore(
         # key whose entry now differs from the disk's must be saved again.
         if unsaved is not None:
             here = lwwmap.table.entries
-            unsaved |= {key: here.get(key) for key, entry in entries if key in unsaved or here.get(key) != entry}
+            unsaved |= {key: here.get(key) for key in filter(unsaved.__contains__, map(itemgetter(0), entries))}
+            unsaved |= {key: here.get(key) for key, entry in offered if here.get(key) != entry}
 
 
 def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
