@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 import msgpack
 from xxhash import xxh3_64_digest
 
-from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Value, pack
+from crdtcache.core.entry import LIVE, ORIGIN, STAMP, STATE, Entry, Key, Value, pack
 from crdtcache.core.value_bytes import part_of, value_of
 from crdtcache.process.files import RandomAccessFile
 
@@ -70,10 +70,15 @@ def write_in(record: bytes) -> tuple[Key, tuple[int, int]]:
     return msgpack.unpackb(record[_KEY_AT : _KEY_AT + key_size], use_list=False), (stamp, origin)
 
 
-def value_in(record: bytes) -> Value:
-    """The value of `record`."""
-    _, _, kind, key_size = _FIELDS.unpack_from(record, _CHECKSUM_BYTES)
-    return value_of(kind, record[_KEY_AT + key_size :], 0)
+def filled(key: Key, entry: Entry, record: bytes) -> Entry | None:
+    """`entry` with its value. None if `record` is damaged, or is that of another key or version."""
+    if not is_whole(record):
+        return None
+    stamp, origin, kind, key_size = _FIELDS.unpack_from(record, _CHECKSUM_BYTES)
+    content_at = _KEY_AT + key_size
+    if (stamp, origin) != entry[:2] or record[_KEY_AT:content_at] != pack(key):
+        return None
+    return (*entry[:STATE], LIVE, value_of(kind, record[content_at:], 0))
 
 
 def content_size(key: Key, record_size: int) -> int:

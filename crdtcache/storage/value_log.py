@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.process.files import sync_folder
 from crdtcache.storage.segment_file import (
     PAGE_BYTES,
@@ -25,11 +25,9 @@ from crdtcache.storage.segment_file import (
     Segment,
     Stored,
     encode_record,
+    filled,
     id_of,
-    is_whole,
     segments_in,
-    value_in,
-    write_in,
 )
 from crdtcache.storage.value_index import Position, ValueIndex
 
@@ -135,7 +133,7 @@ class ValueLog:
             found = None
             try:
                 if (segment := self.segments.get(position.segment)) is not None:
-                    found = _filled(key, entry, segment.read(position.offset, position.size))
+                    found = filled(key, entry, segment.read(position.offset, position.size))
             except OSError:
                 if self.index.find(record_id) == position:
                     raise
@@ -152,7 +150,7 @@ class ValueLog:
         if position is None or position.size > _SMALL_BYTES or (segment := self.segments.get(position.segment)) is None:
             return None
         read = segment.file.read if waits else segment.file.read_cached
-        return _filled(key, entry, read(position.size, position.offset))
+        return filled(key, entry, read(position.size, position.offset))
 
     def note_use(self, key: Key, entry: Entry) -> bool:
         """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""
@@ -312,9 +310,3 @@ class ValueLog:
         segment.file.close()
         with suppress(FileNotFoundError, PermissionError):  # Windows refuses while a backup reads the file
             segment.path.unlink()
-
-
-def _filled(key: Key, entry: Entry, record: bytes) -> Entry | None:
-    if is_whole(record) and write_in(record) == (key, entry[:2]):
-        return (*entry[:STATE], LIVE, value_in(record))
-    return None

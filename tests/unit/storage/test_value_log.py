@@ -167,6 +167,17 @@ def test_the_memory_that_the_condition_names_fills_the_disk(tmp_path):
         assert kinds(node) == []
 
 
+def test_key_gc_keeps_an_old_key_that_was_read_in_memory_until_lately(tmp_path):
+    with node_at(tmp_path, maxsize=20, max_bytes=200_000) as node:
+        node.update(session="Ada", unused="Bob")
+        for number in range(10_000):
+            node[number] = number
+            assert number > 300 or node.get("session")
+            if node.stats()["forgotten"]:
+                break
+        assert (node.fetch("session"), node.fetch("unused")) == ("Ada", None)
+
+
 def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_path, monkeypatch):
     with Process(tmp_path) as first:
         first.put(**{f"key {number}": number for number in range(1_000)})
