@@ -39,7 +39,7 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
@@ -119,7 +119,8 @@ def decode_row(row: bytes, max_value_bytes: int) -> Row:
     """
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
-        first, _, _, keys, columns, regional, marks, *_ = chain(stored, (None, None))
+        first, _, _, keys, columns, *optional = stored
+        regional, marks = [*optional, None, None][:2]
         entries = _entries(columns, max_value_bytes)
         if regional:
             indexes, whole, *_ = regional

@@ -43,11 +43,11 @@ def test_a_release_that_opens_the_folder_finds_no_regional_value(each_release, t
         users = node.namespace("user", regional=True)
         for name, value in values.items():
             users[name] = value
-        node["flag"] = "public"
     keys = [users.key(name) for name in values]
 
     with Node(listen="127.0.0.1:0", control=False, **settings) as node:
         assert [node.fetch(key) for key in keys] == list(values.values())
+        node["flag"] = "public"
     with running(each_release, **settings) as rolled_back:
         assert rolled_back(f"[node.fetch(key) for key in {keys!r}]") == [None] * len(keys)
         assert rolled_back("node.fetch('flag')") == "public"
