@@ -18,6 +18,7 @@ from crdtcache.testing.copies.modules import OwnModules
 from crdtcache.testing.simulation import frameworks, services
 from crdtcache.testing.simulation.faults import OF_LINKS, Faults, Order, check_kind
 from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
+from crdtcache.testing.simulation.late_variables import LateVariables
 from crdtcache.testing.simulation.loops import BACKENDS
 from crdtcache.testing.simulation.random_faults import RandomFaults
 from crdtcache.testing.simulation.services import Handler, Service
@@ -117,6 +118,7 @@ class Simulation:
         #: The warnings and errors of all nodes. They are not printed.
         self.log: list[Logged] = []
         self._numbers = itertools.count()
+        self._late_variables = LateVariables()
         self._shown = Shown(self.hosts)
         self._observers: list[Task] = []
         self._scheduler: Scheduler | None = None
@@ -149,7 +151,7 @@ class Simulation:
         self._faults = Faults(system, self._hosts, self.steps, self._without, self._observers)
         for host in self._hosts:
             host.resume()
-        self._await_calm()
+        self._late_variables.record(self._await_calm)
         self._random_faults = RandomFaults(self._faults, self._hosts, self._kinds, self._observers)
         scheduler.spawn(scheduler.test.process, "the faults", self._random_faults.strike)
 
@@ -228,6 +230,7 @@ class Simulation:
         self, number: int | None, candidates: list[tuple[Host, int]], handler: Handler, args: tuple[Any, ...]
     ) -> Request:
         services.check_handler(self._service, handler)
+        self._late_variables.check()
         name = handler if isinstance(handler, str) else getattr(handler, "__name__", type(handler).__name__)
         worker = _first_serving(candidates)
         host = candidates[0][0].name if worker is None else worker.process.machine.name
@@ -295,6 +298,8 @@ class Simulation:
         by_s = by if isinstance(by, int | float) else seconds(by, "by")
         if not math.isfinite(lasts_s + by_s):
             raise ConfigError(f"a {kind} needs a finite length and amount")
+        if kind in ("deploy", "crash", "power", "kill"):  # the new processes may be meant to get other settings
+            self._late_variables.forget()
         self._faults.begin(Order(next(self._numbers), kind, hosts, lasts_s, by_s, others, process, loses_disk))
 
     def settle(self) -> None:

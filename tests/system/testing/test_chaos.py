@@ -6,11 +6,11 @@ import secrets
 import subprocess
 import sys
 from pathlib import Path
-from unittest import mock
+from unittest import mock  # noqa: TID253 - how its decorator works with `chaos` is the subject
 
 import pytest
 
-from crdtcache import ConfigError
+from crdtcache import ConfigError, Node
 from crdtcache.testing import Simulation, chaos, sleep
 from crdtcache.testing.simulation.faults import FAULTS
 from tests.system.testing import classic_bugs
@@ -238,3 +238,36 @@ def test_a_failure_before_any_step_leaves_no_picture(tmp_path, monkeypatch):
     with pytest.raises(FileExistsError, match="Seed 1 failed before any request"):
         forgets_to_reset()
     assert list(tmp_path.iterdir()) == [table]
+
+
+def database_of(_cache):
+    Node.from_env()  # which searches all variables
+    return os.getenv("SHOP_DATABASE", "development")
+
+
+def test_a_variable_that_is_set_after_the_service_has_read_it_is_refused(monkeypatch):
+    used = []
+
+    @chaos(database_of, 2)
+    def test(sim):
+        monkeypatch.setenv("SHOP_DATABASE", "test")
+        sim.request(used.append, after=5)
+
+    with pytest.raises(ConfigError, match=r"SHOP_DATABASE.*in a fixture"):
+        test()
+    assert not used
+
+
+def test_a_variable_may_be_set_for_the_requests(monkeypatch):
+    monkeypatch.setenv("SHOP_SALE", "no")
+    with Simulation(database_of, 1, one_copy_per_host="process") as sim:
+        monkeypatch.setenv("SHOP_SALE", "yes")
+        assert sim.call(lambda _: os.environ["SHOP_SALE"]) == "yes"
+
+
+def test_a_variable_may_be_set_for_a_deploy(monkeypatch):
+    with Simulation(database_of, 1) as sim:
+        monkeypatch.setenv("SHOP_DATABASE", "new")
+        sim.fault("deploy", "all", 1)
+        sim.settle()
+        assert sim.call(lambda database: database) == "new"
