@@ -1,18 +1,27 @@
-"""What a starting replica does about the other replicas of its user on its machine."""
+"""What a starting replica does about the other replicas on its machine."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from crdtcache.core.replica import Replica
 from crdtcache.network import tcp_sockets
 from crdtcache.network.control_client import nodes
+from crdtcache.process.socket_folder import other_users
 from crdtcache.process.status_conditions import Conditions
+
+_APART: Final = (
+    "but without peers= the two do not share their cache: no write, delete or clear of this process reaches it"
+)
+_CURES: Final = (
+    "the same CRDTCACHE_ variables (if there are none, CRDTCACHE_PEERS=localhost), "
+    "or pass listen=None for a cache of one process"
+)
 
 
 async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
@@ -29,13 +38,16 @@ async def warn_if_apart(conditions: Conditions) -> None:
     for node in await _replicas(None):
         if node["pid"] != os.getpid() and not node.get("private"):
             who = f"{node['name']} of cluster {node['cluster']!r}" if "cluster" in node else f"pid {node['pid']}"
-            conditions.begin(
-                "apart",
-                f"{who} runs a node on this machine, but without peers= the two do not share their cache: "
-                "no write, delete or clear of this process reaches it. Give both the same "
-                "CRDTCACHE_ variables, at least CRDTCACHE_PEERS=localhost, or listen=None for a cache of one process",
-            )
+            conditions.begin("apart", f"{who} runs a node on this machine, {_APART}. Give both {_CURES}")
             return
+
+
+def warn_of_other_user(conditions: Conditions) -> None:
+    """For a node without peers whose port is taken: warn of another user's nodes, as when root runs a command."""
+    with suppress(OSError):
+        if users := " or ".join(other_users()):
+            text = f"the user {users} seems to run a node on this machine, {_APART}. Run it as that user, with {_CURES}"
+            conditions.begin("apart", text)
 
 
 @trio.lowlevel.enable_ki_protection

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
@@ -91,3 +92,22 @@ def test_a_command_without_the_variables_of_the_service_warns(host, variables, w
         environment = {"TMPDIR": str(host), **variables}
         done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True)
     assert done.stderr.count(b"do not share their cache") == warnings
+
+
+@pytest.mark.parametrize(("is_running", "warnings"), [(True, 1), (False, 0)])
+def test_a_command_of_root_warns_of_the_service_of_another_user(host, is_running, warnings):
+    if os.geteuid():
+        pytest.skip("only root can make the folder of another user")
+    folder = host / "crdtcache-54321"
+    folder.mkdir()
+    (folder / "1-0.sock").touch()  # a killed node leaves it, too
+    os.chown(folder, 54321, 54321)
+    port = free_port()
+    program = (
+        "import crdtcache, crdtcache.network.tcp_sockets as sockets\n"
+        f"sockets.DEFAULT_PORT = {port}\n"
+        "crdtcache.Node.from_env().start().clear()"
+    )
+    with socket.create_server(("127.0.0.1", port if is_running else 0)):
+        done = subprocess.run([sys.executable, "-c", program], env={"TMPDIR": host}, capture_output=True, check=True)
+    assert done.stderr.count(b"the user '#54321' seems to run a node") == warnings
