@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
@@ -19,13 +20,13 @@ from crdtcache.process.wait import wait_until
 _SCAN_S = 600.0  # the longest wait for a node that goes through all its keys, or saves them
 
 
-def confirm(ask: Ask) -> Confirmation:
+def confirm(ask: Ask, outdated: Collection[str] = ()) -> Confirmation:
     """Wait until all nodes have the changes of the asked one, and say on stderr which of them do.
 
-    That leaves stdout to the answer, which scripts parse.
+    That leaves stdout to the answer, which scripts parse. The `outdated` nodes cannot confirm this kind of change.
     """
     try:
-        confirmation = Confirmation(**ask(do="confirm", timeout_s=_SCAN_S))
+        confirmation = Confirmation(**ask(do="confirm", timeout_s=_SCAN_S)).without(outdated)
         line = f"confirmed by {confirmation.summary}"
     except ConfigError:  # releases up to 0.6 do not know this request
         confirmation = confirmation_of(ask(do="status"))
@@ -109,7 +110,22 @@ def run_forget(options: argparse.Namespace, ask: Ask) -> int:
     answer = ask(do="forget", name=options.member)
     print_answer(options, answer, f"declared gone: {', '.join(answer['forgotten'])}")
     wait_until(lambda: ask(do="status")["ready"], TIMEOUTS.confirm_s)  # the node may have waited for that member
-    return 1 if confirm(ask).problems else 0
+    status = ask(do="status")
+    members = {peer["name"] for peer in status["peers"]}
+    is_unmet_seed = members.isdisjoint(answer["forgotten"])
+    outdated = _keeping_seed(ask, status) if is_unmet_seed else []
+    return 1 if confirm(ask, outdated).problems else 0
+
+
+def _keeping_seed(ask: Ask, status: dict[str, Any]) -> list[str]:
+    """The members that still wait for a seed which the node with this `status` has forgotten."""
+    with suppress(ConfigError):  # releases up to 0.7 do not know this request
+        if (names := ask(do="ignoring_gone_seeds")["names"]) is not None:
+            return list(names)
+    # Such a replica has told no other member.
+    upstream = ask(do="node").get("full_node")
+    members = [peer["name"] for peer in status["peers"] if peer["address"] or not peer["indirect"]]
+    return [name for name in members if name != upstream]
 
 
 def _where(confirmation: Confirmation) -> str:

@@ -97,6 +97,10 @@ class Partitions:
         names = list(dict.fromkeys(member.row.name for member in named))
         return names or [address for address in seeds if address in self._book.gone]
 
+    def ignoring_gone_seeds(self) -> list[str]:
+        """The names of the linked members whose release does not learn from others that a seed is gone."""
+        return [link.hello.name for link in self._state.links.values() if not link.hello.takes_gone_seeds]
+
     def _give_up(self, reading: Reading) -> None:
         """B3: some invalidations may never come, and any value until now may be one that they would have removed."""
         self._doubted.add_all_until(reading.wall_ms)

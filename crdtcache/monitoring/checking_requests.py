@@ -3,6 +3,7 @@
     {"do": "confirm"}                    a `Confirmation`: the other nodes and the own disk have this node's writes
     {"do": "save"}                       a `Confirmation`: the own disk has the writes of all replicas
     {"do": "values", "ghosts": ROW}      {"values": ROW, "places": ["NOWHERE", null]}, with null for each value
+    {"do": "ignoring_gone_seeds"}        {"names": ["web-2"]}, or null for the names if the upstream does not say
 
 A ROW is one of `storage.disk_format`, in base64.
 """
@@ -31,7 +32,15 @@ class CheckingRequests:
         self._state = state
         self._roles = roles
         #: The function for each "do".
-        self.handlers = {"confirm": self._confirm, "save": self._save, "values": self._values}
+        self.handlers = {
+            "confirm": self._confirm,
+            "save": self._save,
+            "values": self._values,
+            "ignoring_gone_seeds": self._ignoring_gone_seeds,
+        }
+
+    def _ignoring_gone_seeds(self, _request: dict[str, Any]) -> dict[str, Any]:
+        return {"names": self._state.cluster.ignoring_gone_seeds()}
 
     def _confirm(self, _request: dict[str, Any]) -> dict[str, Any]:
         problems = ["this process has disabled its cache, so nothing was changed"] if self._state.disabled else []
