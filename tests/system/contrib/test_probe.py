@@ -120,3 +120,16 @@ def test_the_health_check_of_compose_follows_the_probe(adapted):
         assert check() == 1
         adapted.append(Node(listen=None, control=False).start())
         assert check() == 0
+
+
+@pytest.mark.parametrize(
+    ("typed", "printed"), [("'10.0.0.2, 10.0.0.3'", "10.0.0.2, 10.0.0.3\n"), ("10.0.0.2, 10.0.0.3", "")]
+)
+def test_the_script_for_shells_runs_no_command_without_a_line_of_the_variables(tmp_path, typed, printed):
+    script = re.search(r"(#!/bin/sh\n.*?)```", PAGES["docs/production.md"], re.DOTALL)[1]
+    script = script.replace("/etc/", "./").replace("/opt/shop", ".")
+    (tmp_path / "shop.env").write_text(f"CRDTCACHE_PEERS={typed}\nCRDTCACHE_CLUSTER=shop\n")
+    command = ["sh", "-c", script, "shop-run", "sh", "-c", 'echo "$CRDTCACHE_PEERS"']
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.stdout == printed
+    assert (done.returncode == 0) == bool(printed)
