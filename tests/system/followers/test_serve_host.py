@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from crdtcache import Node
 from tests.ports import free_port
 from tests.system.followers.support import Worker, replicas_in
 from tests.waiting import eventually
@@ -111,3 +112,19 @@ def test_a_command_of_root_warns_of_the_service_of_another_user(host, is_running
     with socket.create_server(("127.0.0.1", port if is_running else 0)):
         done = subprocess.run([sys.executable, "-c", program], env={"TMPDIR": host}, capture_output=True, check=True)
     assert done.stderr.count(b"the user '#54321' seems to run a node") == warnings
+
+
+def test_a_command_succeeds_on_the_last_host_with_one_worker(host):
+    address = f"127.0.0.1:{free_port()}"
+    settings = {"listen": address, "one_copy_per_host": "process"}
+    seed = f"127.0.0.1:{free_port()}"
+    with (
+        Node(listen=seed, control=False) as other,
+        serve(host, peers=seed, **settings),
+        Worker(host, seed, **settings) as web,
+    ):
+        other["flag"] = 1
+        other.close(60)
+        eventually(lambda: web("cache.get('flag')") == 1)
+        subprocess.run([sys.executable, "-m", "crdtcache", "del", "flag"], env={"TMPDIR": host}, check=True)
+        assert web("cache.get('flag')") is None
