@@ -56,6 +56,7 @@ class Stretch:
         origin = self._origin
         entries = self._map.table.entries
         clear_mark = self._map.context.clear_mark
+        # By stamp, `bases` has the entry that a touch or a load concerns, and `sinces` the first of merged overwrites.
         stamps, keys, bases, sinces = self._map.log.records(origin)
         only_plain_writes = not bases and not sinces
         for i in range(bisect_right(stamps, self._lo), len(stamps)):
@@ -71,7 +72,7 @@ class Stretch:
             if key is None:
                 fits = self._add_clear(stamp)
             elif (stamp, origin) <= clear_mark and stamp not in bases:
-                self.size += 1  # this write was cleared, and the slice's clear mark already says so
+                self.size += 1  # the slice's clear mark stands for this write, which counts as one byte
                 fits = True
             else:
                 entry = entries.get(key, ABSENT)

@@ -87,7 +87,7 @@ def encode_column(numbers: array[int]) -> bytes:
 
 def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[Key], list[Entry]]:
     """The keys and the entries, from their columns. A column is None if all entries have its usual content."""
-    origin_table, origin_indices, stamps, expires, touched, states, packed, values, *loads = as_list(columns)
+    origin_table, origin_indices, stamps, expires, touched, states, packed, values, *load_spans = as_list(columns)
     names = as_keys(keys, limits)
     count = len(names)
     if len(as_list(values)) != count:
@@ -95,10 +95,10 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
     origins = _origins(origin_table, origin_indices, count)
     values = _unpacked(values, packed)
     stamps = decode_column(stamps, count).tolist()
-    expires = bytes(count) if expires is None else decode_column(expires, count)
-    as_of = _load_times(loads, stamps)
+    expires = [0] * count if expires is None else decode_column(expires, count)
+    as_of = _load_times(load_spans, stamps)
     touches, touchers = _touches(touched, stamps, origins)
-    if states is None and _short(values, limits.value_bytes):  # nearly all slices
+    if states is None and _are_small_scalars(values, limits.value_bytes):  # nearly all slices
         states = [LIVE] * count
     else:
         states, values = _contents(states, values, stamps, origins, limits)
@@ -193,7 +193,7 @@ def _load_times(spans: list[object], stamps: list[int]) -> Sequence[int]:
     return begins
 
 
-def _short(values: Sequence[Any], longest: int) -> bool:
+def _are_small_scalars(values: Sequence[Any], longest: int) -> bool:
     """Whether all values are scalars, and none is too long to keep."""
     kinds = {*map(type, values)}
     sized = values if kinds <= _SIZED else [value for value in values if value.__class__ in _SIZED]
