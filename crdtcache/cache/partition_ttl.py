@@ -18,7 +18,7 @@ from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.clock import stamp_ms
-from crdtcache.core.entry import AS_OF, STAMP, is_pinned
+from crdtcache.core.entry import AS_OF, STAMP, Entry, is_pinned
 from crdtcache.core.partitions import UNJOINED, Cuts
 from crdtcache.errors import ConfigError
 from crdtcache.process.conditions import Condition
@@ -26,6 +26,7 @@ from crdtcache.process.conditions import Condition
 T = TypeVar("T", bound="Seconds | Default | None")
 
 _TRUSTED_MS: Final = 100  # lookups rely for this long on the finding that all members are reachable
+_ARRIVAL_MS: Final = 5_000  # while all members are reachable, a write arrives within this time
 _MOST_NAMED: Final = 3
 _AFTER_CLOSE: Final = Cuts(unreachable=("the cluster that this node has left",))
 
@@ -85,8 +86,7 @@ class PartitionTtl:
         if not (unreachable or periods):
             return False
         state = self._state
-        own = self._forms.as_key(key)
-        entry = state.table.entries.get(own) or state.shared(own, with_value=False) or self._reader.visible(key)
+        entry = self._entry_of(key)
         if entry is None or is_pinned(entry):
             return False
         written_ms = stamp_ms(entry[STAMP])
@@ -94,7 +94,22 @@ class PartitionTtl:
         if state.wall_ms() - written_ms < limit_ms:
             return False
         is_doubted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
-        return bool(is_doubted) and not self._is_counter(own)
+        return bool(is_doubted) and not self._is_counter(self._forms.as_key(key))
+
+    def must_reread(self, key: Any) -> bool:
+        """Whether the entry that has passed `rejects` may have replaced a doubted one, which the caller has found."""
+        unreachable, periods = self._cuts()
+        if unreachable:
+            return True
+        if not periods:
+            return False
+        entry = self._entry_of(key)
+        return entry is None or self._state.wall_ms() - stamp_ms(entry[STAMP]) < _ARRIVAL_MS
+
+    def _entry_of(self, key: Any) -> Entry | None:
+        state = self._state
+        own = self._forms.as_key(key)
+        return state.table.entries.get(own) or state.shared(own, with_value=False) or self._reader.visible(key)
 
     def _is_counter(self, key: Any) -> bool:
         state = self._state
@@ -106,8 +121,7 @@ class PartitionTtl:
             return found
         if self.rejects(key, limit_ms):
             return MISSING
-        # Read it again, because the entry that has passed may have replaced the found one just now.
-        return self._reader.peek(key) if self.applies(limit_ms) else found
+        return self._reader.peek(key) if self.must_reread(key) else found
 
     def until_ms(self, limit_ms: int) -> float:
         """The latest expiry of a value that is stored now, in Unix ms; usually infinite."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from crdtcache.cache.partition_ttl import PartitionTtl
 from crdtcache.network import tcp_sockets
 from crdtcache.testing import Simulation, sleep
 
@@ -114,3 +115,30 @@ def test_the_simulated_network_bears_a_close_that_overtakes_the_answer_to_a_conn
         sim.fault("delay", "node-1", 1.2, by=1)
         sim.request(listen_briefly, at="node-1")
         assert sim.call(lambda _: trio.run(read, sim._hosts[0].machine.ip), at="node-2") == b""
+
+
+@pytest.mark.parametrize("way", ["function", "namespace"])
+def test_a_doubted_value_is_not_served_because_a_new_one_arrives_during_the_lookup(way, monkeypatch):
+    def role(node):
+        if way == "function":
+            return node.cached(key="role:ada", partition_ttl=1)(lambda: "admin")()
+        return node.namespace("role", partition_ttl=1).get("ada")
+
+    def role_while_it_changes(node):
+        cuts = PartitionTtl._cuts
+
+        def cuts_after_a_write(partition):  # a follower waits for its replica here
+            monkeypatch.undo()
+            node["role:ada"] = "guest"
+            return cuts(partition)
+
+        monkeypatch.setattr(PartitionTtl, "_cuts", cuts_after_a_write)
+        return role(node)
+
+    with Simulation(itself, 2) as sim:
+        sim.call("set", "role:ada", "admin", at="node-1")
+        assert sim.call(role, at="node-1") == "admin"
+        sim.fault("crash", "node-2", 2)
+        sim.settle()
+        sleep(3)
+        assert sim.call(role_while_it_changes, at="node-1") == "guest"
