@@ -186,12 +186,18 @@ def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
     elif encoded:
         values = [Packed(value) if mark else value for value, mark in zip(values, encoded, strict=True)]
     entries = zip(stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values, strict=True)
-    kinds = {*map(type, values)}
-    if kinds.isdisjoint((*_SIZED, Packed)):
-        return list(entries)
-    if not states and kinds <= {*_SIZED, Packed} and max(map(len, values), default=0) <= max_value_bytes:
+    if _need_no_check(values, states, max_value_bytes):
         return list(entries)
     return [_within(entry, max_value_bytes) if isinstance(entry[VALUE], _SIZED) else entry for entry in entries]
+
+
+def _need_no_check(values: Sequence[Any], states: bytes | None, max_value_bytes: int) -> bool:
+    """Whether it is plain to see that `_within` would change none of these entries."""
+    kinds = {*map(type, values)}
+    sized = {*_SIZED, Packed}
+    if kinds.isdisjoint(sized):
+        return True
+    return not states and kinds <= sized and max(map(len, values)) <= max_value_bytes
 
 
 def _within(entry: Any, max_value_bytes: int) -> Any:
