@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -14,14 +14,6 @@ from crdtcache.network import tcp_sockets
 from crdtcache.network.control_client import nodes
 from crdtcache.process.socket_folder import other_users
 from crdtcache.process.status_conditions import Conditions
-
-_APART: Final = (
-    "but without peers= the two do not share their cache: no write, delete or clear of this process reaches it"
-)
-_CURES: Final = (
-    "the same CRDTCACHE_ variables (if there are none, CRDTCACHE_PEERS=localhost), "
-    "or pass listen=None for a cache of one process"
-)
 
 
 async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
@@ -38,7 +30,7 @@ async def warn_if_apart(conditions: Conditions) -> None:
     for node in await _replicas(None):
         if node["pid"] != os.getpid() and not node.get("private"):
             who = f"{node['name']} of cluster {node['cluster']!r}" if "cluster" in node else f"pid {node['pid']}"
-            conditions.begin("apart", f"{who} runs a node on this machine, {_APART}. Give both {_CURES}")
+            _warn(conditions, f"{who} runs", "Give both")
             return
 
 
@@ -46,8 +38,16 @@ def warn_of_other_user(conditions: Conditions) -> None:
     """For a node without peers whose port is taken: warn of another user's nodes, as when root runs a command."""
     with suppress(OSError):
         if users := " or ".join(other_users()):
-            text = f"the user {users} seems to run a node on this machine, {_APART}. Run it as that user, with {_CURES}"
-            conditions.begin("apart", text)
+            _warn(conditions, f"the user {users} seems to run", "Run it as that user, with")
+
+
+def _warn(conditions: Conditions, who_runs: str, advice: str) -> None:
+    conditions.begin(
+        "apart",
+        f"{who_runs} a node on this machine, but without peers= the two do not share their cache: "
+        f"no write, delete or clear of this process reaches it. {advice} the same CRDTCACHE_ variables "
+        "(if there are none, CRDTCACHE_PEERS=localhost), or pass listen=None for a cache of one process",
+    )
 
 
 @trio.lowlevel.enable_ki_protection
