@@ -26,8 +26,13 @@ def test_no_round_is_early_beside_a_release_that_would_not_tell_of_its_disk(rele
 
 
 def violation_after_a_round_of_0_6_0():
-    """In this plan, all nodes have evicted a value, and those of the release are the first to forget its key."""
-    return run(find("beside-the-release").draw(880_019, None)).violation
+    """In this plan, all nodes run the release, evict a value, and forget its key in a round."""
+    plan = find("beside-the-release").draw(880_019, None)
+    machines = tuple(replace(machine, release="0.6.0", upgrade_ms=1 << 40) for machine in plan.machines)
+    start = released.replica
+    with pytest.MonkeyPatch.context() as patch:  # the simulator gives a release no limit of bytes
+        patch.setattr(released, "replica", lambda **given: start(**given | {"max_bytes": 32_000}))
+        return run(plan.but(machines=machines)).violation
 
 
 def test_a_release_may_forget_what_no_member_has_named():
