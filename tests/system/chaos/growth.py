@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+
+from crdtcache.storage.value_log import VALUES
 
 __all__ = ["Usage", "growth", "usage"]
 
@@ -26,7 +29,17 @@ def usage(pid: int | str = "self") -> Usage:
     if not Path("/proc/self").exists():
         return Usage(0, 0)
     pages = int((folder / "statm").read_text().split()[1])
-    return Usage(pages * os.sysconf("SC_PAGE_SIZE"), len(list((folder / "fd").iterdir())))
+    return Usage(pages * os.sysconf("SC_PAGE_SIZE"), _open_files(folder))
+
+
+def _open_files(process: Path) -> int:
+    """The descriptors of a process, less one for each segment of a value log, which gains segments until it is full."""
+    targets = []
+    for descriptor in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):  # it was closed meanwhile
+            targets.append(descriptor.readlink())
+    segments = {target for target in targets if target.parent.name == VALUES and target.is_file()}
+    return len(targets) - len(segments)
 
 
 def growth(name: str, first: Usage, last: Usage) -> list[str]:
