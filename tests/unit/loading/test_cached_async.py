@@ -188,8 +188,13 @@ def test_a_cancelled_leader_hands_over(node, loop, runs):
             await loop.sleep(30)
         return "second"
 
+    async def load_after_the_leader():
+        while not runs:  # in a follower, a later call may get the upstream's answer first
+            await loop.sleep(0.001)
+        return await load()
+
     async def main():
-        return await loop.cancel_first(load, load, lambda: runs and waiters(node) == 1)
+        return await loop.cancel_first(load, load_after_the_leader, lambda: runs and waiters(node) == 1)
 
     assert loop.run(main) == "second"
     assert len(runs) == 2
