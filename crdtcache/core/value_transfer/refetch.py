@@ -54,6 +54,10 @@ class Refetch:
             if self._map.table.budget.has_room(coming):
                 self._fetches.fetch_value(key, now_ns, link)
 
+    def is_reading(self, key: Key) -> bool:
+        """Whether the current batch waits for the disk to read `key`."""
+        return key in self._unread
+
     def disk_answered(self, key: Key) -> None:
         """Stop waiting for the disk to read `key`. If the disk lacked the value, the members are being asked by now."""
         self._unread.pop(key, None)

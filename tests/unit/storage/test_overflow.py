@@ -151,6 +151,15 @@ def test_the_index_of_evicted_keys_leaves_a_quarter_of_the_memory_for_values(tmp
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150
 
 
+def test_values_that_only_fill_free_memory_do_not_displace_used_ones(tmp_path):
+    with Node(listen=None, control=False, maxsize=50, path=tmp_path) as node:
+        node.update(dict.fromkeys(range(200), "x" * 200))
+    with Node(listen=None, control=False, maxsize=400, path=tmp_path) as node:
+        eventually(lambda: len(node) == 200)
+        node.update(dict.fromkeys(range(200, 500), "x" * 200))
+        assert all(key in node for key in range(150, 200))
+
+
 def test_a_node_may_keep_no_evicted_values_on_disk(tmp_path):
     with filled(tmp_path, max_disk_bytes=0) as node:
         assert node.fetch("key 0") is None
