@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.entry import EXPIRES
+from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.map.protected_values import PROTECTED_MS
 from crdtcache.core.spread.shared_uses import SHARE_MS
+from crdtcache.values.tag_envelope import wrap
 from tests.protocol.following import WorldWithFollowers
 
 SESSION = "s" * 300  # so large that a touch crosses to another region without it
@@ -254,3 +256,27 @@ def test_many_small_sessions_stay_among_few_large_pages():
     for number in range(50, 80):
         world.put("b", number, bytes(10_000))
     assert all(map(world["b"].table.shown, range(50)))
+
+
+@pytest.mark.parametrize("use", ["shared", "local"])
+def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
+    world = WorldWithFollowers("ab", max_bytes=60_000)
+    world.link_all()
+    needed = [TAG + "user", TAG + "session"]
+    for tag in [*needed, TAG + "unused"]:
+        world.put("a", tag, None)
+    marks = tuple((tag, *world.held("a", tag)[:2]) for tag in needed)
+    world.put("a", "session", wrap(SESSION, marks))
+    world.run(200)
+    if use == "shared":
+        assert share(world, "a")
+    for _ in range(300):
+        if use == "local":
+            world["b"].table.promote("session")
+        pages(world, "a", 1)
+        pages(world, "b", 1)
+    assert not has_session(world, "a")
+    assert has_session(world, "b")
+    for name in "ab":
+        assert world.held(name, TAG + "unused") is None
+        assert all(world.held(name, tag) for tag in needed)

@@ -1,0 +1,35 @@
+"""F2: a value in memory keeps the keys of its evicted tags, without which it would be a miss.
+
+A lookup uses a value together with its tags. A touch or a shared use (V6) keeps only the value in memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+import msgpack
+
+from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key, Packed, is_key, is_tagged
+from crdtcache.core.wire.array_heads import check_heads
+
+
+def evicted_tags(entries: Mapping[Key, Entry], keys: Iterable[Key]) -> list[Key]:
+    """The evicted tags and guards of the values of `keys`, each once."""
+    values = (entry[VALUE] for entry in map(entries.get, keys) if entry is not None)
+    tags = dict.fromkeys(tag for envelope in filter(is_tagged, values) for tag in _tags_in(envelope))
+    return [tag for tag in tags if (entry := entries.get(tag)) and entry[STATE] == GHOST]
+
+
+def _tags_in(envelope: Packed) -> list[Key]:
+    """The keys of the marks in an envelope (`values.tag_envelope`). Damage is left for a lookup to report.
+
+    >>> _tags_in(Packed(b"\\x03damaged"))
+    []
+    """
+    body = envelope[1:]
+    try:
+        check_heads(body)
+        _, _, marks = msgpack.unpackb(body, use_list=False)
+        return [key for key, _, _ in marks if is_key(key)]
+    except (ValueError, TypeError):
+        return []
