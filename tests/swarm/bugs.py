@@ -104,6 +104,12 @@ BUGS = {
         _LOSSES,
         suited.crashes_beside_a_reader,
     ),
+    "key-gc-forgets-tags": Bug(
+        "crdtcache.core.gc.evicted_keys.evicted_tags",
+        lambda *_: [],
+        _LOSSES,
+        suited.forgets_keys_without_a_disk,
+    ),
 }
 
 

@@ -29,7 +29,7 @@ def _bursts(clients: Clients) -> Iterator[Request]:
 
 
 def _steady_writes(clients: Clients) -> Iterator[Request]:
-    """For key GC, one host writes far more than the others. It alone cannot be expected to keep what it uses."""
+    """For key GC, one host writes far more than the others. It evicts even what it used a second ago."""
     set_up = clients.set_up
     rates = dict.fromkeys(set_up.hosts, 30)
     if set_up.max_bytes:

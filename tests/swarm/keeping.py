@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from math import inf
 
 from tests.swarm.history import Call, Trouble, named
@@ -11,6 +12,7 @@ from tests.swarm.promises import SAVED_S, SPREAD_S, Promises
 
 _REPORT_S = 1.2  # a worker reports its hits once a second
 _DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
+_PROTECTED_S = 120  # for so long, other replicas do not evict a session (V6)
 _SPARE_PAGES = 80  # so many fit beside all keys of the workloads
 
 
@@ -34,22 +36,28 @@ class Keeping:
             return False
         uses = [use for use in self._uses(write, hits) if use.ended <= read.began and self._is_reported(use, read)]
         for host in self._asked_by(read):
-            if self._is_on_disk(host, write, read):
+            if self._is_on_disk(host, write, read) or self._is_protected(host, write, hits, read):
                 return True
             if any(self._counts_on(host, use) and self._stays(host, use, read) for use in reversed(uses)):
                 return True
         return False
 
     def _uses(self, write: Call, hits: list[Call]) -> list[Call]:
-        """Key GC may forget an idle value of which a follower has a copy. A later hit on that copy saves nothing."""
+        """Key GC may forget an idle value before a follower has reported a hit on its copy (docs/guarantees.md)."""
         if not (self._set_up.max_bytes and self._set_up.one_copy_per_host):
             return [write, *hits]
         uses = [write]
         for hit in hits:
-            if self._pages(uses[-1], hit)[hit.host] > _SPARE_PAGES:
+            if not any(self._lasts_until(use, hit) for use in reversed(uses)):
                 break
             uses.append(hit)
         return uses
+
+    def _lasts_until(self, use: Call, hit: Call) -> bool:
+        """Whether the host of `use` still has the value at `hit`, or at its report if it is on another host."""
+        if hit.host != use.host:
+            hit = replace(hit, ended=hit.ended + _REPORT_S)
+        return self._pages(use, hit)[use.host] <= _SPARE_PAGES
 
     def _asked_by(self, read: Call) -> list[str]:
         """The hosts from which `read` gets an evicted value (docs/regions.md)."""
@@ -83,6 +91,18 @@ class Keeping:
         if host == use.host:
             return True
         return use.name == "visit" and not self._promises.of_hosts(use.began, use.ended + _REPORT_S + SPREAD_S)
+
+    def _is_protected(self, host: str, write: Call, hits: list[Call], read: Call) -> bool:
+        """Whether `host` keeps a session that only other hosts have used, however many pages it uses itself."""
+        promises = self._promises
+        if read.name != "visit" or not hits or any(use.host == host for use in (write, *hits)):
+            return False
+        if self._pages(write, hits[0])[write.host] > _SPARE_PAGES:
+            return False
+        shared = hits[0].ended + _REPORT_S + SPREAD_S
+        if promises.troubles(write.began, shared) or not shared < read.began < write.began + _PROTECTED_S:
+            return False
+        return not any(each.strikes(host) for each in promises.of_hosts(shared, read.ended))
 
     def _pages(self, use: Call, read: Call) -> Counter[str]:
         """How many pages each host has used between these calls."""

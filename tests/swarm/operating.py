@@ -18,12 +18,12 @@ from tests.swarm.clients import AT_THE_END
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Call, Trouble
 from tests.swarm.plan import KILLS, Fault, Plan, Request
-from tests.swarm.promises import RECOVERY_S, SPREAD_S
+from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
 _PATIENCE_S = 120  # for faults and requests to end
 _START_S = 10  # for a killed host to get ready, once all others have recovered
-_COLD_START_S = 40  # if no host is left that was ready, they may search for one for 30 s
+_COLD_START_S = 40  # if no host is left that was ready, they may search for one for 30 s (docs/production.md)
 _POLL_S = 0.25
 _INSTANT_S = 1e-6
 _AIM_S = 0.1  # for a host to have its turns
@@ -117,7 +117,8 @@ class Operator:
 
     def _wait_for_workers(self) -> None:
         """A crash ends when its host starts again. A load balancer sends no requests until that host is ready."""
-        kills = [trouble for trouble in self.troubles() if trouble.kind in KILLS]
+        troubles = Promises(self._plan.set_up, self.troubles()).of_hosts(0, inf)
+        kills = [trouble for trouble in troubles if trouble.kind in KILLS]
         is_cold = all(any(kill.strikes(host) for kill in kills) for host in self._simulation.hosts)
         deadline = self._simulation.now + (_COLD_START_S if is_cold else _START_S)
         while self._simulation.now < deadline and not all(host.is_ready for host in self._simulation._hosts):

@@ -68,3 +68,7 @@ def forgets_keys_in_a_cut(plan: Plan) -> bool:
 
 def crashes_beside_a_reader(plan: Plan) -> bool:
     return _calls(plan, "browse") and _kinds(plan) == ["crash"] and not plan.set_up.disk
+
+
+def forgets_keys_without_a_disk(plan: Plan) -> bool:
+    return bool(plan.set_up.max_bytes) and not plan.set_up.disk

@@ -133,6 +133,43 @@ def test_a_session_in_use_outlives_its_host_in_a_full_cache():
     assert broken([*calls, call(5, 1, "visit", result=0)], crash, maxsize=200) == ["a user stays logged in"]
 
 
+@pytest.mark.parametrize("troubles", [[], [Trouble("crash", "eu-1", 9, 10)]], ids=["evicted", "crashed"])
+@pytest.mark.parametrize(("at", "is_excused"), [(20, False), (130, True)])
+def test_key_gc_is_no_excuse_for_the_loss_of_a_protected_session(troubles, at, is_excused):
+    crawls = [call(6, host, "crawl", 500) for host in (1, 2, 3)]
+    calls = [LOG_IN, call(2, 1, "visit", result=0), *crawls, call(at, 2, "visit")]
+    assert broken(calls, *troubles, max_bytes=160_000) == ([] if is_excused else ["a user stays logged in"])
+
+
+@pytest.mark.parametrize(
+    ("idle_pages", "limit", "sharing", "is_excused"),
+    [
+        (81, {"max_bytes": 160_000}, "process", True),
+        (80, {"max_bytes": 160_000}, "process", False),
+        (81, {"max_bytes": 160_000}, False, False),
+        (81, {"maxsize": 200}, "process", False),
+    ],
+)
+def test_a_hit_counts_unless_key_gc_may_have_outrun_a_followers_report(idle_pages, limit, sharing, is_excused):
+    hit = call(5, 1, "get", "one", result="old")
+    calls = [PUT, call(2, 1, "crawl", idle_pages), hit, call(8, 1, "crawl", 30), call(20, 2, "get", "one")]
+    assert broken(calls, one_copy_per_host=sharing, **limit) == ([] if is_excused else ["a value in use stays"])
+
+
+@pytest.mark.parametrize(("evicted_at", "is_excused"), [(6, True), (6.5, False)])
+def test_key_gc_may_not_forget_a_value_once_a_follower_has_reported_its_hit(evicted_at, is_excused):
+    hit = call(5, 2, "get", "one", result="old")
+    calls = [PUT, hit, call(evicted_at, 1, "crawl", 100), call(20, 3, "get", "one")]
+    assert bool(broken(calls, max_bytes=160_000, one_copy_per_host="process")) != is_excused
+
+
+@pytest.mark.parametrize(("user", "used_at", "is_excused"), [(1, 3, True), (1, 9, False), (2, 3, False)])
+def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(user, used_at, is_excused):
+    hit = call(used_at, user, "get", "one", result="old")
+    calls = [PUT, hit, call(5, 1, "crawl", 100), call(5, 2, "crawl", 30), call(20, 1, "get", "one")]
+    assert broken(calls, max_bytes=160_000) == ([] if is_excused else ["a value in use stays"])
+
+
 @pytest.mark.parametrize("loses_disk", [False, True])
 def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
     calls = [PUT, call(2, 1, "crawl", 200), call(20, 2, "get", "one")]

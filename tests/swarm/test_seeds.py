@@ -60,21 +60,22 @@ def test_each_patch_is_tried_in_a_copy_of_its_own(tmp_path):
 
 
 NEVER_READY_AGAIN = """
-import math, time
+import math, sys, time
 from crdtcache import Node
 from tests.swarm import outside
 from tests.swarm.plan import Fault, Plan, Request, SetUp
 from tests.swarm.running import run
 
 read = Request(math.inf, "eu-1", 0, "node", "get", ("node-value-0", "one"))
-plan = Plan(0, SetUp(), (Fault(9, "kill", "eu-1", 1), read))
+plan = Plan(0, SetUp(), (Fault(9, "kill", sys.argv[1], 1), read))
 assert run(plan).violation is None
 wait_ready = Node.wait_ready
-Node.wait_ready = lambda *args: wait_ready(*args) if outside.current.now() < 9 else time.sleep(30)
+Node.wait_ready = lambda *args: wait_ready(*args) if outside.current.now() < 9 else time.sleep(int(sys.argv[2]))
 assert run(plan).violation.rule == "a call succeeds, except in an outage"
 """
 
 
 @pytest.mark.slow
-def test_a_killed_host_that_does_not_get_ready_is_found():
-    subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN], cwd=ROOT, timeout=600, check=True)
+@pytest.mark.parametrize(("killed", "unready_s"), [("eu-1", "30"), ("all", "50")])
+def test_a_killed_host_that_does_not_get_ready_is_found(killed, unready_s):
+    subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN, killed, unready_s], cwd=ROOT, timeout=600, check=True)
