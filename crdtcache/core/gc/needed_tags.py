@@ -21,9 +21,9 @@ def evicted_tags(entries: Mapping[Key, Entry], keys: Iterable[Key]) -> list[Key]
 
 
 def _tags_in(envelope: Packed) -> list[Key]:
-    """The keys of the marks in an envelope (`values.tag_envelope`). Damage is left for a lookup to report.
+    r"""The keys of the marks in an envelope (`values.tag_envelope`). Damage is left for a lookup to report.
 
-    >>> _tags_in(Packed(b"\\x03damaged"))
+    >>> _tags_in(Packed(b"\x03damaged"))
     []
     """
     body = envelope[1:]
