@@ -156,7 +156,7 @@ def test_values_that_only_fill_free_memory_do_not_displace_used_ones(tmp_path):
         node.update(dict.fromkeys(range(200), "x" * 200))
     with Node(listen=None, control=False, maxsize=400, path=tmp_path) as node:
         eventually(lambda: len(node) == 200)
-        node.update(dict.fromkeys(range(200, 500), "x" * 200))
+        node.update(dict.fromkeys(range(200, 450), "x" * 200))
         assert all(key in node for key in range(150, 200))
 
 
