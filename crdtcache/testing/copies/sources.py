@@ -10,7 +10,6 @@ import __future__
 
 import ast
 import dis
-import gc
 import sys
 import traceback
 import warnings
@@ -26,6 +25,7 @@ from types import CodeType, ModuleType
 from typing import Any, Final
 
 from crdtcache.testing.virtual.scheduler import here
+from crdtcache.testing.virtual.system import collect_garbage
 
 
 @dataclass
@@ -107,7 +107,7 @@ class Source(Loader):
             return True
         if statement.defines_a_class:
             statement.is_rejected_class = True
-            gc.collect()  # because the library may still know the half-made class by a weak reference
+            collect_garbage()  # because the library may still know the half-made class by a weak reference
         return False
 
     def _is_of_a_library(self, error: Exception) -> bool:
