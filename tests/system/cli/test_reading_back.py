@@ -75,7 +75,9 @@ class Operator:
         self.is_whole = not status
         self.counts = re.search(r"(\d+) values of (\d+) keys", self.said)
         if "overflow" in self.site.settings:
-            assert f"{int(self.counts[2]) - int(self.counts[1])} left in the overflow store" in self.said
+            # The folder has the values that were on their way to the store during a save, which may be all.
+            left = re.findall(r"(\d+) left in the overflow store", self.said) or [0]
+            assert int(left[0]) == int(self.counts[2]) - int(self.counts[1])
         return status
 
     def restore(self):
