@@ -35,6 +35,7 @@ def test_a_sliding_session_on_disk_keeps_its_tag(writer, tmp_path):
             assert cache.wait_ready(LIMIT_S)
         sessions = cache.namespace("session", ttl="30m", sliding=True)
         sessions.set("ada", {"user": 1}, tags=["user:1"])
+        assert cache.wait_replicated(to="all", timeout=LIMIT_S) or cache is disk  # before the burst evicts it
         for request in range(12):
             for number in range(150):
                 cache[f"page:{request}:{number}"] = "<html>"
