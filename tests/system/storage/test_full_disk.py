@@ -97,6 +97,7 @@ def test_evicted_values_give_their_room_back_when_the_entries_grow(small_disk, c
     new = {f"new {number}": bytes(250_000) for number in range(20)}
     with Node(listen=None, path=folder, durability="safe", **settings) as node:
         eventually(lambda: len(node) == 20 or case == "max_disk_bytes=0")  # the memory is filled from the disk
+        node.get_many(list(node))  # or these unread values would keep their share of the memory
         if case == "no byte is free":
             node["first"] = 1
             fill(small_disk / "other_program.log")
