@@ -137,7 +137,8 @@ class Operator:
 
     def forget(self):
         self.monkeypatch.setattr(TIMEOUTS, "confirm_s", 60)
-        peer = self.site.nodes[-1].name
+        # The first other node is a joiner's seed. It may not have dialled the rest yet.
+        peer = next(node.name for node in self.site.nodes if node.name != self.site.name)
         status = self._run("forget", peer, "--node", self.site.name)
         assert status or all(each.standing == "left" for each in self.site.nodes[0].peers if each.name == peer)
         assert status or self._run("set", "flag", "on", "--node", self.site.name) == 0
