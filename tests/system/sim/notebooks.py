@@ -7,7 +7,9 @@ with real nodes on an idle machine. Names as arguments select notebooks. Needs `
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 import nbformat
@@ -57,7 +59,7 @@ def files(path: Path, notebook: nbformat.NotebookNode) -> dict[Path, str]:
     }
 
 
-def executed(path: Path) -> nbformat.NotebookNode:
+def executed(path: Path, environment: Mapping[str, str] = os.environ) -> nbformat.NotebookNode:
     """The notebook after a run from top to bottom in a new process. Raises where a cell does."""
     notebook = nbformat.read(path, as_version=4)
     for cell in notebook.cells:
@@ -66,7 +68,7 @@ def executed(path: Path) -> nbformat.NotebookNode:
             cell.update(outputs=[], execution_count=None)
     beside_it = {"metadata": {"path": path.parent}}  # Jupyter starts the kernel there
     client = NotebookClient(notebook, timeout=300, record_timing=False, resources=beside_it)
-    asyncio.run(client.async_execute())  # `execute` leaves the event loop of its thread open
+    asyncio.run(client.async_execute(env=dict(environment)))  # `execute` leaves the event loop of its thread open
     notebook.metadata = METADATA
     return notebook
 

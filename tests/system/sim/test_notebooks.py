@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 
@@ -32,8 +33,9 @@ def errors(notebook):
 @pytest.fixture(scope="module")
 def runs():
     """All notebooks run anew, two at a time."""
+    environment = dict(os.environ)  # pytest changes it between tests, so another thread could fail to copy it
     with ThreadPoolExecutor(2) as pool:
-        yield {path: pool.submit(executed, path) for path in NOTEBOOKS}
+        yield {path: pool.submit(executed, path, environment) for path in NOTEBOOKS}
 
 
 def test_the_guide_shows_a_picture_of_each_notebook():
