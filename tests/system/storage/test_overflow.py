@@ -31,7 +31,8 @@ def test_values_that_memory_has_no_room_for_are_kept_while_the_entries_are_loade
     with Node(listen=None, path=tmp_path) as node:
         node.update({f"key {number}": f"value {number}" for number in range(_COUNT)})
     monkeypatch.setattr("crdtcache.storage.evicted_values._WAITING_BYTES", 5_000)
-    with Node(path=tmp_path, tuning=Tuning(step_entries=16), **_SMALL) as node:
+    # The queue takes 43 of these values. The reads below evict all that are in memory, and may outrun the disk.
+    with Node(path=tmp_path, tuning=Tuning(step_entries=16), **_SMALL | {"maxsize": 16}) as node:
         assert [node.fetch(f"key {number}") for number in range(_COUNT)] == [f"value {n}" for n in range(_COUNT)]
 
 
