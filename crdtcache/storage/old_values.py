@@ -118,7 +118,7 @@ class OldValues(SqliteFile):
         """Record that the last values of `next_values` were moved."""
         self._moved_upto = self._read_upto
 
-    def give_way(self) -> bool:
+    def give_way(self, *, only_moved: bool = False) -> bool:
         """Give the room of the oldest values back to the disk; they are moved first. False if that is not possible."""
         try:
             [[first, last]] = self._run("SELECT (SELECT min(number) FROM evicted), (SELECT max(number) FROM evicted)")
@@ -127,6 +127,8 @@ class OldValues(SqliteFile):
             upto = first + (last - first) // _SHARE
             if first <= self._moved_upto:
                 upto = min(upto, self._moved_upto)
+            elif only_moved:
+                return False
             for (number,) in self._run("SELECT id FROM evicted WHERE number <= ? AND value IS NULL", upto):
                 (self._folder / _LARGE / _file_name(number)).unlink(missing_ok=True)
             self._run("DELETE FROM evicted WHERE number <= ?", upto)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import sqlite3
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
@@ -15,6 +17,7 @@ from crdtcache.process.clocks import TimeSource
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage.disk_format import portions
 from crdtcache.storage.disk_room import Room
+from crdtcache.storage.old_values import OldValues
 from crdtcache.storage.overflow_thread import Overflow
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_cleaner import Cleaner
@@ -83,11 +86,7 @@ class ValueKeeper:
 
     def make_room(self, size: int = 0) -> bool:
         """Drop evicted values until the disk has room for the change log and `size` bytes. Returns whether it has."""
-        size += min(self.values.segment_bytes(), self.values.size)  # for the values that the cleaner moves
-
-        def has_room() -> bool:
-            return self.room.left() >= size
-
+        has_room = partial(self._has_room, size)
         while not has_room():
             old = self._overflow.old
             if old is None:
@@ -97,6 +96,10 @@ class ValueKeeper:
             if not old.give_way():
                 self._overflow.remove_old()
         return True
+
+    def _has_room(self, size: int) -> bool:
+        for_the_cleaner = min(self.values.segment_bytes(), self.values.size)  # it moves values before it frees any
+        return self.room.left() >= size + for_the_cleaner
 
     @property
     def has_unwanted(self) -> bool:
@@ -155,9 +158,18 @@ class ValueKeeper:
             self.values.damaged += 1
             self._overflow.remove_old()
             return False
-        self.write(some)
+        if some := {key: entry for key, entry in some.items() if not self.values.has(key, entry)}:
+            self._make_room_to_migrate(old, _size_of(some.items()))
+            self.values.add(some.items())
         old.advance()
         return True
+
+    def _make_room_to_migrate(self, old: OldValues, size: int) -> None:
+        """Free only the room of values that have moved, or raise OSError. Lookups find the others where they are."""
+        while not self._has_room(size + self.values.segment_bytes()):  # so that the next save need not drop any
+            self.values.sync()
+            if not old.give_way(only_moved=True):
+                raise OSError(errno.ENOSPC, "there is no room to move the values of an earlier release")
 
     def _current(self, key: Key) -> Entry | None:
         entry = self._replica.table.entries.get(key)
