@@ -64,10 +64,27 @@ def _parts_outside(key_of: KeyOf, name: str) -> list[str]:
 
 
 class RouteWatch:
-    """The state of a request at the start of a run."""
+    """The state of a request at the start of a run.
 
-    def __init__(self, probes: list[Probe]) -> None:
+    Flask has only a flag for reads of the session, which a hook may have set. With `clears_flag`, it is off until
+    `close`, so that a read by the run shows.
+    """
+
+    def __init__(self, probes: list[Probe], *, clears_flag: bool) -> None:
+        self._cleared_session: Any = None
+        if clears_flag and _of_flask in probes:
+            self._clear_flag(_flask_session())
         self._before = [(probe, probe()) for probe in probes]
+
+    def _clear_flag(self, session: Any) -> None:
+        if getattr(session, "__dict__", {}).get("accessed"):
+            self._cleared_session = session
+            session.accessed = False
+
+    def close(self) -> None:
+        """Set the flag again, because it gives the response its "Vary: Cookie"."""
+        if self._cleared_session is not None:
+            self._cleared_session.accessed = True
 
     def side_effect(self) -> str:
         """What the run has done that a hit would not do, or ""."""
@@ -78,9 +95,9 @@ class RouteWatch:
         return ""
 
 
-def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: KeyOf | None) -> None:
+def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: KeyOf) -> None:
     """Log once that a route can read its request, although its key cannot depend on that."""
-    if key_of is None or not key_of.repeats or not isinstance(produce, functools.partial):
+    if not key_of.repeats or not isinstance(produce, functools.partial):
         return
     requests = [name for name, each in produce.keywords.items() if _reader_for(each.__class__) is _of_request]
     if requests and not any(map(key_of.depends_on, requests)):
@@ -148,12 +165,25 @@ def _flask_request() -> object:
     return sys.modules["flask"].request._get_current_object()  # noqa: SLF001 - public, by Flask's manual
 
 
-def _of_flask() -> State:
-    # Reading `flask.session` would add "Vary: Cookie" to the response, so the session is taken from the context.
+def _flask_context() -> dict[str, Any]:
+    """The attributes of the context of the current request."""
     proxies = vars(sys.modules["flask.globals"])
-    context = vars(proxies.get("request_ctx", proxies.get("app_ctx")))
-    session = context.get("_session", context.get("session"))
+    context = proxies.get("request_ctx", proxies.get("app_ctx"))
+    if context is None:  # before Flask 2.2
+        context = proxies["_request_ctx_stack"].top
+    return dict(vars(context))
+
+
+def _flask_session() -> Any:
+    """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
+    context = _flask_context()
+    return context.get("_session", context.get("session"))
+
+
+def _of_flask() -> State:
+    session = _flask_session()
     return {
+        "changes the session": dict.__repr__(session) if isinstance(session, dict) else None,
         "uses the session": (getattr(session, "accessed", None), getattr(session, "modified", None)),
-        "calls after_this_request": len(context.get("_after_request_functions", ())),
+        "calls after_this_request": len(_flask_context().get("_after_request_functions", ())),
     }
