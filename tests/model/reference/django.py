@@ -48,7 +48,9 @@ class Django:
         return not self._cache._present(key) if timeout == 0 else self._cache.add(key, value, timeout, "region")
 
     def get_or_set(self, key, value, timeout=TIMEOUT):
-        if timeout != 0 and self._cache.add(key, value, timeout):
+        with self._world.without_lag():
+            is_stored = timeout != 0 and self._cache.add(key, value, timeout)
+        if is_stored:
             self._world.update(self._cache._slot(key), loaded=True)
         return self.get(key, value)
 
@@ -119,7 +121,7 @@ class Django:
     def lock(self):
         """The machine takes locks through `Application.try_lock`."""
         return lambda key, timeout, blocking: SimpleNamespace(
-            acquire=lambda: self.add(key, "token", timeout), release=lambda: self.delete(key)
+            acquire=lambda: self.add(key, "token", timeout), release=lambda: self._cache._release(key)
         )
 
     def persist(self, key):
