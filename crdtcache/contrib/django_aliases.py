@@ -10,9 +10,7 @@ and the memory, and has keys and a `clear()` of its own.
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from django.core.cache import caches
@@ -20,10 +18,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 from crdtcache import ConfigError
 from crdtcache.contrib.django_settings import own_aliases
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.first_use import FirstUse, failed_start_logged, is_first_request
 
 _MOST_CHARACTERS = 64
-_joined: set[int] = set()  # the pids of this process and its ancestors, if they have served a request
 
 
 def namespace_of(options: Mapping[str, Any]) -> str:
@@ -46,11 +43,10 @@ def site_namespaces() -> set[str]:
 
 def join_once(**_: object) -> None:
     """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
-    if os.getpid() in _joined:
+    if not is_first_request():
         return
-    _joined.add(os.getpid())
     for alias in own_aliases():
-        with suppress(ConfigError, ImproperlyConfigured, ImportError):  # the calls of that alias raise it
+        with failed_start_logged(ImproperlyConfigured, ImportError):
             caches[alias]._first_use.join()  # noqa: SLF001 - of a backend of ours, or of a bridge
 
 

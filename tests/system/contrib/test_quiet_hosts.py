@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import re
+
 import pytest
 
 from crdtcache import NoAnswer, Node
@@ -45,6 +48,11 @@ LIMITS = """
     CrdtStorage("crdtcache://")
 """
 
+LOG = """
+    import logging, sys
+    logging.basicConfig(stream=sys.stdout)
+"""
+
 REPORT = """
     from crdtcache.contrib.first_use import adapted_nodes
     [node] = adapted_nodes()
@@ -71,9 +79,17 @@ def test_it_joins_without_a_call_of_the_cache(application):
 
 
 @each_adapter
-def test_a_node_that_cannot_start_fails_nothing_that_does_not_use_it(application, monkeypatch):
+def test_a_node_that_cannot_start_says_why_and_fails_nothing_that_does_not_use_it(application, monkeypatch):
     monkeypatch.setenv("CRDTCACHE_LISTEN", "0.0.0.0:0")  # which is refused without a secret
-    assert script(application + REPORT) == "False\n"
+    printed = script(LOG + application + REPORT)
+    assert len(re.findall("WARNING.*cannot start.*secret", printed)) == 1
+    assert printed.endswith("\nFalse\n")
+
+
+def test_django_says_why_an_alias_gives_no_node(monkeypatch):
+    monkeypatch.setenv("CRDTCACHE_MAXSIZE", "many")
+    application = DJANGO.replace("backends.cache", "backends.signed_cookies")
+    assert re.match("WARNING.*cannot start.*many", script(LOG + "    import crdtcache.contrib.django" + application))
 
 
 def test_an_unready_node_does_not_vouch_for_a_session_from_its_old_disk(tmp_path):
@@ -93,3 +109,20 @@ def test_an_unready_node_does_not_vouch_for_a_session_from_its_old_disk(tmp_path
         with Node(address, listen=None, path=tmp_path) as host:
             assert Sessions(host).get(ended) is None
             assert Sessions(host).get(kept) == {"user": "bob"}
+
+
+def test_each_simulated_process_of_django_joins_in_each_run(tmp_path, monkeypatch):
+    (tmp_path / "quiet.py").write_text("from django.core.wsgi import get_wsgi_application")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    runs = """
+    from crdtcache.contrib.first_use import adapted_nodes
+    from crdtcache.testing import Simulation
+    settings.ALLOWED_HOSTS = ["*"]
+    def visit(web):
+        assert web.get("/health").text == "ok"
+        return sum(node.running for node in adapted_nodes())
+    for _ in range(2):
+        with Simulation("quiet:get_wsgi_application()", 2) as sim:
+            print([sim.call(visit, at=host) for host in sim.hosts])
+    """
+    assert script(DJANGO + runs) == "[1, 1]\n" * 2
