@@ -62,6 +62,13 @@ class OwnModules:
             loaded = [module for name, module in list(sys.modules.items()) if _is_in(self._prefixes, name)]
             stand_ins.put_everywhere(patches, loaded, self._is_own)
             patches.callback(self._unload_all_but, set(self._originals))
+            patches.callback(self._forget_learned_copies)
+
+    def _forget_learned_copies(self) -> None:
+        """The registry learns a limited number of classes, and each run makes new ones."""
+        learned = vars(registry)["_learned"]
+        for kind in learned.keys() - {each.kind for each in self._classes.values()}:
+            del learned[kind]
 
     def _unload_all_but(self, names: set[str]) -> None:
         """What the test has imported meanwhile may have a simulated node, which later tests could not use."""

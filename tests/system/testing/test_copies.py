@@ -13,6 +13,7 @@ import pytest
 
 from crdtcache import ConfigError
 from crdtcache.testing import Simulation, chaos
+from crdtcache.values import registry as classes
 from tests.extras import needed
 
 REPLACEMENTS = {
@@ -202,6 +203,53 @@ def test_a_table_and_a_metric_serve_all_processes_and_later_tests():
     assert registry.get_sample_value("written_visits_total") == 5
     registry.unregister(main.visits)
     sqlmodel.SQLModel.metadata.remove(main.WrittenRow.__table__)
+
+
+def test_a_request_of_flask_starts_only_the_backend_of_its_own_process():
+    write(
+        main="""
+        from flask import Flask
+        from crdtcache import Node
+        from crdtcache.contrib.flask import CrdtCache
+
+        node = Node.from_env()
+        backend = CrdtCache(node)
+        app = Flask("written")
+        app.add_url_rule("/health", "health", lambda: "ok")
+        """
+    )
+
+    def is_running(_):
+        return importlib.import_module("written.main").node.running
+
+    with Simulation("written.main:app", 2) as sim:
+        for host, running in ("node-1", [True, False]), ("node-2", [True, True]):
+            assert sim.call(lambda web: web.get("/health").text, at=host) == "ok"
+            assert everywhere(sim, is_running) == running
+
+
+def test_the_classes_of_earlier_runs_leave_room_for_those_of_later_ones(monkeypatch):
+    monkeypatch.setattr(classes, "_learned", {})
+    monkeypatch.setattr(classes, "_MOST_LEARNED", 1)
+    write(
+        main="""
+        from dataclasses import dataclass
+        from crdtcache import Node
+
+        cache = Node.from_env()
+
+        @dataclass
+        class Cart:
+            pass
+
+        def is_stored():
+            cache.get_or_set("cart", lambda: Cart())
+            return "cart" in cache
+        """
+    )
+    for _ in range(2):
+        with Simulation("written.main", 1) as sim:
+            assert sim.call("is_stored")
 
 
 CREATE_A_TABLE = """
