@@ -39,13 +39,14 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import compress, islice, repeat
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.regional import exported, home_of
@@ -65,10 +66,9 @@ Change = tuple[Key, "Entry | None"]
 
 
 class Row(NamedTuple):
-    """A decoded row. `entries` belong to `keys`, and so does `in_memory` unless it is empty."""
+    """A decoded row. `in_memory` has a byte for each entry of `stored`, unless it is empty."""
 
-    keys: Sequence[Key]
-    entries: list[Entry]
+    stored: EntryColumns
     in_memory: bytes
     forgotten: Sequence[Key]
     used: Sequence[Key]
@@ -76,7 +76,7 @@ class Row(NamedTuple):
 
     def changes(self) -> list[Change]:
         """The stored and the forgotten keys."""
-        return [*zip(self.keys, self.entries, strict=True), *((key, None) for key in self.forgotten)]
+        return [*self.stored.pairs(), *((key, None) for key in self.forgotten)]
 
 
 def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -> bytes:
@@ -121,18 +121,25 @@ def decode_row(row: bytes, max_value_bytes: int) -> Row:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
         first, _, _, keys, columns, *optional = stored
         regional, marks = [*optional, None, None][:2]
-        entries = _entries(columns, max_value_bytes)
+        entries = _entries(keys, columns, max_value_bytes)
         if regional:
-            indexes, whole, *_ = regional
-            for index, entry in zip(indexes, _entries(whole, max_value_bytes), strict=True):
-                entries[index] = entry
+            entries = _with_regional(entries, regional, max_value_bytes)
         horizon = list(map(_piece, more[1:2]))
-        if (first, second) == (_STORED, _FORGOTTEN) and len(keys) == len(entries):
+        if (first, second) == (_STORED, _FORGOTTEN) and {*map(len, entries)} == {len(keys)}:
             in_memory = marks if isinstance(marks, bytes) else b""
-            return Row(keys, entries, in_memory, forgotten, more[0] if more else (), horizon)
+            return Row(entries, in_memory, forgotten, more[0] if more else (), horizon)
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None
     raise ValueError("not a row of changes")
+
+
+def _with_regional(entries: EntryColumns, regional: Sequence[Any], max_value_bytes: int) -> EntryColumns:
+    indexes, columns, *_ = regional
+    whole = _entries([entries.keys[index] for index in indexes], columns, max_value_bytes)
+    pairs = entries.pairs()
+    for index, pair in zip(indexes, whole.pairs(), strict=True):
+        pairs[index] = pair
+    return EntryColumns.of(pairs)
 
 
 def _piece(items: Sequence[Any]) -> Piece:
@@ -168,12 +175,12 @@ def _columns(entries: list[Entry]) -> list[object]:
     return columns
 
 
-def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
+def _entries(keys: Sequence[Key], columns: Sequence[Any], max_value_bytes: int) -> EntryColumns:
     table, writers, stamps, expiries, touched, states, encoded, values, *more = columns
     zeros = bytes(len(values))
     numbers = struct.Struct(f">{len(values)}Q")
     stamps = numbers.unpack(stamps)
-    origins = [table[place] for place in writers or zeros]
+    origins = [table[place] for place in writers] if writers else table[:1] * len(values)
     touches, touchers = list(stamps), list(origins)
     for index, touch, toucher in touched or ():
         touches[index], touchers[index] = touch, toucher
@@ -185,23 +192,26 @@ def _entries(columns: Sequence[Any], max_value_bytes: int) -> list[Entry]:
         values = [Packed(value) for value in values]
     elif encoded:
         values = [Packed(value) if mark else value for value, mark in zip(values, encoded, strict=True)]
-    entries = zip(stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values, strict=True)
+    entries = EntryColumns(keys, stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values)
     if _need_no_check(values, states, max_value_bytes):
-        return list(entries)
-    return [_within(entry, max_value_bytes) if isinstance(entry[VALUE], _SIZED) else entry for entry in entries]
+        return entries
+    return EntryColumns.of([(key, _within(entry, max_value_bytes)) for key, entry in entries.pairs()])
 
 
 def _need_no_check(values: Sequence[Any], states: bytes | None, max_value_bytes: int) -> bool:
     """Whether it is plain to see that `_within` would change none of these entries."""
-    kinds = {*map(type, values)}
-    sized = {*_SIZED, Packed}
-    if kinds.isdisjoint(sized):
+    if values.count(None) == len(values):
         return True
-    return not states and kinds <= sized and max(map(len, values)) <= max_value_bytes
+    sized = list(map(isinstance, values, repeat(_SIZED)))
+    if not {DEAD, GHOST}.isdisjoint(compress(states or b"", sized)):
+        return False
+    return max(map(len, compress(values, sized)), default=0) <= max_value_bytes
 
 
 def _within(entry: Any, max_value_bytes: int) -> Any:
     """`entry` as a node with this limit stores it: a value above `max_value_bytes` becomes a ghost."""
+    if not isinstance(entry[VALUE], _SIZED):
+        return entry
     if entry[STATE] in (DEAD, GHOST):
         return (*entry[:VALUE], None)
     return entry if len(entry[VALUE]) <= max_value_bytes else (*entry[:STATE], GHOST, announced(entry[VALUE]))

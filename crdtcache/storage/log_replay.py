@@ -1,53 +1,50 @@
-"""Loads a folder into a replica, in two passes over the change log.
+"""Loads a folder into a replica, in three steps.
 
-The first pass runs backwards. It finds the last change of each key, and the values that were in memory most recently.
-The second restores those changes. So outdated changes never reach the map, and no copy of all entries is made.
+1. A pass backwards over the change log finds the last change of each key, and the values that were in memory lately.
+2. A pass forwards restores those changes. So outdated ones never reach the map, and no copy of all entries is made.
+3. The recent values return to memory, the latest first, as far as they fit.
 
-A value's way between memory and disk is not logged. The values that return to memory are those that the log names last,
-as written or as used, as far as they fit.
+A value's way between memory and disk is not logged. Recent are those that the log names last, as written or as used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, suppress
-from itertools import compress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from itertools import compress, repeat
 from math import inf
-from operator import not_
+from operator import and_, not_
 from typing import Final
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key
-from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.checkpoint import Accounted, Recent
+from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.budget import weight, weights
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log_file import Database, Unreadable, staging_for
-from crdtcache.storage.disk_format import Row, decode_accounted, decode_row, portions
-from crdtcache.storage.segment_file import content_size, id_of
+from crdtcache.storage.disk_format import Row, decode_accounted, decode_row
 from crdtcache.storage.value_log import ValueLog
 
 # A log with so many changes for each key is rewritten at once. Its processes have ended before their compactions.
 _OVERGROWN: Final = 6
 _FEW_CHANGES: Final = 100_000
+_BATCH_BYTES: Final = 1_000_000
+_LEAST_BYTES: Final = 200  # about the memory of the smallest value, with its key
 
 
 class _Survey:
     """The first pass. `take` gets the rows, the latest first."""
 
-    def __init__(self, replica: Replica, values: ValueLog) -> None:
-        self._budget = replica.table.budget
+    def __init__(self, replica: Replica) -> None:
+        budget = replica.table.budget
+        most_values = min(budget.maxsize or inf, (budget.max_bytes or inf) / _LEAST_BYTES)
+        self._most_recent = 2 * most_values  # some of them have expired or were deleted
         self._max_value_bytes = replica.profile.limits.value_bytes
-        self._values = values
         self._seen: set[Key] = set()
-        # The keys that were in memory, the latest first, each with the size of its value if the value log has that.
-        self._recent: dict[Key, int | None] = {}
-        self._left_count = self._budget.maxsize or inf  # the room for values from the value log
-        self._left_bytes = self._budget.max_bytes or inf
-        self._found_count = 0
-        self._found_bytes = 0
-        self.used: dict[Key, None] = {}  # the latest first
-        self.used_entries = staging_for(replica.table)
+        self.recent: dict[Key, bool] = {}  # the latest first, each with whether it was used
+        self.used_entries = staging_for(replica.table)  # those whose values are in the change log itself
         self.masks: list[tuple[int, bytes]] = []  # the number of each row, and which other entries of it are current
         self.horizon: list[Piece] = []
         self.changes = 0
@@ -59,71 +56,46 @@ class _Survey:
         except ValueError:
             return False
         self.horizon += row.horizon
-        self.changes += len(row.keys) + len(row.forgotten)
+        self.changes += len(row.stored.keys) + len(row.forgotten)
         self._seen.update(row.forgotten)
-        if self._has_room():
-            for key in reversed(row.used):
-                self.used.setdefault(key)
-                self._recent.setdefault(key)
-        seen = self._seen
-        mask = bytearray(map(not_, map(seen.__contains__, row.keys)))
-        if not any(mask):
-            return True
-        count = len(seen)
-        seen.update(row.keys)
-        if len(seen) - count < mask.count(True):  # a key is twice in this row
-            last = {key: place for place, key in enumerate(row.keys)}
-            mask = bytearray([mask[place] and last[key] == place for place, key in enumerate(row.keys)])
-        self._count(row, mask)
-        self._find_recent(row, mask)
-        self.masks.append((number, bytes(mask)))
+        mask = self._unseen(row.stored.keys)
+        self.keys += mask.count(True)
+        if len(self.recent) < self._most_recent:
+            self._note_recent(row, mask)
+        if LIVE in row.stored.states:
+            self._stage_used(row.stored, mask)
+        if any(mask):
+            self.masks.append((number, bytes(mask)))
         return True
 
-    def _has_room(self) -> bool:
-        return self._found_count < (self._budget.maxsize or inf) and self._found_bytes < (self._budget.max_bytes or inf)
+    def _unseen(self, keys: Sequence[Key]) -> bytearray:
+        """For each of `keys`, whether this is its last change. They count as seen afterwards."""
+        seen = self._seen
+        mask = bytearray(map(not_, map(seen.__contains__, keys)))
+        count = len(seen)
+        seen.update(compress(keys, mask))
+        if len(seen) - count == mask.count(True):
+            return mask
+        last = {key: place for place, key in enumerate(keys)}  # a key is twice in this row
+        return bytearray([mask[place] and last[key] == place for place, key in enumerate(keys)])
 
-    def _count(self, row: Row, mask: bytearray) -> None:
-        """Subtract the memory that the current entries of `row` take as they are."""
-        keys = list(compress(row.keys, mask))
-        inline = [entry[VALUE] for entry in compress(row.entries, mask) if entry[STATE] == LIVE]
-        self.keys += len(keys)
-        self._left_count -= len(inline)
-        self._left_bytes -= self._budget.index_bytes * len(keys) + weights(keys)
-        self._left_bytes -= weights(inline) + weight(None) * (len(keys) - len(inline))
+    def _note_recent(self, row: Row, mask: bytearray) -> None:
+        self.recent.update(zip(reversed(row.used), repeat(True)))
+        written = list(compress(row.stored.keys, map(and_, row.in_memory, mask)))
+        for key in reversed(written):
+            self.recent.setdefault(key, False)
 
-    def _find_recent(self, row: Row, mask: bytearray) -> None:
-        """Note the sizes of the recent values of `row`, and move the used entries from `mask` to `used_entries`."""
-        recent = self._recent
-        if row.in_memory and self._has_room():
-            for place in reversed(list(compress(range(len(mask)), row.in_memory))):
-                if mask[place]:
-                    recent.setdefault(row.keys[place])
-        used = []
-        for place in compress(range(len(mask)), map(recent.__contains__, row.keys)):
-            if not mask[place]:
-                continue
-            key = row.keys[place]
-            entry = row.entries[place]
-            if entry[STATE] == GHOST and (position := self._values.index.find(id_of(key, entry))) is not None:
-                recent[key] = size = content_size(key, position.size)
-                self._found_count += 1
-                self._found_bytes += size
-            if key in self.used:
-                used.append((key, entry))
-                mask[place] = False
-        self.used_entries.update(used)
+    def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:
+        """Move the used entries that have their values from `mask` to `used_entries`, to restore them in order."""
+        places = [place for place, state in enumerate(stored.states) if state == LIVE and mask[place]]
+        used = [place for place in places if self.recent.get(stored.keys[place])]
+        self.used_entries.update([(stored.keys[place], stored.entry_at(place)) for place in used])
+        for place in used:
+            mask[place] = False
 
-    def finish(self) -> set[Key]:
-        """The keys whose values are to be read into memory."""
+    def finish(self) -> None:
+        """Free the memory that only this pass needs."""
         self._seen = set()
-        left_bytes = max(self._left_bytes, (self._budget.max_bytes or 0) // 5)  # values always have their share (E3)
-        chosen: set[Key] = set()
-        for key, size in self._recent.items():
-            if size is not None and len(chosen) < self._left_count and size <= min(left_bytes, self._max_value_bytes):
-                chosen.add(key)
-                left_bytes -= size
-        self._recent = {}
-        return chosen
 
 
 class Replay:
@@ -145,6 +117,7 @@ class Replay:
         self._clock = clock
         self._after_batch = after_batch
         self._whole = True
+        self._has_room = True  # for values from the value log
         self._clear_mark = (0, 0)
         self._stamp = 0
 
@@ -155,14 +128,14 @@ class Replay:
         `Unreadable` if a part of the file is damaged, after the other parts were loaded.
         """
         persistence = self._replica.persistence
-        survey = _Survey(self._replica, self._values)
+        survey = _Survey(self._replica)
         context, self._whole = self._database.load(survey.take, latest_first=True)
         saved = decode_accounted(context) if context else None
         continues = self._begin(saved, has_entries=survey.changes > 0)
-        chosen = survey.finish()
-        self._restore_used(survey, chosen)
-        for pairs in self._other_entries(survey):
-            self._restore(list(self._with_values(pairs, chosen)) if chosen else pairs, used=False)
+        survey.finish()
+        for entries in self._other_entries(survey):
+            self._restore(entries)
+        self._restore_recent(survey)
         for piece in reversed(survey.horizon):
             with self._lock:
                 persistence.restore_horizon(piece, self._stamp)
@@ -186,37 +159,56 @@ class Replay:
             if has_entries and not (self._whole and saved is not None and saved.isolated):
                 persistence.inherit_members()
         if any(self._clear_mark):  # the clear may have left no entry, and then no batch would restore its mark
-            self._restore([], used=False)
+            self._restore(EntryColumns())
         return continues
 
-    def _restore_used(self, survey: _Survey, chosen: set[Key]) -> None:
-        pairs = ((key, entry) for key in survey.used if (entry := survey.used_entries.pop(key, None)) is not None)
-        for some in portions(self._with_values(pairs, chosen), self._replica.tuning.step_entries):
-            self._restore(some, used=True)
-        survey.used = {}
-        survey.used_entries = {}
-
-    def _other_entries(self, survey: _Survey) -> Iterator[list[tuple[Key, Entry]]]:
+    def _other_entries(self, survey: _Survey) -> Iterator[EntryColumns]:
         """The current entries of each row, the oldest first."""
         for number, mask in reversed(survey.masks):
-            if not any(mask):
-                continue
             data = self._database.row(number)
             if data is None:
                 self._whole = False
                 continue
             row = decode_row(data, self._replica.profile.limits.value_bytes)
-            yield list(compress(zip(row.keys, row.entries, strict=True), mask))
+            yield row.stored.where(mask)
 
-    def _with_values(self, pairs: Iterable[tuple[Key, Entry]], chosen: set[Key]) -> Iterator[tuple[Key, Entry]]:
-        for pair in pairs:
-            if pair[0] in chosen:
-                chosen.remove(pair[0])
-                with suppress(OSError):  # the value stays evicted, and its lookup reports the failure
-                    pair = pair[0], self._values.read(*pair) or pair[1]
-            yield pair
-
-    def _restore(self, pairs: list[tuple[Key, Entry]], *, used: bool) -> None:
+    def _restore(self, entries: EntryColumns) -> None:
         with self._lock:
-            self._replica.persistence.restore(pairs, self._clock.reading(), self._clear_mark, self._stamp, used=used)
+            self._replica.persistence.restore(entries, self._clock.reading(), self._clear_mark, self._stamp)
         self._after_batch()
+
+    def _restore_recent(self, survey: _Survey) -> None:
+        persistence = self._replica.persistence
+        for batch in self._recent_values(survey):
+            with self._lock:
+                self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
+            self._after_batch()
+
+    def _recent_values(self, survey: _Survey) -> Iterator[Recent]:
+        """Yield the recent values in batches, which are limited in keys and in the bytes read."""
+        step = self._replica.tuning.step_entries
+        most_bytes = self._replica.profile.limits.value_bytes
+        batch = Recent({}, [], [])
+        batch_bytes = 0
+        for key, is_used in survey.recent.items():
+            if (logged := survey.used_entries.pop(key, None)) is not None:
+                batch.logged.append((key, logged))
+            elif self._has_room and (found := self._read(key)) and (size := wire_size(found[VALUE])) <= most_bytes:
+                batch.read.append((key, found))
+                batch_bytes += size
+            elif not is_used:
+                continue
+            batch.order[key] = is_used
+            if len(batch.order) == step or batch_bytes > _BATCH_BYTES:
+                yield batch
+                batch = Recent({}, [], [])
+                batch_bytes = 0
+        yield batch
+
+    def _read(self, key: Key) -> Entry | None:
+        """The entry of `key` with its value, if that is only in the value log."""
+        entry = self._replica.table.entries.get(key)
+        try:
+            return self._values.read(key, entry) if entry is not None and entry[STATE] == GHOST else None
+        except OSError:  # the value stays evicted, and its lookup reports the failure
+            return None

@@ -18,8 +18,11 @@ from __future__ import annotations
 
 import os
 import struct
+import sys
 import time
+from array import array
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -81,11 +84,6 @@ def filled(key: Key, entry: Entry, record: bytes) -> Entry | None:
     return (*entry[:STATE], LIVE, value_of(kind, record[content_at:], 0))
 
 
-def content_size(key: Key, record_size: int) -> int:
-    """The bytes of the value in a record of that size."""
-    return record_size - _KEY_AT - len(pack(key))
-
-
 class Stored(NamedTuple):
     """A slot and its record, which is None if it is damaged."""
 
@@ -94,6 +92,27 @@ class Stored(NamedTuple):
     offset: int
     size: int
     record: bytes | None
+
+
+class Slots:
+    """The slots of a segment, up to the last used one. A start reads a million, so it takes them by columns."""
+
+    def __init__(self, table: bytes) -> None:
+        self._table = table
+        numbers = array("I", table)
+        if sys.byteorder == "little":
+            numbers.byteswap()
+        width = SLOT.size // numbers.itemsize
+        self.heads = numbers[0::width]  # the first four bytes of each id
+        self.offsets = numbers[width - 2 :: width]
+        self.sizes = numbers[width - 1 :: width]
+
+    def __iter__(self) -> Iterator[tuple[bytes, int, int]]:
+        return SLOT.iter_unpack(self._table)
+
+    def packed(self) -> Iterator[bytes]:
+        """The bytes of each slot."""
+        return chain.from_iterable(struct.iter_unpack(f"{SLOT.size}s", self._table))
 
 
 class Segment:
@@ -126,17 +145,17 @@ class Segment:
         self.end = _slot_at(slots)
         self.note_sweep()
 
-    def read_slots(self) -> list[tuple[bytes, int, int]]:
-        """Read the header, and return the id, offset and size of each slot up to the last used one."""
+    def read_slots(self) -> Slots:
+        """Read the header and the slots."""
         self.end = self.file.size()
         magic, slots, self.swept_s = _HEADER.unpack(self.file.read(_HEADER.size, 0).ljust(_HEADER.size))
         if magic != _MAGIC or _slot_at(slots) > self.end:
             self.is_damaged = True
-            return []
+            return Slots(b"")
         self.slots = slots
         table = self.file.read(slots * SLOT.size, _HEADER.size)
         self.used_slots = -(-len(table.rstrip(b"\0")) // SLOT.size)
-        return list(SLOT.iter_unpack(table[: self.used_slots * SLOT.size]))
+        return Slots(table[: self.used_slots * SLOT.size])
 
     def pages(self) -> Iterator[list[Stored]]:
         """Yield the records in their order, about a megabyte at a time."""

@@ -7,21 +7,25 @@ So one thread at a time may change the index, while others read it without a loc
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from itertools import compress
 from typing import Final, NamedTuple
 
-_ITEM: Final = struct.Struct(">16sIIII")
+from crdtcache.storage.segment_file import Slots
+
+_ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
+_PLACE: Final = struct.Struct(">II")
 _head: Final = struct.Struct(">I").unpack_from
-_NAME: Final = struct.Struct(">16sII")  # the beginning of an item, which no other item has
+_NAME: Final = struct.Struct(">16sIII")  # the beginning of an item, which no other item has
 
 
 class Position(NamedTuple):
     """A record in a segment. `used` is the number of the newest segment when its value last left the memory, or 0."""
 
     id: bytes
-    segment: int
     offset: int
     size: int
+    segment: int
     used: int
 
 
@@ -55,33 +59,42 @@ class ValueIndex:
                 found.append(Position(*_ITEM.unpack_from(bucket, at)))
         return found
 
+    def load(self, segments: Iterable[tuple[int, Slots, list[bool]]]) -> None:
+        """Fill the empty index. Each segment comes with its number, its slots, and which of them have records."""
+        growing = [bytearray() for _ in self._buckets]  # to append to `bytes` would copy them
+        count = len(growing)
+        for number, slots, are_whole in segments:
+            place = _PLACE.pack(number, 0)
+            for head, slot in compress(zip(slots.heads, slots.packed(), strict=True), are_whole):
+                growing[head % count] += slot + place
+            self.count += are_whole.count(True)
+        for number in reversed(range(count)):
+            self._buckets[number] = bytes(growing.pop())
+
     def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
         """Add records of `segment`, each given by its id, offset and size."""
-        buckets = self._buckets
-        count = len(buckets)
-        pack = _ITEM.pack
-        for record_id, offset, size in slots:  # with `_bucket_of` inlined, since a start adds all records
-            buckets[_head(record_id)[0] % count] += pack(record_id, segment, offset, size, 0)
+        for record_id, offset, size in slots:
+            self._buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
         self.count += len(slots)
 
-    def remove(self, record_id: bytes, segment: int, offset: int) -> bool:
+    def remove(self, record_id: bytes, offset: int, size: int, segment: int) -> bool:
         """Remove a record, and return whether it was there."""
-        found = self._replace(_NAME.pack(record_id, segment, offset), b"")
+        found = self._replace(_NAME.pack(record_id, offset, size, segment), b"")
         self.count -= found
         return found
 
     def remove_segment(self, segment: int) -> None:
         """Remove all records of `segment`, by a search of the whole index."""
         for bucket in self._buckets:
-            for record_id, number, offset, _, _ in _ITEM.iter_unpack(bucket):
+            for record_id, offset, size, number, _ in _ITEM.iter_unpack(bucket):
                 if number == segment:
-                    self.remove(record_id, number, offset)
+                    self.remove(record_id, offset, size, number)
 
     def note_use(self, record_id: bytes, used: int) -> None:
         """Set `Position.used`."""
         position = self.find(record_id)
         if position is not None and position.used != used:
-            self._replace(_NAME.pack(*position[:3]), _ITEM.pack(*position[:-1], used))
+            self._replace(_NAME.pack(*position[:-1]), _ITEM.pack(*position[:-1], used))
 
     def _replace(self, name: bytes, item: bytes) -> bool:
         number = self._bucket_of(name)

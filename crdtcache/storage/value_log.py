@@ -14,6 +14,8 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import compress
+from operator import add
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +25,7 @@ from crdtcache.storage.segment_file import (
     PAGE_BYTES,
     PAGE_SLOTS,
     Segment,
+    Slots,
     Stored,
     encode_record,
     filled,
@@ -70,20 +73,24 @@ class ValueLog:
             raise
 
     def _open(self, flags: int) -> None:
-        paths = segments_in(self._folder)
-        for path in paths:
-            segment = Segment(path, flags)
-            self.segments[segment.number] = segment
-            self._newest = segment.number
-            slots = segment.read_slots()
-            whole = [slot for slot in slots if 0 < slot[2] <= segment.end - slot[1]]
-            self._enter(segment, whole)
-            if len(whole) < len(slots) and any(offset + size > segment.end for _, offset, size in slots):
-                segment.is_damaged = True
-            # Only the segments at the two ends are appended to, so only those can have been cut short by a kill.
-            self.damaged += segment.is_damaged and path not in (paths[0], paths[-1])
-        if paths:
+        self.index.load(self._open_segment(path, flags) for path in segments_in(self._folder))
+        # Only the segments at the two ends are appended to, so only those can have been cut short by a kill.
+        self.damaged += sum(segment.is_damaged for segment in list(self.segments.values())[1:-1])
+        if self.segments:
+            self._newest = max(self.segments)
             self._continue(self.segments[self._newest], flags)
+
+    def _open_segment(self, path: Path, flags: int) -> tuple[int, Slots, list[bool]]:
+        """Returns the segment's number, its slots, and which of them have their whole record in the file."""
+        segment = Segment(path, flags)
+        self.segments[segment.number] = segment
+        slots = segment.read_slots()
+        end = segment.end
+        are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
+        segment.held_bytes = sum(compress(slots.sizes, are_whole))
+        if not all(are_whole) and max(map(add, slots.offsets, slots.sizes)) > end:
+            segment.is_damaged = True
+        return segment.number, slots, are_whole
 
     def _continue(self, head: Segment, flags: int) -> None:
         """Check the newest segment, in which a power failure may have left slots without their records."""
@@ -197,7 +204,8 @@ class ValueLog:
                 self._abandon(head)
                 raise
             self._unsynced.setdefault(head, []).extend(slots)
-            self._enter(head, slots)
+            self.index.add(head.number, slots)
+            head.held_bytes += sum([size for _, _, size in slots])
             self.written_pages += max(count / PAGE_SLOTS, (head.end - slots[0][1]) / PAGE_BYTES)
             records = records[count:]
 
@@ -244,10 +252,6 @@ class ValueLog:
         if not segment.used_slots:
             self.remove(segment)
 
-    def _enter(self, segment: Segment, slots: list[tuple[bytes, int, int]]) -> None:
-        self.index.add(segment.number, slots)
-        segment.held_bytes += sum([size for _, _, size in slots])
-
     def sync(self) -> None:
         """Return when all records would survive a power failure."""
         with self.lock:
@@ -257,7 +261,7 @@ class ValueLog:
                     segment.file.sync()
                 except OSError:  # a second `fsync` would succeed without writing, so these must be appended again
                     for record_id, offset, size in slots:
-                        self.discard(segment, Position(record_id, segment.number, offset, size, 0))
+                        self.discard(segment, Position(record_id, offset, size, segment.number, 0))
                     segment.is_damaged = True
                     raise
 
@@ -274,7 +278,7 @@ class ValueLog:
 
     def discard(self, segment: Segment, record: Stored | Position) -> bool:
         """Count a record as garbage. Returns whether it was held until now."""
-        was_held = self.index.remove(record.id, segment.number, record.offset)
+        was_held = self.index.remove(record.id, record.offset, record.size, segment.number)
         segment.held_bytes -= record.size * was_held
         return was_held
 

@@ -2,7 +2,7 @@
 
 Each layer imports only those above it in this list:
 
-    pure         internal_keys, counter_value
+    pure         internal_keys, counter_value, entry_columns
     components   with state: causal_context, log, journal, removal_queues, clears, large_values, counters,
                  load_order, forgotten_horizon
     lwwmap       owns the components, and is the only one to change an entry

@@ -66,6 +66,13 @@ class Journal:
             for key, _ in entries:
                 self.on_change(key)
 
+    def note_keys(self, keys: Collection[Key]) -> None:
+        """As `note_all`, for changes that need no saving."""
+        self.replaced += len(keys)
+        if self.on_change is not None:
+            for key in keys:
+                self.on_change(key)
+
     def note_evicted(self, keys: Sequence[Key]) -> None:
         """Count that the values of `keys` were evicted."""
         self.evicted += len(keys)

@@ -9,13 +9,16 @@ last byte has done no harm: its entries were offers like those of any peer, and 
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from operator import itemgetter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import Entry, Key
+from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.map.bulk import take_ghosts, take_new
+from crdtcache.core.map.change_journal import Journal
+from crdtcache.core.map.entry_columns import EntryColumns
+from crdtcache.core.map.eviction import take_back
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import Row
 
@@ -41,6 +44,14 @@ class Checkpoint(NamedTuple):
     accounted: Accounted
 
 
+class Recent(NamedTuple):
+    """Some of the values that the earlier process had in memory last."""
+
+    order: dict[Key, bool]  # the latest first, each with whether that process had used it
+    logged: list[tuple[Key, Entry]]  # entries that are yet to be restored
+    read: list[tuple[Key, Entry]]  # entries that were restored as ghosts, now with their values
+
+
 def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = ()) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
@@ -50,9 +61,7 @@ def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = 
     return Checkpoint(changed, accounted._replace(doubted=doubted))
 
 
-def restore(
-    lwwmap: LWWMap, entries: Collection[tuple[Key, Entry]], mark: tuple[int, int], stamp: int, now: Reading
-) -> None:
+def restore(lwwmap: LWWMap, entries: EntryColumns, mark: tuple[int, int], stamp: int, now: Reading) -> None:
     """Merge one batch of entries from a disk into the map, by the same rules as entries from a peer.
 
     `mark` is the checkpoint's clear mark and `stamp` its greatest stamp; both may be zero. Entries up to `stamp` are
@@ -65,27 +74,55 @@ def restore(
         lwwmap.expired_entries.begin(now.mono_ns, met=False)
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
     journal = lwwmap.journal
-    unsaved, listening = journal.unsaved, journal.listening
-    journal.unsaved, journal.listening = None, False  # restored entries need no saving and cause no events
     offered = entries
     try:
-        offered = take_ghosts(lwwmap, entries, reading)
-        for key, entry in take_new(lwwmap, offered, reading)[1]:
-            lwwmap.offer(key, entry, reading, None)
-        coming, lwwmap.large.news = lwwmap.large.news, []
-        # The map now waits for the large values of restored ghosts, but no peer is about to send them. End each wait,
-        # and queue the key so that its value is requested later.
-        for key in coming:
-            lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
-            lwwmap.journal.note_missing_value(key)
+        with _unnoticed(journal):
+            offered = take_ghosts(lwwmap, entries, reading)
+            for key, entry in take_new(lwwmap, offered.pairs(), reading)[1]:
+                lwwmap.offer(key, entry, reading, None)
+            _end_waits(lwwmap, reading)
     finally:
-        journal.unsaved, journal.listening = unsaved, listening
         # Update the changes that wait for the next checkpoint. A restored entry may have replaced a waiting one, and a
         # key whose entry now differs from the disk's must be saved again.
-        if unsaved is not None:
+        if (unsaved := journal.unsaved) is not None:
             here = lwwmap.table.entries
-            unsaved |= {key: here.get(key) for key in filter(unsaved.__contains__, map(itemgetter(0), entries))}
-            unsaved |= {key: here.get(key) for key, entry in offered if here.get(key) != entry}
+            unsaved |= {key: here.get(key) for key in filter(unsaved.__contains__, entries.keys)}
+            unsaved |= {key: here.get(key) for key, entry in offered.pairs() if here.get(key) != entry}
+
+
+def _end_waits(lwwmap: LWWMap, reading: Reading) -> None:
+    """No peer is about to send the large values of restored ghosts. Queue their keys, to request the values later."""
+    coming = lwwmap.large.news
+    lwwmap.large.news = []
+    for key in coming:
+        lwwmap.end_wait(key, lwwmap.table.entries[key], reading)
+        lwwmap.journal.note_missing_value(key)
+
+
+def restore_values(lwwmap: LWWMap, read: list[tuple[Key, Entry]], reading: Reading) -> bool:
+    """Put those values into their restored ghosts that evict no other. False if there was room for none of them."""
+    has_room = not read
+    fits = lwwmap.table.budget.fits
+    with _unnoticed(lwwmap.journal):
+        for key, entry in read:
+            if fits(entry[VALUE]):
+                has_room = True
+                take_back(lwwmap, key, entry, reading, is_use=False)
+    return has_room
+
+
+@contextmanager
+def _unnoticed(journal: Journal) -> Iterator[None]:
+    """What a disk restores needs no saving, and causes no events."""
+    unsaved = journal.unsaved
+    listening = journal.listening
+    try:
+        journal.unsaved = None
+        journal.listening = False
+        yield
+    finally:
+        journal.unsaved = unsaved
+        journal.listening = listening
 
 
 def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:

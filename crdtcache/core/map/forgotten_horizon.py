@@ -59,6 +59,11 @@ def _bits_of(keyhash: int) -> int:
     return _TWO_BITS[keyhash & 0xFFF] | _TWO_BITS[keyhash >> 12 & 0xFFF] | _TWO_BITS[keyhash >> 24 & 0xFFF]
 
 
+def _overlapping(share: int, size: int, other_size: int) -> range:
+    """The shares among `other_size` that have key hashes of `share` among `size`."""
+    return range(share * other_size // size, ((share + 1) * other_size - 1) // size + 1)
+
+
 class Horizon:
     """For each range of key hashes, the time of the newest entry that this replica has forgotten early."""
 
@@ -180,12 +185,13 @@ class Horizon:
             return first
         self.allocate()
         own = len(self._ticks)
-        times = [min(base + offset, limit >> _TICK_BITS) for offset in offsets]
+        last = limit >> _TICK_BITS
+        times = [base + offset if base + offset < last else last for offset in offsets]  # noqa: FURB136 - for speed
         self.latest = max(self.latest, min((max(times) + 1 << _TICK_BITS) - 1, limit))
         if len(filters) != len(theirs):
             filters = [_ANY_KEY] * len(theirs)
         for their_share, time, bits in zip(theirs, times, filters, strict=True):
-            for share in range(their_share * own // size, ((their_share + 1) * own - 1) // size + 1):
+            for share in (their_share,) if own == size else _overlapping(their_share, size, own):
                 self._raise(share, time, bits)
         return theirs[-1] + 1
 

@@ -127,6 +127,15 @@ class Budget(ABC):
             return False
         return self.max_bytes is None or 8 * self.bytes < 7 * self.max_bytes
 
+    def fits(self, value: Value) -> bool:
+        """Whether a ghost can get `value` without an eviction."""
+        if self.maxsize is not None and self.live >= self.maxsize:
+            return False
+        size = weight(value) - weight(None)
+        if self.max_bytes is None or self.bytes + size <= self.max_bytes:
+            return True
+        return 4 * (self.value_bytes - self.pin_bytes + size) <= self.max_bytes  # values always have their share (E3)
+
     def is_filled(self, eighths: int) -> bool:
         """Whether at least `eighths` / 8 of either limit is in use."""
         limits = (self.live, self.maxsize), (self.bytes, self.max_bytes)

@@ -198,3 +198,13 @@ def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_
         eventually(lambda: len(saves) > 10)
     assert [rows.count(b"key ") for rows in saves[:10]] == [100] * 10
     assert all(b"write %d." % number in saves[number] for number in range(1, 10))
+
+
+@pytest.mark.parametrize(("maxsize", "sizes"), [(40, [5, 500, 500]), (15, [500] * 3), (15, [5] * 3)])
+def test_a_restart_keeps_the_order_of_use(tmp_path, maxsize, sizes):
+    by_use = [7 * number % 40 for number in range(40)]
+    with node_at(tmp_path, maxsize=40) as node:
+        node.update({key: "x" * sizes[key % 3] for key in range(40)})  # small values stay in the change log
+        node.get_many(by_use)
+    with node_at(tmp_path, maxsize=maxsize) as node:
+        assert list(node) == by_use[-maxsize:]

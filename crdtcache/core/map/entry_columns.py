@@ -1,0 +1,52 @@
+"""Many entries as one column for each field, the way a disk has them.
+
+A start restores about a million entries. Builtins check a whole column in a fraction of the time of a loop over tuples.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import compress
+from typing import NamedTuple, cast
+
+from crdtcache.core.entry import Entry, Key, Value
+
+
+class EntryColumns(NamedTuple):
+    """The keys, and then the fields of `Entry` in their order.
+
+    >>> both = EntryColumns.of([("a", (7, 1, 7, 1, 0, 7, 0, "x")), ("b", (9, 2, 9, 2, 0, 9, 1, None))])
+    >>> both.stamps, both.where([False, True]).pairs()
+    ((7, 9), [('b', (9, 2, 9, 2, 0, 9, 1, None))])
+    """
+
+    keys: Sequence[Key] = ()
+    stamps: Sequence[int] = ()
+    origins: Sequence[int] = ()
+    touches: Sequence[int] = ()
+    touchers: Sequence[int] = ()
+    expiries: Sequence[int] = ()
+    as_ofs: Sequence[int] = ()
+    states: Sequence[int] = ()
+    values: Sequence[Value] = ()
+
+    @classmethod
+    def of(cls, pairs: Collection[tuple[Key, Entry]]) -> EntryColumns:
+        """The columns of keys with their entries."""
+        return cls._make(zip(*[(key, *entry) for key, entry in pairs], strict=True)) if pairs else cls()
+
+    def entries(self) -> Iterator[Entry]:
+        """The entry of each key."""
+        return zip(*self[1:], strict=True)
+
+    def entry_at(self, place: int) -> Entry:
+        """The entry of `keys[place]`."""
+        return cast("Entry", tuple([column[place] for column in self[1:]]))
+
+    def pairs(self) -> list[tuple[Key, Entry]]:
+        """Each key with its entry."""
+        return list(zip(self.keys, self.entries(), strict=True))
+
+    def where(self, mask: Sequence[int]) -> EntryColumns:
+        """The entries at whose places `mask` is true."""
+        return self if all(mask) else EntryColumns._make([list(compress(column, mask)) for column in self])
