@@ -49,8 +49,7 @@ def _probes_of_reads(produce: Callable[[], Any], key_of: KeyOf) -> Iterator[Prob
     if not isinstance(produce, functools.partial):
         return
     for name, request in produce.keywords.items():
-        is_request = _reader_for(request.__class__) is _of_request
-        if is_request and _calls(produce, request.scope.get("endpoint")):
+        if _is_request(request) and _calls(produce, request.scope.get("endpoint")):
             yield functools.partial(_of_reads, request, _parts_outside(key_of, name))
 
 
@@ -99,7 +98,7 @@ def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: 
     """Log once that a route can read its request, although its key cannot depend on that."""
     if not key_of.repeats or not isinstance(produce, functools.partial):
         return
-    requests = [name for name, each in produce.keywords.items() if _reader_for(each.__class__) is _of_request]
+    requests = [name for name, each in produce.keywords.items() if _is_request(each)]
     if requests and not any(map(key_of.depends_on, requests)):
         cure = f"add {{{requests[0]}.url}} to a template in key="
     elif _is_flask_view(produce):
@@ -143,6 +142,11 @@ _READERS: Final[dict[str, Callable[[Any], State]]] = {
 @functools.lru_cache(maxsize=256)
 def _reader_for(kind: type) -> Callable[[Any], State] | None:
     return next((_READERS[name] for name in map(name_of, kind.__mro__) if name in _READERS), None)
+
+
+def _is_request(argument: object) -> bool:
+    kind: type = type(argument)  # `__class__` would evaluate a lazy proxy, and believe a mock
+    return _reader_for(kind) is _of_request
 
 
 def _is_flask_view(produce: Callable[[], Any]) -> bool:

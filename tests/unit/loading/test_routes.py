@@ -86,3 +86,11 @@ def test_callers_that_wait_get_their_own_cookies():
         return id(response)
 
     assert len(set(in_threads(*[lambda: basket(Response())] * 3))) == 3
+
+
+def test_a_route_takes_a_stand_in_for_its_request():
+    class Fake:
+        __class__ = Request  # as in `Mock(spec=Request)`
+
+    menu = Node().cached(key="menu")(lambda request, response: "soup")
+    assert menu(request=Fake(), response=Response()) == "soup"
