@@ -160,7 +160,9 @@ class Members:
 
     def up(self) -> list[Member]:
         """The members that are connected, alive or suspect. The call does not scan members that are long gone."""
-        self._recent = {o: m for o, m in self._recent.items() if m.link is not None or not self.has_ended(o)}
+        for origin, member in list(self._recent.items()):
+            if member.link is None and self.has_ended(origin):
+                del self._recent[origin]
         return list(self._recent.values())
 
     def is_full(self) -> bool:

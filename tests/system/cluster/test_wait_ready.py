@@ -52,7 +52,12 @@ def site(monkeypatch):
 def test_a_log_in_waits_for_a_joiner_only_if_that_serves_already(site, monkeypatch, serves_early):
     old, new, _ = site.pods
     writer = site.node(old, tuning=replace(QUICK, silent_ms=120_000))
-    excused = writer._assembly.roles.replica.report.excused
+    replica = writer._assembly.roles.replica
+
+    def excused():
+        with writer._assembly.state.lock:
+            return any(map(replica.report.is_excused, replica.members.up()))
+
     is_over = False
     monkeypatch.setattr(AwaitedWrites, "has_all", lambda *_: is_over)
     joiner = site.node(new, [old])
