@@ -47,7 +47,7 @@ bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_val
 PyObject *format_encode(Format *format, PyObject *value, Py_ssize_t limit, bool *keeps_classes);
 
 /* frames.c: a function of the module. */
-PyObject *decode_one_write(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
+PyObject *decode_small_frame(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
 
 /* atoms.c: the extensions of `crdtcache.values.value_types`. */
 #define LONGEST_ATOM 128

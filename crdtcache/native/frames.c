@@ -1,9 +1,10 @@
-/* Reads the frame that a quiet link carries: one slice with one write, touch, increment, loaded value or delete.
+/* Reads the frames that a quiet link carries: acks, and slices with one write, touch, increment, loaded value or delete.
  * `crdtcache.core.wire.frames` is the reference, and takes all that is declined here. Cold Python code needs an eighth
- * of a receiver's time for it.
+ * of a receiver's time for them.
  *
- *     [ms, [SLICE, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]]
- *
+ *     frame:   [ms, ack or slice, ...]
+ *     ack:     [ACK, member, origin, upto, last]
+ *     slice:   [SLICE, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]
  *     columns: [[writer], nil, stamp, expiry or nil, touch or nil, state or nil, is packed, [value], [load time] if any]
  *     touch:   [[0, stamp, toucher]]
  *     span:    [0, first, latest, nil or [as of, stamp, writer]]
@@ -11,6 +12,7 @@
 #include "input.h"
 
 enum { SLICE = 2, SLICE_FIELDS = 10, FLAGS = 3, COLUMNS = 8 };
+enum { ACK = 20, ACK_FIELDS = 5, MOST_MESSAGES = 14 };
 enum { LIVE = 0, DEAD = 2, COUNT = 4 };
 /* The heads of MessagePack. */
 enum { ARRAY = 0x90, NIL = 0xc0, NO = 0xc2, YES = 0xc3, BYTES = 0xc4, UINT8 = 0xcc, UINT64 = 0xcf };
@@ -114,10 +116,11 @@ static bool read_flags(Input *in, uint64_t count, PyObject **flags)
     return true;
 }
 
-static PyObject *read_frame(Input *in, PyObject *packed, Py_ssize_t longest)
+/* (the first fields of a `Slice`, key, entry, span, flags) */
+static PyObject *read_slice(Input *in, PyObject *packed, Py_ssize_t longest)
 {
-    uint64_t ms, head, origin, lo, hi, last, cleared_at, cleared_by, stamp = 0;
-    if (!(skip(in, ARRAY + 2) && read_unsigned(in, &ms) && read_number(in, 1, &head) && ARRAY + SLICE_FIELDS <= head
+    uint64_t head, origin, lo, hi, last, cleared_at, cleared_by, stamp = 0;
+    if (!(read_number(in, 1, &head) && ARRAY + SLICE_FIELDS <= head
           && head <= ARRAY + SLICE_FIELDS + FLAGS && skip(in, SLICE) && read_unsigned(in, &origin) && origin != 0
           && read_unsigned(in, &lo) && read_unsigned(in, &hi) && read_unsigned(in, &last) && last <= hi
           && skip(in, ARRAY + 2) && read_unsigned(in, &cleared_at) && read_unsigned(in, &cleared_by) && skip(in, ARRAY)
@@ -126,20 +129,47 @@ static PyObject *read_frame(Input *in, PyObject *packed, Py_ssize_t longest)
     PyObject *key = read_key(in);
     PyObject *entry = key != NULL ? read_entry(in, packed, longest, &stamp) : NULL;
     PyObject *span = entry != NULL ? read_span(in, origin, lo, hi, stamp) : NULL;
-    PyObject *flags[FLAGS] = {Py_False, Py_False, Py_False}, *frame = NULL;
-    if (span != NULL && read_flags(in, head - ARRAY - SLICE_FIELDS, flags) && in->next == in->end)
-        frame = Py_BuildValue("K(KKKK(KK)())OOO(OOO)", ms, origin, lo, hi, last, cleared_at, cleared_by, key, entry,
-                              span, flags[0], flags[1], flags[2]);
+    PyObject *flags[FLAGS] = {Py_False, Py_False, Py_False}, *slice = NULL;
+    if (span != NULL && read_flags(in, head - ARRAY - SLICE_FIELDS, flags))
+        slice = Py_BuildValue("(KKKK(KK)())OOO(OOO)", origin, lo, hi, last, cleared_at, cleared_by, key, entry, span,
+                              flags[0], flags[1], flags[2]);
     Py_XDECREF(key);
     Py_XDECREF(entry);
     Py_XDECREF(span);
+    return slice;
+}
+
+/* The fields of an `Ack`. */
+static PyObject *read_ack(Input *in)
+{
+    uint64_t member, origin, upto, last;
+    bool is_valid = skip(in, ACK) && read_unsigned(in, &member) && read_unsigned(in, &origin)
+                    && read_unsigned(in, &upto) && read_unsigned(in, &last);
+    return is_valid ? Py_BuildValue("KKKK", member, origin, upto, last) : NULL;
+}
+
+/* (ms, list of messages) */
+static PyObject *read_frame(Input *in, PyObject *packed, Py_ssize_t longest)
+{
+    uint64_t head, ms;
+    if (!(read_number(in, 1, &head) && ARRAY < head && head <= ARRAY + 1 + MOST_MESSAGES && read_unsigned(in, &ms)))
+        return NULL;
+    PyObject *messages = PyList_New(0);
+    for (uint64_t left = head - ARRAY - 1; messages != NULL && left > 0; left--) {
+        PyObject *message = skip(in, ARRAY + ACK_FIELDS) ? read_ack(in) : read_slice(in, packed, longest);
+        if (message == NULL || PyList_Append(messages, message) < 0)
+            Py_CLEAR(messages);
+        Py_XDECREF(message);
+    }
+    PyObject *frame = messages != NULL && in->next == in->end ? Py_BuildValue("KO", ms, messages) : NULL;
+    Py_XDECREF(messages);
     return frame;
 }
 
-PyObject *decode_one_write(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
+PyObject *decode_small_frame(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
 {
     if (count != 3)
-        return PyErr_Format(PyExc_TypeError, "decode_one_write() takes a frame, a class and a limit");
+        return PyErr_Format(PyExc_TypeError, "decode_small_frame() takes a frame, a class and a limit");
     Py_ssize_t longest = PyNumber_AsSsize_t(arguments[2], NULL);
     if (longest == -1 && PyErr_Occurred())
         return NULL;

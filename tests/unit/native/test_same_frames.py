@@ -1,4 +1,4 @@
-"""The extension reads and refuses the frame of a single write as the Python code does."""
+"""The extension reads and refuses frames of acks and single writes as the Python code does."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from crdtcache import native
 from crdtcache.core.entry import COUNT, DEAD, LIVE, Packed, live_entry
 from crdtcache.core.wire import frames
-from crdtcache.core.wire.messages import Item, Slice
+from crdtcache.core.wire.messages import Ack, Item, Slice
 
 pytestmark = pytest.mark.skipif(native.extension is None, reason="it needs the extension")
 
@@ -45,10 +45,18 @@ def decoded(data):
     ids=["write", "packed", "overwrite", "touch", "increment", "delete"],
 )
 def test_with_any_field_or_byte_changed(monkeypatch, item, flags):
-    part = Slice(ORIGIN, 5, 70_000, 6, (1, 300), (), [item], *flags)
-    data = frames.frame(1_234, [frames.encode(part)])
-    assert native.compiled.decode_one_write(data, Packed, 64) is not None
-    assert frames.decode(data, frames.Limits(64, 64)) == (1_234, [part], 0)
+    check_all_changes(monkeypatch, [Slice(ORIGIN, 5, 70_000, 6, (1, 300), (), [item], *flags)])
+
+
+def test_acks_and_writes_in_one_frame(monkeypatch):
+    write = Slice(9, 5, 7, 6, (0, 0), (), [Item(6, 6, None, "k", live_entry(6, 9, 0, 1))])
+    check_all_changes(monkeypatch, [Ack(ORIGIN, 7, 70_000, 0), write, write, Ack(1, 2, 3, 4)])
+
+
+def check_all_changes(monkeypatch, messages):
+    data = frames.frame(1_234, [*map(frames.encode, messages)])
+    assert native.compiled.decode_small_frame(data, Packed, 64) is not None
+    assert frames.decode(data, frames.Limits(64, 64)) == (1_234, messages, 0)
     damaged = [data + b"\0", *(data[:end] for end in range(len(data)))]
     damaged += map(msgpack.packb, changed_fields(msgpack.unpackb(data)))
     damaged += [data[:at] + bytes([byte]) + data[at + 1 :] for at in range(len(data)) for byte in range(256)]
