@@ -128,3 +128,12 @@ def test_a_load_that_began_at_a_shared_tombstone_notices_a_later_change(processe
     first(f"[cache.{change}, confirm()]")
     assert second(f"cache._assembly.loads.put_loaded({key!r}, 'outdated', None, {began})") is None
     assert second(f"cache.get({key!r})") is None
+
+
+def test_a_delete_of_a_shared_tombstone_asks_nothing_and_still_beats_a_load(processes):
+    replica, _, second = processes
+    invalidate(processes, "twice")
+    began = replica("cache._assembly.loads.began('twice')")
+    before = second("asked()")
+    assert second("[cache.delete('twice'), confirm(), asked()]") == [False, None, before]
+    assert replica(f"cache._assembly.loads.put_loaded('twice', 'outdated', None, {began})") is None
