@@ -30,6 +30,11 @@ class RandomAccessFile:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
             return os.read(self._descriptor, size)
 
+    def read_ahead(self, size: int, offset: int) -> None:
+        """Let the system begin to read these bytes into its page cache, if it can."""
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._descriptor, offset, size, os.POSIX_FADV_WILLNEED)
+
     def read_cached(self, size: int, offset: int) -> bytes:
         """As `read`, but only the bytes that the system can give without waiting for the disk."""
         if not hasattr(os, "RWF_NOWAIT"):

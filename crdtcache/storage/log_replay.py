@@ -9,7 +9,7 @@ A value's way between memory and disk is not logged. Recent are those that the l
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from itertools import compress, repeat
 from math import inf
@@ -23,8 +23,8 @@ from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
-from crdtcache.storage.change_log_file import Database, Unreadable, staging_for
-from crdtcache.storage.disk_format import Row, decode_accounted, decode_row
+from crdtcache.storage.change_log_file import Database, Staged, Unreadable, staging_for
+from crdtcache.storage.disk_format import Row, batches, decode_accounted, decode_row
 from crdtcache.storage.value_log import ValueLog
 
 # A log with so many changes for each key is rewritten at once. Its processes have ended before their compactions.
@@ -179,36 +179,38 @@ class Replay:
 
     def _restore_recent(self, survey: _Survey) -> None:
         persistence = self._replica.persistence
-        for batch in self._recent_values(survey):
-            with self._lock:
-                self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
-            self._after_batch()
+        for order in batches(survey.recent.items(), self._replica.tuning.step_entries):
+            for batch in self._with_values(dict(order), survey.used_entries):
+                with self._lock:
+                    self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
+                self._after_batch()
 
-    def _recent_values(self, survey: _Survey) -> Iterator[Recent]:
-        """Yield the recent values in batches, which are limited in keys and in the bytes read."""
-        step = self._replica.tuning.step_entries
-        most_bytes = self._replica.profile.limits.value_bytes
+    def _with_values(self, order: dict[Key, bool], staged: Staged) -> Iterator[Recent]:
+        """Yield the keys of `order` with their values, of which about a megabyte is read at a time."""
+        ghosts = self._ghosts_of(order) if self._has_room else {}
+        self._values.read_ahead(list(ghosts.items()))
         batch = Recent({}, [], [])
-        batch_bytes = 0
-        for key, is_used in survey.recent.items():
-            if (logged := survey.used_entries.pop(key, None)) is not None:
-                batch.logged.append((key, logged))
-            elif self._has_room and (found := self._read(key)) and (size := wire_size(found[VALUE])) <= most_bytes:
-                batch.read.append((key, found))
-                batch_bytes += size
-            elif not is_used:
-                continue
+        read_bytes = 0
+        for key, is_used in order.items():
             batch.order[key] = is_used
-            if len(batch.order) == step or batch_bytes > _BATCH_BYTES:
+            if (logged := staged.pop(key, None)) is not None:
+                batch.logged.append((key, logged))
+            elif key in ghosts and self._has_room and (found := self._read(key, ghosts[key])):
+                batch.read.append((key, found))
+                read_bytes += wire_size(found[VALUE])
+            if read_bytes > _BATCH_BYTES:
                 yield batch
                 batch = Recent({}, [], [])
-                batch_bytes = 0
+                read_bytes = 0
         yield batch
 
-    def _read(self, key: Key) -> Entry | None:
-        """The entry of `key` with its value, if that is only in the value log."""
-        entry = self._replica.table.entries.get(key)
+    def _ghosts_of(self, keys: Iterable[Key]) -> dict[Key, Entry]:
+        entry_of = self._replica.table.entries.get
+        return {key: entry for key in keys if (entry := entry_of(key)) is not None and entry[STATE] == GHOST}
+
+    def _read(self, key: Key, ghost: Entry) -> Entry | None:
         try:
-            return self._values.read(key, entry) if entry is not None and entry[STATE] == GHOST else None
+            found = self._values.read(key, ghost)
         except OSError:  # the value stays evicted, and its lookup reports the failure
             return None
+        return found if found and wire_size(found[VALUE]) <= self._replica.profile.limits.value_bytes else None

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import compress
 from operator import add
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from crdtcache.core.entry import VALUE, Entry, Key
-from crdtcache.process.files import sync_folder
+from crdtcache.process.files import RandomAccessFile, sync_folder
 from crdtcache.storage.segment_file import (
     PAGE_BYTES,
     PAGE_SLOTS,
@@ -43,6 +43,7 @@ _LEAST_BYTES: Final = 16_384
 _MOST_BYTES: Final = 1 << 29
 _SMALL_BYTES: Final = 32_768  # the largest record that is read in the thread of a lookup
 _MEMORY_PER_BUCKET: Final = 8_192  # of `max_bytes`, which bounds the number of keys
+_SAMPLE_STEP: Final = 32
 _MOST_NOTES: Final = 131_072
 
 
@@ -158,6 +159,23 @@ class ValueLog:
             return None
         read = segment.file.read if waits else segment.file.read_cached
         return filled(key, entry, read(position.size, position.offset))
+
+    def read_ahead(self, ghosts: Sequence[tuple[Key, Entry]]) -> None:
+        """Ask the disk for all these values at once, unless a sample of them is in the page cache.
+
+        After a reboot, a start would otherwise wait for the disk once for each value.
+        """
+        with suppress(OSError):  # `read` reports it
+            sample = self._records(ghosts[::_SAMPLE_STEP])
+            if not all(file.read_cached(1, position.offset) for file, position in sample):
+                for file, position in self._records(ghosts):
+                    file.read_ahead(position.size, position.offset)
+
+    def _records(self, ghosts: Iterable[tuple[Key, Entry]]) -> Iterator[tuple[RandomAccessFile, Position]]:
+        for key, ghost in ghosts:
+            position = self.index.find(id_of(key, ghost))
+            if position is not None and (segment := self.segments.get(position.segment)) is not None:
+                yield segment.file, position
 
     def note_use(self, key: Key, entry: Entry) -> bool:
         """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""

@@ -208,3 +208,14 @@ def test_a_restart_keeps_the_order_of_use(tmp_path, maxsize, sizes):
         node.get_many(by_use)
     with node_at(tmp_path, maxsize=maxsize) as node:
         assert list(node) == by_use[-maxsize:]
+
+
+@pytest.mark.parametrize(("cached", "requests"), [(b"", 100), (b"x", 0)])
+def test_a_start_reads_ahead_only_what_the_page_cache_lacks(tmp_path, monkeypatch, cached, requests):
+    with node_at(tmp_path) as node:
+        node.update(dict.fromkeys(range(100), "x" * 500))
+    offsets = set()
+    monkeypatch.setattr(RandomAccessFile, "read_cached", lambda *_: cached)
+    monkeypatch.setattr(RandomAccessFile, "read_ahead", lambda file, size, offset: offsets.add((file, offset)))
+    with node_at(tmp_path) as node:
+        assert (len(node), len(offsets)) == (100, requests)
