@@ -23,6 +23,7 @@ Regional values stand in the columns as ghosts without size and hash. Their whol
 
 That item, or nil, may be followed by one byte for each key. 1 says that the entry stands as a ghost only because its
 value is in the value log (`segment_file`), and was in memory. Releases before 0.8.0 take such a value for evicted.
+Those bytes, or nil, may be followed by a list of keys whose values were in memory, but not in use.
 
 The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated, since]`. The last
 item is optional.
@@ -72,6 +73,7 @@ class Row(NamedTuple):
     in_memory: bytes
     forgotten: Sequence[Key]
     used: Sequence[Key]
+    unused: Sequence[Key]
     horizon: list[Piece]
 
     def changes(self) -> list[Change]:
@@ -95,9 +97,10 @@ def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -
     return row
 
 
-def encode_used(keys: Sequence[Key]) -> bytes:
-    """Encode a row that saves the LRU order for the next start: `keys`, with the most recently used one last."""
-    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), keys)))
+def encode_used(used: Sequence[Key], unused: Sequence[Key]) -> bytes:
+    """Encode a row that saves the LRU order for the next start. Both lists have the most recent key last."""
+    more = (None, None, unused) if unused else ()
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([]), *more), (_FORGOTTEN, 0, (), used)))
     return row
 
 
@@ -120,14 +123,15 @@ def decode_row(row: bytes, max_value_bytes: int) -> Row:
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
         first, _, _, keys, columns, *optional = stored
-        regional, marks = [*optional, None, None][:2]
+        regional, marks, unused = [*optional, None, None, None][:3]
         entries = _entries(keys, columns, max_value_bytes)
         if regional:
             entries = _with_regional(entries, regional, max_value_bytes)
         horizon = list(map(_piece, more[1:2]))
         if (first, second) == (_STORED, _FORGOTTEN) and {*map(len, entries)} == {len(keys)}:
             in_memory = marks if isinstance(marks, bytes) else b""
-            return Row(entries, in_memory, forgotten, more[0] if more else (), horizon)
+            used = more[0] if more else ()
+            return Row(entries, in_memory, forgotten, used, unused or (), horizon)
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(f"not a row of changes: {error}") from None
     raise ValueError("not a row of changes")

@@ -7,7 +7,7 @@ deleted, the oldest first. So the log is whole after each save, and a kill costs
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
@@ -23,8 +23,9 @@ _PIECE_ROWS: Final = 32
 
 def order_of_use(replica: Replica) -> Iterator[bytes]:
     """The rows that save the order of use. Call it under the lock of the node, and iterate without."""
-    keys = filter(replica.table.is_used, replica.table.snapshot(by_use=True))
-    return map(encode_used, batches(keys, replica.tuning.step_entries))
+    is_used = replica.table.is_used
+    in_memory = batches(replica.table.snapshot(by_use=True), replica.tuning.step_entries)
+    return (encode_used(list(filter(is_used, keys)), list(filterfalse(is_used, keys))) for keys in in_memory)
 
 
 class Compaction:

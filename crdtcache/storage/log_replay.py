@@ -82,7 +82,7 @@ class _Survey:
     def _note_recent(self, row: Row, mask: bytearray) -> None:
         self.recent.update(zip(reversed(row.used), repeat(True)))
         written = list(compress(row.stored.keys, map(and_, row.in_memory, mask)))
-        for key in reversed(written):
+        for key in reversed([*written, *row.unused]):
             self.recent.setdefault(key, False)
 
     def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:

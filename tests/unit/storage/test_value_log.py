@@ -219,3 +219,16 @@ def test_a_start_reads_ahead_only_what_the_page_cache_lacks(tmp_path, monkeypatc
     monkeypatch.setattr(RandomAccessFile, "read_ahead", lambda file, size, offset: offsets.add((file, offset)))
     with node_at(tmp_path) as node:
         assert (len(node), len(offsets)) == (100, requests)
+
+
+@pytest.mark.parametrize("max_disk_bytes", ["1GB", 0])
+@pytest.mark.parametrize("policy", ["lru", "sieve"])
+def test_a_restart_keeps_the_values_in_memory_that_were_read_back(tmp_path, policy, max_disk_bytes):
+    with node_at(tmp_path, maxsize=20, policy=policy) as node:
+        node.update(dict.fromkeys(range(100), "x" * 200))
+        save(node)
+        for key in range(45):
+            assert node.fetch(key) == "x" * 200
+        in_memory = set(node)
+    with node_at(tmp_path, maxsize=20, policy=policy, max_disk_bytes=max_disk_bytes) as node:
+        assert set(node) == in_memory
