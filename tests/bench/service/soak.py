@@ -1,6 +1,7 @@
-"""Both sites at full load for ten minutes: `python -m tests.bench.service.soak`. Each request invalidates a product.
+"""Each site at full load for ten minutes: `python -m tests.bench.service.soak`. Each request invalidates a product.
 
 It fails on a failed request, a lost session, hosts that disagree afterwards, or memory that grows in the second half.
+The replicas grow until their replication logs are full, after about 65,000 requests. Those must fit the first half.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import psutil
@@ -61,10 +61,13 @@ def faults(framework: str, site: Deployment, period_s: int) -> Iterator[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10, help="default: %(default)s")
-    period_s = max(1, round(60 * parser.parse_args().minutes / _PERIODS))
-    with ExitStack() as stack, ThreadPoolExecutor() as threads:
-        soaks = [faults(framework, Deployment(stack, framework), period_s) for framework in SERVERS]
-        found = [fault for of_site in threads.map(list, soaks) for fault in of_site]
+    parser.add_argument("--only", choices=SERVERS)
+    given = parser.parse_args()
+    period_s = max(1, round(60 * given.minutes / _PERIODS))
+    found: list[str] = []
+    for framework in [given.only] if given.only else SERVERS:
+        with ExitStack() as stack:
+            found += faults(framework, Deployment(stack, framework), period_s)
     if found:
         raise SystemExit("\n".join(found))
     print("No request has failed, memory is level, no session is lost, and the hosts agree.")
