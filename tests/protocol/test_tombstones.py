@@ -72,6 +72,37 @@ def test_a_delete_from_before_the_first_meeting_waits_until_the_member_has_sent_
     assert world.get("a", "k") is world.get("b", "k") is None
 
 
+@pytest.mark.parametrize("forked", [False, True], ids=["since its start", "since a fork"])
+def test_a_replica_that_meets_no_member_keeps_its_deletes_only_for_gc_hold(forked: bool) -> None:
+    world = World("a", tuning=replace(FAST, gc_hold_ms=3_000), seeded=True)
+    if forked:
+        world.run(5_000, 50)
+        world["a"].renamed(77, "child", world.reading("a").wall_ms, world.reading("a"))
+    removed = world.put("a", "k", 1)
+    world.delete("a", "k")
+    world.run(2_900, 50)
+    assert world.held("a", "k")[STATE] == DEAD
+    world.run(200, 50)
+    assert world.held("a", "k") is None
+    assert world["a"].report.stats()["unsafe_gc"] == 0
+    assert world["a"].map.offer("k", live_entry(*removed, 0, 1), world.reading("a"), None) is Verdict.GONE
+    world.check()
+
+
+def test_a_replica_that_meets_no_member_keeps_the_deletes_of_other_origins_only_for_gc_hold() -> None:
+    """They come from its disk or its followers."""
+    world = World("a", tuning=replace(FAST, gc_hold_ms=3_000), seeded=True)
+    now = world.reading("a")
+    stamp = now.wall_ms - HOUR_MS << 16
+    world["a"].map.offer("k", (stamp, 77, stamp, 77, 0, stamp, DEAD, None), now, None)
+    world.put("a", "other", 1)
+    world.run(2_900, 50)
+    assert world.held("a", "k")[STATE] == DEAD
+    world.run(200, 50)
+    assert world.held("a", "k") is None
+    assert world["a"].report.stats()["unsafe_gc"] == 0
+
+
 def test_a_process_that_was_succeeded_does_not_hold_collection_back() -> None:
     world = World("ab")
     world.link_all()

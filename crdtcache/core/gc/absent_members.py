@@ -32,6 +32,7 @@ class Absences:
     def __init__(self, lwwmap: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
         self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning
         self._seeded = seeded
+        self.started_ns = 0  # when this process made the replica, or was forked with it
         self._ended_ns: dict[int, int] = {}  # origin -> when this replica noticed that the member has ended
         self._relayed: dict[int, _RelayedFrontier] = {}
 
@@ -39,6 +40,10 @@ class Absences:
     def unmet(self) -> bool:
         """Whether peers are configured but no member is known yet, so that writes of any age may still arrive."""
         return self._seeded and not self._members.known
+
+    def awaits_first_member(self, now_ns: int) -> bool:
+        """G1: whether tombstones still wait for a first member. They do so for `gc_hold`, as for an absent one."""
+        return self.unmet and now_ns - self.started_ns < self._tuning.gc_hold_ms * MS
 
     def members(self, now_ns: int) -> list[Member]:
         """The members that expiry and GC wait for.
