@@ -1,4 +1,4 @@
-"""Q1 to Q3: the winner of a confirmed `add` keeps its key taken after a concurrent `add` has replaced its entry.
+"""Q1 to Q4: the winner of a confirmed `add` keeps its key taken after a concurrent `add` has replaced its entry.
 
 Regions elect their winners independently, but a key has one entry. So the later `add` replaces the earlier, and its end
 would free the key while the earlier winner still relies on it. The replica that has run the earlier election therefore
@@ -6,6 +6,9 @@ writes a reservation, in the step in which it loses the entry. No `add` wins a r
 
 A rival in the winner's region cannot miss the reservation. It waits for that replica's ack, and for the writes before
 the ack. The replica has then received the rival's `add`, so it either has the greater entry, or has reserved the key.
+
+If that replica is gone, each one that loses the entry stands in for it. A stand-in cannot know whether the `add` had
+won, so it reserves only an entry with an expiry. The key would have been taken until then without the conflict, too.
 
     (b"reserved", stamp, origin)     the key of a reservation, from the version of the winner's entry
 
@@ -18,7 +21,7 @@ and the memory of all locks and codes, and every delete would have to find those
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgpack
@@ -29,6 +32,7 @@ from crdtcache.core.entry import (
     EXPIRES,
     LIVE,
     LOADING,
+    ORIGIN,
     STAMP,
     STATE,
     VALUE,
@@ -75,18 +79,21 @@ def fingerprint(stored: Value) -> int:
 
 
 class Reservations:
-    """Writes the reservations of one replica's winners, and finds those of all replicas."""
+    """Writes the reservations of one replica, and finds those of all replicas.
 
-    def __init__(self, lwwmap: LWWMap, members: Container[int]) -> None:
+    `is_orphan` says whether this replica must stand in for the one that wrote a version (Q4).
+    """
+
+    def __init__(self, lwwmap: LWWMap, is_orphan: Callable[[Version], bool]) -> None:
         self.due_ns = NEVER  # when `review` must next run
         self._map = lwwmap
-        self._members = members  # the origins of the other replicas
+        self._is_orphan = is_orphan
         self._wins: dict[Key, int] = {}  # the stamps of the entries that have won an election here
         self._most_wins = _FEW_WINS
         self._winners: OrderedDict[Key, dict[Version, int]] = OrderedDict()  # of each reserved key, with fingerprints
         self._displaced: dict[Version, _Displaced] = {}
         lwwmap.on_note = self._index
-        lwwmap.on_displaced = self._reserve
+        lwwmap.on_displaced = self._protect
 
     def note_win(self, key: Key, stamp: int) -> None:
         """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
@@ -125,11 +132,11 @@ class Reservations:
     def follow_touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> None:
         """Q2: call this for each touch of a pinned `version`, whether or not that is still stored.
 
-        The release of another member's winner also deletes the reservation that this member may be about to write.
+        The release of another process's winner also deletes the reservation that some replica may be about to write.
         """
         if self.touch(key, version, expires_at, reading):
             return
-        if expires_at == LONG_AGO_MS and version.origin in self._members:
+        if expires_at == LONG_AGO_MS and version.origin != self._map.origin:
             self._map.delete((RESERVED, *version), reading)
 
     def review(self, reading: Reading) -> None:
@@ -145,31 +152,51 @@ class Reservations:
         entry = self._entry_of(winner)
         if entry is None:
             self._drop(key, winner, reading)
-        elif self._was_changed(key, winner):
+        elif self._was_changed(key, winner) or self._is_mistaken(key, winner):
             self._map.delete((RESERVED, *winner), reading)
         elif not _has_expired(entry, reading) and self._map.visible(key, reading) is None:
             self._restore(key, winner, entry[EXPIRES], reading)
 
-    def _reserve(self, key: Key, lost: Entry, reading: Reading) -> None:
-        """Q1: write a reservation if `lost`, which an offer has just replaced, was a winner of this replica."""
+    def _is_mistaken(self, key: Key, winner: Version) -> bool:
+        """Q4: whether a stand-in has reserved `key` for an `add` of this replica that has lost or ended."""
+        if winner.origin != self._map.origin or winner in self._displaced:
+            return False
+        return not self._is_shown(key, winner.stamp)
+
+    def _protect(self, key: Key, lost: Entry, reading: Reading) -> None:
+        """Reserve `key` if `lost`, a pinned entry that an offer has just replaced, is this replica's to protect."""
+        winner = version_of(lost)
+        if winner == (self._wins.get(key), self._map.origin):  # Q1
+            del self._wins[key]
+            if self._reserve(key, lost, reading):
+                self._displaced[winner] = _Displaced(lost[VALUE], winner)
+        elif self._stands_in(key, lost, reading):
+            self._reserve(key, lost, reading)
+
+    def _stands_in(self, key: Key, lost: Entry, reading: Reading) -> bool:
+        """Q4: whether `lost` may be the winner of a replica that is gone, and has no reservation yet."""
+        if not (_is_bid(lost) and lost[EXPIRES] and self._is_orphan(version_of(lost))):
+            return False
+        return all(each.origin != lost[ORIGIN] for each in self.of(key, reading))
+
+    def _reserve(self, key: Key, lost: Entry, reading: Reading) -> bool:
+        """Write the reservation for `lost`, unless that has ended. Returns whether it was written."""
         lwwmap = self._map
         winner = version_of(lost)
-        if winner != (self._wins.get(key), lwwmap.origin):
-            return
-        del self._wins[key]
         name = (RESERVED, *winner)
-        has_ended = lost[STATE] != LIVE or _has_expired(lost, reading) or name in lwwmap.table.entries
-        if has_ended or self._was_changed(key, winner):
-            return
+        earlier = lwwmap.table.entries.get(name)  # that of a stand-in, or the tombstone of a release (Q2)
+        was_released = earlier is not None and earlier[STATE] != LOADING
+        if was_released or lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, winner):
+            return False
         if len(self._winners) >= _MOST_KEYS or home_of(key) is not None:  # H1: no hash of a regional value may leave
-            return
+            return False
         stamp = lwwmap.clock.issue(reading.wall_ms)
         # It is backdated, so that the tombstone of `follow_touch` beats it.
         as_of = max(winner.stamp, self._backdated(stamp))
         content = pack((key, fingerprint(lost[VALUE])))
-        entry = (stamp, winner.origin, stamp, winner.origin, lost[EXPIRES], as_of, LOADING, content)
-        lwwmap.write(name, entry, None, reading)
-        self._displaced[winner] = _Displaced(lost[VALUE], winner)
+        entry = (stamp, lwwmap.origin, stamp, lwwmap.origin, lost[EXPIRES], as_of, LOADING, content)
+        lwwmap.write(name, entry, earlier, reading)
+        return True
 
     def _restore(self, key: Key, winner: Version, expires_at: int, reading: Reading) -> None:
         """Q3: store the value of an own winner again, for lookups and for replicas that know no reservations."""

@@ -199,6 +199,14 @@ class Members:
         member = self.known.get(origin)
         return member is None or (member.link is None and (member.claim.gone or self.succeeded(member)))
 
+    def is_absent(self, member: Member) -> bool:
+        """Whether `member` has no link here, and there is no sign that it runs."""
+        if member.link is not None:
+            return False
+        if member.claim.standing != Standing.ALIVE or self.succeeded(member):
+            return True
+        return self.worth(member.row.origin) and member.vouched_ns <= member.lost_ns
+
     def may_return(self, member: Member) -> bool:
         """Whether this member may come back: it has not left, and no later process has taken its name."""
         return member.claim.standing != Standing.LEFT and not self.succeeded(member)

@@ -1,0 +1,104 @@
+"""Q4: a lock or a used code outlasts a conflict that arrives after the replica of its winner has gone."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib.lock import Lock
+from crdtcache.testing import Simulation, sleep
+
+pytestmark = pytest.mark.slow
+
+
+def hosts(n, **settings):
+    return Simulation(lambda node: node, n, regions=["eu", "us"], **settings)
+
+
+def lock_of(node):
+    return Lock(FirstUse(node, 10), 2.0, "export", timeout=600, blocking=False)
+
+
+def take(node, token):
+    return lock_of(node).acquire(token=token)
+
+
+def release(node, token):
+    lock_of(node).do_release(token)
+
+
+def take_on_both_sides(sim):
+    """Europe takes the lock and keeps it. America, which is cut off, takes it later and releases it."""
+    sim.fault("cut", "us", 30)
+    assert sim.call(take, "of eu", at="eu-1")
+    sleep(0.1)
+    assert sim.call(take, "of us", at="us-1")
+    sim.call(release, "of us", at="us-1")
+    sleep(2)
+
+
+def assert_taken_until_released(sim, hosts):
+    sleep(1)
+    assert [sim.call(take, "early", at=host) for host in hosts] == [False] * len(hosts)
+    sim.call(release, "of eu", at=hosts[0])
+    sleep(1)
+    assert sim.call(take, "next", at=hosts[-1])
+
+
+@pytest.mark.parametrize("sharing", [False, "process"])
+@pytest.mark.parametrize("fault", ["crash", "deploy"])
+def test_the_successor_on_the_same_disk_keeps_the_lock_taken(fault, sharing):
+    with hosts(2, path="cache", one_copy_per_host=sharing) as sim:
+        take_on_both_sides(sim)
+        sim.fault(fault, "eu-1", 1)
+        sim.settle()
+        assert_taken_until_released(sim, sim.hosts)
+
+
+@pytest.mark.parametrize("fault", ["crash", "power", "deploy", "pause"])
+def test_a_neighbour_keeps_the_lock_taken(fault):
+    with hosts(3) as sim:
+        take_on_both_sides(sim)
+        sim.fault(fault, "eu-1", 60)
+        sleep(40)
+        assert not sim.call(take, "early", at="eu-2")
+        sim.settle()
+        assert_taken_until_released(sim, sim.hosts)
+
+
+def test_the_lock_outlasts_a_rolling_deploy_of_its_whole_region():
+    with hosts(3) as sim:
+        take_on_both_sides(sim)
+        sim.fault("cut", "us", 200)
+        sim.fault("deploy", "eu", 1)
+        sim.settle()
+        assert_taken_until_released(sim, sim.hosts)
+
+
+@pytest.mark.parametrize("releaser", ["eu-1", "eu-2"])
+def test_a_host_that_has_missed_the_release_does_not_take_the_next_lock_for_a_conflict(releaser):
+    with hosts(3) as sim:
+        assert sim.call(take, "first", at="eu-1")
+        sleep(1)
+        sim.fault("cut", "us", 20)
+        sim.call(release, "first", at=releaser)
+        sleep(1)
+        sim.fault("crash", "eu-1", 1)
+        sleep(8)
+        assert sim.call(take, "second", at="eu-2")
+        sim.call(release, "second", at="eu-2")
+        sim.settle()
+        sleep(1)
+        assert sim.call(take, "third", at="us-1")
+
+
+def test_the_replica_that_returns_ends_the_reservation_of_a_lock_that_it_has_released():
+    with hosts(3) as sim:
+        take_on_both_sides(sim)
+        sim.fault("cut", "eu-1", 60)
+        sim.call(release, "of eu", at="eu-1")
+        sleep(40)
+        assert not sim.call(take, "early", at="eu-2")
+        sim.settle()
+        sleep(1)
+        assert sim.call(take, "next", at="eu-2")
