@@ -19,7 +19,15 @@ from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log_file import Database
 from crdtcache.storage.commits import Commits
-from crdtcache.storage.disk_format import Change, encode_accounted, encode_changes, encode_horizon, portions
+from crdtcache.storage.disk_format import (
+    Change,
+    batches,
+    encode_accounted,
+    encode_changes,
+    encode_horizon,
+    encode_used,
+    portions,
+)
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.log_compaction import Compaction, order_of_use
 from crdtcache.storage.value_keeper import ValueKeeper
@@ -150,6 +158,7 @@ class LogWriter:
             self._parts.append(checkpoint.entries)
             parts = list(self._parts)
             horizon = persistence.horizon(self._clock.reading())
+            used = persistence.uses()
             waiting = self._evicted.waiting()
             self._number = self._commits.take()
         self._context = encode_accounted(checkpoint.accounted)
@@ -160,6 +169,8 @@ class LogWriter:
         del self._parts[1 : len(parts)]
         self._keeper.write_evicted(before=changes)
         yield from self._rows(piece | changes if piece else changes, waiting)
+        for keys in batches(used, self._replica.tuning.step_entries):
+            yield encode_used(keys, ())
         yield from map(encode_horizon, horizon)
 
     def _commit(self, rows: Iterable[bytes], outdated_below: int = 0, *, anew: bool = False) -> bool:

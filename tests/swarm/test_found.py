@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from crdtcache.cache.partition_ttl import PartitionTtl
+from crdtcache.contrib.sessions import Sessions
 from crdtcache.network import tcp_sockets
 from crdtcache.testing import Simulation, sleep
 
@@ -142,3 +143,21 @@ def test_a_doubted_value_is_not_served_because_a_new_one_arrives_during_the_look
         sim.settle()
         sleep(3)
         assert sim.call(role_while_it_changes, at="node-1") == "guest"
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("sharing", [False, "process"])
+def test_a_session_in_use_returns_to_memory_after_a_crash_where_key_gc_spares_it(hosts, sharing):
+    def write_pages(node, turn):
+        node.set_many({f"page:{turn}:{number}": "<html>" * 20 for number in range(40)})
+
+    with Simulation(itself, hosts, one_copy_per_host=sharing, path="cache", maxsize=200) as sim:
+        token = sim.call(lambda node: Sessions(node, ttl="1d").log_in("ada", {"cart": "tea" * 30}), at="node-1")
+        for turn in range(12):
+            sim.call(write_pages, turn, at="node-1")
+            assert sim.call(lambda node: Sessions(node, ttl="1d").get(token), at="node-1")
+            sleep(1.5)
+        sim.fault("crash", "all", 1)
+        sim.settle()
+        for host in sim.hosts:
+            assert sim.call("get", f"session:{token}", at=host)  # it reads no disk

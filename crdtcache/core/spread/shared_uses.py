@@ -1,7 +1,8 @@
 """V6: some uses count on every replica, so that no single crash loses a value that cannot be loaded again.
 
 A touch is such a use. A *shared use* is one without a new expiry: a record in the log that names a stored version, as
-that of a touch does. Its slice carries the entry as it is, which merges like any offer.
+that of a touch does. Its slice carries the entry as it is, which merges like any offer. A disk saves the key, so that the
+value returns to memory after a crash. Key GC would otherwise take it for unused.
 
 Decision: a shared use changes no entry. Refused: a touch that repeats the expiry. It would beat a concurrent extension
 or `expire` with an earlier stamp. Earlier releases pass the record on, and merely do not count it as a use.
@@ -10,6 +11,7 @@ or `expire` with an earlier stamp. Earlier releases pass the record on, and mere
 from __future__ import annotations
 
 from collections import OrderedDict
+from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import Reading, stamp_ms
@@ -35,6 +37,7 @@ class SharedUses:
         self._members = members
         self._fetches = fetches
         self._shared_ms: OrderedDict[Key, int] = OrderedDict()  # the recent shared uses of all replicas
+        self._unsaved = 0  # how many of those have come since `take_unsaved`
         self._evicted = 0  # the count of evictions at `_turned_ms`
         self._turned_ms = 0  # other replicas may soon evict what was shared before this time
         self._postponed: OrderedDict[Key, None] = OrderedDict()
@@ -63,7 +66,14 @@ class SharedUses:
             self._evicted = self._map.journal.evicted
             self._turned_ms = now_ms
         is_due = abs(now_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
-        return is_due and bool(self._members.up())
+        has_disk = self._map.journal.unsaved is not None
+        return is_due and (has_disk or bool(self._members.up()))
+
+    def take_unsaved(self) -> list[Key]:
+        """The keys of the shared uses since the last call, for a disk. The latest comes last."""
+        keys = list(islice(reversed(self._shared_ms), self._unsaved))
+        self._unsaved = 0
+        return keys[::-1]
 
     def note_refill(self, key: Key, reading: Reading) -> None:
         """Share the use that has waited for the value of `key`, if there is one."""
@@ -106,6 +116,7 @@ class SharedUses:
         shared = self._shared_ms
         shared[key] = now_ms
         shared.move_to_end(key)
+        self._unsaved += 1
         for _ in range(2):  # more than one, so that the record can shrink
             if shared and (
                 next(iter(shared.values())) < now_ms - SHARE_MS or len(shared) > self._map.table.budget.live
