@@ -14,10 +14,12 @@ _DETOUR_S = 6.0  # the same, while a third host that may relay the write is in t
 SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
 _LEASE_S = 3.05  # a follower trusts its entries for three seconds
+_QUEUED_S = 9.0  # a follower keeps its writes for ten seconds
 _HICCUP_S = 0.75  # a call waits a second for its region
 _RESEND_S = 0.4  # until TCP repeats what a cut has held up
 _STAMP_S = 0.005  # writes within this time may be ordered either way
 _TICK_S = 0.25
+_RESENT = ("put", "delete", "change", "revoke", "clear", "log_out")
 
 
 class Promises:
@@ -141,7 +143,21 @@ class Promises:
         stops = self.of_process(write, write.began, write.ended + _TICK_S)
         queued_until = max((each.ended + RECOVERY_S for each in stops), default=write.ended)
         stops = self.of_process(write, write.began, queued_until)
-        return any(each.kind in RESTARTS and each.ended >= write.began for each in stops)
+        restarts = [each for each in stops if each.kind in RESTARTS and each.ended >= write.began]
+        return not all(self.is_resent(write, each) for each in restarts)
+
+    def is_resent(self, write: Call, restart: Trouble) -> bool:
+        """Whether the worker of `write` outlives its replica, and sends it to the successor (docs/workers.md)."""
+        if (
+            self.set_up.one_copy_per_host != "process"
+            or restart.process != "replica"
+            or not restart.strikes(write.host)
+        ):
+            return False
+        if write.name not in _RESENT or restart.began > write.began + _QUEUED_S:
+            return False
+        others = [each for each in self.troubles(write.began, restart.ended + RECOVERY_S) if each is not restart]
+        return all(each.kind in OF_LINKS for each in others)
 
     def _may_trust_its_lease(self, read: Call) -> bool:
         """Whether the reader has stood still, and has not yet read what came meanwhile."""
@@ -189,7 +205,7 @@ class _Spread:
         self._write = write
         self._first = int(sent / _TICK_S)
         self._has = dict.fromkeys([write.host, *acknowledged], sent)  # since when some process of a host has it
-        self._is_with_an_heir = False  # a closing host has given it to some other one
+        self._is_with_an_heir = False  # a closing host or a surviving worker has given it to some replica
         self._shown: list[set[str]] = [set()]  # the hosts whose processes all have it
 
     def shown_at(self, tick: int) -> set[str]:
@@ -228,7 +244,8 @@ class _Spread:
             self._has[host] = since
         promises = self._promises
         hands_over = restart.kind == "deploy" and len(promises.heirs(restart)) == promises.set_up.n - 1
-        self._is_with_an_heir = hands_over and (since is not None or self._is_with_an_heir)
+        is_handed_over = hands_over and (since is not None or self._is_with_an_heir)
+        self._is_with_an_heir = is_handed_over or promises.is_resent(self._write, restart)
 
     def _is_saved(self, restart: Trouble, host: str, since: float) -> bool:
         promises = self._promises

@@ -77,6 +77,21 @@ def test_an_unsent_write_needs_a_disk_or_a_close_that_outlasts_the_cut(stop, cut
     assert bool(broken([PUT, call(40, 2, "get", "one")], *troubles, disk=disk)) == must_stay
 
 
+@pytest.mark.parametrize(
+    ("kill", "must_stay"),
+    [
+        (Trouble("kill", "eu-1", 1.02, 2, process="replica"), True),
+        (Trouble("kill", "eu-1", 9, 10, process="replica"), True),
+        (Trouble("kill", "eu-1", 12, 13, process="replica"), False),
+        (Trouble("kill", "eu-1", 1.02, 2, process=0), False),
+        (Trouble("crash", "eu-1", 9, 10), False),
+    ],
+)
+def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must_stay):
+    cut = Trouble("cut", "eu-1", 0, 20)
+    assert bool(broken([PUT, call(40, 2, "get", "one")], cut, kill, one_copy_per_host="process")) == must_stay
+
+
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
     calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get", "one")]
     assert not broken(calls, maxsize=150)
