@@ -32,7 +32,7 @@ class Clients:
 
     def keys(self, call: str, kind: str, count: int) -> list[str]:
         """Keys such as "django-lock-0". Each names its entry point, which is one that offers `call`."""
-        usable = [name for name in ENTRY_POINTS if name != "django" or self.set_up.django]
+        usable = [name for name in ENTRY_POINTS if self.set_up.django or not name.endswith("django")]
         chosen = some(self.random, [name for name in usable if hasattr(ENTRY_POINTS[name], call)])
         return [f"{self.random.choice(chosen)}-{kind}-{number}" for number in range(count)]
 

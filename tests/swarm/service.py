@@ -29,6 +29,9 @@ region = make_region().configure(
     expiration_time=3600,
     arguments={"node": node, "distributed_lock": world.set_up.distributed_lock, "lock_timeout": 4},
 )
+rights_region = make_region().configure(
+    "crdtcache", expiration_time=3600, arguments={"node": node, "partition_ttl": PARTITION_TTL}
+)
 
 
 def query(key, takes):
@@ -43,9 +46,17 @@ async def aquery(key, takes):
     return row
 
 
+def query_many(takes, keys):
+    rows = {key: world.read(key) for key in keys}
+    time.sleep(takes)
+    return rows
+
+
 price = node.cached(ttl="1h", key="price:{key}")(query)
 tagged_price = node.cached(ttl="1h", key="tagged:{key}", tags=["table:{key}", "row:{key}"])(query)
 role = node.cached(ttl="1h", key="role:{key}", partition_ttl=PARTITION_TTL)(query)
+stock = node.cached_many(ttl="1h", key="stock:{}", ignore=["takes"])(query_many)
+tagged_stock = node.cached_many(ttl="1h", key="tagged-stock:{}", ignore=["takes"], tags=["row:{}"])(query_many)
 aprice = node.cached(ttl="1h", key="aprice:{key}")(aquery)
 atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "table:{key}"])(aquery)
 arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)

@@ -6,12 +6,13 @@ Each takes the `service` module of its process. A handler that removes something
 
 from __future__ import annotations
 
-from tests.swarm.entry_points import async_node, django_cache, dogpile_region, flask_cache, node
+from tests.swarm.entry_points import async_django, async_node, django_cache, dogpile_region, flask_cache, node
 
 ENTRY_POINTS = {
     "node": node,
     "async": async_node,
     "django": django_cache,
+    "adjango": async_django,
     "dogpile": dogpile_region,
     "flask": flask_cache,
 }

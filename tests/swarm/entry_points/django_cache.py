@@ -8,11 +8,12 @@ from contextlib import suppress
 from django.conf import settings
 from django.contrib.sessions.backends.base import UpdateError
 from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import cache
+from django.core.cache import cache, caches
 from django.test import override_settings
 
 from crdtcache import LockError, LockNotOwnedError
 from tests.swarm.entry_points.holding import Held
+from tests.swarm.plan import PARTITION_TTL
 
 WRITES = READS = ("one", "many")
 LOADERS = ("function", "get_or_set")
@@ -23,7 +24,7 @@ def configured(set_up):
     if not settings.configured:
         settings.configure(SECRET_KEY="swarm" * 10)
     default = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "TIMEOUT": 3600}
-    aliases = {"default": default}
+    aliases = {"default": default, "rights": {**default, "OPTIONS": {"PARTITION_TTL": PARTITION_TTL}}}
     if set_up.session_alias:
         aliases["sessions"] = {**default, "OPTIONS": {"NAMESPACE": "sessions", "SLIDING": True}}
     return override_settings(
@@ -96,6 +97,16 @@ def change(service, key, loader):
     if loader == "function":
         service.price.invalidate(key, 0)
     cache.delete(key)  # its wait covers both
+    return revision
+
+
+def authorize(service, key, loader):
+    return caches["rights"].get_or_set(key, lambda: service.query(key, 0))
+
+
+def revoke(service, key, loader):
+    revision = service.world.update(key)
+    caches["rights"].delete(key)
     return revision
 
 

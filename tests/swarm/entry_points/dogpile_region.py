@@ -37,3 +37,13 @@ def change(service, key, loader):
     revision = service.world.update(key)
     delete(service, key, loader)
     return revision
+
+
+def authorize(service, key, loader):
+    return service.rights_region.get_or_create(key, lambda: service.query(key, 0))
+
+
+def revoke(service, key, loader):
+    revision = service.world.update(key)
+    service.rights_region.delete(key)
+    return revision

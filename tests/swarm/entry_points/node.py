@@ -11,7 +11,8 @@ from tests.swarm.entry_points.holding import Held
 
 WRITES = ("one", "many", "region", "all")
 READS = ("one", "one", "plain", "plain-many")
-LOADERS = ("function", "tag", "inherited-tag", "added-tag", "namespace")
+LOADERS = ("function", "tag", "inherited-tag", "added-tag", "given-tag", "batch-tag", "batch", "namespace")
+_OTHER_ROW = "other"
 
 
 def _confirm(service):
@@ -84,6 +85,11 @@ def log_out(service, user, everywhere):
 def load(service, key, loader, takes):
     if loader == "namespace":
         return service.prices.get_or_set(key, lambda: service.query(key, takes))
+    if loader == "given-tag":
+        return service.node.get_or_set(f"given:{key}", lambda: service.query(key, takes), tags=[f"row:{key}"])
+    if loader.startswith("batch"):
+        batch = service.tagged_stock if loader == "batch-tag" else service.stock
+        return batch(takes, [_OTHER_ROW, key])[key]
     functions = {
         "function": service.price,
         "tag": service.tagged_price,
@@ -98,7 +104,9 @@ def change(service, key, loader):
     if loader == "namespace":
         service.prices.clear()
     elif loader.endswith("tag"):
-        service.node.invalidate_tags(f"row:{key}")
+        service.node.invalidate_tags("unused", f"row:{key}")
+    elif loader == "batch":
+        service.stock.invalidate(0, [_OTHER_ROW, key])
     else:
         service.price.invalidate(key, 0)
     _confirm(service)

@@ -19,15 +19,24 @@ def requests(clients):
     only_row = "django-row" if clients.set_up.django else "node-row"
     for key in [only_row] if clears else clients.keys("load", "row", 4):
         entry_point = ENTRY_POINTS[entry_point_of(key)]
-        loader = random.choice(entry_point.LOADERS)
+        loaders = sharing_invalidations(entry_point.LOADERS, random.choice(entry_point.LOADERS))
         for at in clients.times(20 if clears else 10):
+            loader = random.choice(loaders)
             if random.random() < 0.65:
                 yield clients.impatient(clients.request(at, "load", key, loader, random.choice([0.002, 0.2, 1, 2.5])))
             elif clears:
                 yield clients.request(at, "clear", key)
             else:
                 yield from clients.echoed(clients.request(at, "change", key, loader), "load", loader, 0.002)
-        yield from clients.at_the_end("load", key, loader, 0)
+        for loader in loaders:
+            yield from clients.at_the_end("load", key, loader, 0)
+
+
+def sharing_invalidations(loaders, loader):
+    """Those of `loaders` whose results a `change` by `loader` invalidates. One may be built from a hit of another."""
+    if not loader.endswith("tag"):
+        return [loader]
+    return [each for each in loaders if each.endswith("tag")]
 
 
 def checks(calls, promises):
@@ -51,6 +60,8 @@ def reuses(read, calls, promises):
     if not loads or not all(promises.must_see(read, load) for load in loads):
         return
     last = loads[-1]
+    if last.args[1:2] != read.args[1:2]:  # it was that of another function
+        return
     changes = [call for call in named(earlier, "change", "revoke") if call.key == read.key or "namespace" in call.args]
     rivals = [*loads[:-1], *changes, *named(earlier, "clear")]
     if all(rival.ended + SPREAD_S < last.began for rival in rivals):

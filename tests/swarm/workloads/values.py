@@ -77,7 +77,7 @@ def _may_miss(write, put, promises):
     """Beside a namespace, Django's clear misses a foreign key that is still on its way (docs/django.md)."""
     if write.name != "clear" or not promises.set_up.session_alias:
         return False
-    return put.entry_point != "django" and not promises.must_see(write, put)
+    return not put.entry_point.endswith("django") and not promises.must_see(write, put)
 
 
 def _must_be_there(put, read, own, promises, keeping):
