@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import filling
+from tests.swarm import filling, scenes
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
 from tests.swarm.workloads import WORKLOADS, permissions, sessions
@@ -53,8 +53,11 @@ def draw(seed: int) -> Plan:
     for source in dict.fromkeys(chosen):
         requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
     steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]
-    if random.random() < (0.35 if faults else 0.9):
-        steps.append(_finale(Random(f"{seed} finale"), set_up))
+    if random.random() < _share_with_a_finale(set_up, faults):
+        finale = _finale(Random(f"{seed} finale"), set_up)
+        steps += _after_a_last_write(Clients(Random(f"{seed} last write"), set_up, faults), finale)
+        faults.append(finale)
+    steps += scenes.requests(Clients(Random(f"{seed} scenes"), set_up, faults), faults)
     return Plan(seed, set_up, tuple(sorted(steps, key=lambda step: step.at)))
 
 
@@ -71,8 +74,8 @@ def _any_set_up(random: Random) -> SetUp:
     [(n, regions)] = random.choices([(2, ("eu",)), (3, ("eu",)), (3, ("eu", "us")), (4, ("eu", "us"))], [10, 5, 4, 1])
     sharing = random.choice([False, False, False, True, "process", "process"])
     workers = 2 if sharing is True or (n == 2 and random.random() < 0.3) else 1
-    disk = random.random() < 0.3
-    durable = random.random() < 0.4 and disk and not sharing and workers == 1
+    disk = random.random() < 0.4
+    durable = random.random() < 0.6 and disk and not sharing and workers == 1
     [limit] = random.choices([{}, _MAXSIZE, _KEY_GC], [10, 9, 1])
     return SetUp(
         n, regions, workers, sharing, disk=disk, durable=durable, join_timeout=random.choice([None, 2]), **limit
@@ -102,7 +105,20 @@ def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
     if not (set_up.fills or set_up.disk) and random.random() < 0.2:  # only its close can save what this host wrote
         cut = Fault(round(random.uniform(0, 2), 3), "cut", host, 6)
         return iter([cut, _fault(random, set_up, "deploy", host, cut.at + random.uniform(3, 6))])
+    if (set_up.disk or set_up.one_copy_per_host == "process") and random.random() < 0.25:
+        return _kill_in_a_cut(random, set_up, host)
     return _mixed(random, set_up, host)
+
+
+def _kill_in_a_cut(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:
+    """No peer has what the host has just written, so only its disk or its workers can keep that."""
+    cut = Fault(round(random.uniform(0.5, 2), 3), "cut", host, 7)
+    at = round(cut.at + random.uniform(2, 5), 3)
+    yield cut
+    if set_up.one_copy_per_host == "process" and not (set_up.disk and random.random() < 0.4):
+        yield Fault(at, "kill", host, 0.2, process="replica")
+    else:
+        yield Fault(at, "crash", host, 0.2)
 
 
 def _long_partition(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:
@@ -152,6 +168,21 @@ def _fault(random: Random, set_up: SetUp, kind: str, host: str, at: float) -> Fa
     if kind in OF_LINKS and set_up.n > 2 and random.random() < 0.4:
         return fault._replace(towards=random.choice([other for other in set_up.hosts if other != host]))
     return fault
+
+
+def _share_with_a_finale(set_up: SetUp, faults: list[Fault]) -> float:
+    if set_up.durable or not faults:
+        return 0.9
+    return 0.5 if set_up.disk else 0.35
+
+
+def _after_a_last_write(clients: Clients, finale: Fault) -> list[Request | Fault]:
+    """The steps of `finale`. With `durability="safe"`, it strikes the moment that a write returns."""
+    if not clients.set_up.durable:
+        return [finale]
+    [key] = clients.keys("put", "last", 1)
+    write = clients.request(finale.at, "put", key, "v0", None, "one")
+    return [write._replace(then=(finale,)), *clients.at_the_end("get", key, "one")]
 
 
 def _finale(random: Random, set_up: SetUp) -> Fault:
