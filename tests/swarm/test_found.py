@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 import trio
 
@@ -161,3 +163,18 @@ def test_a_session_in_use_returns_to_memory_after_a_crash_where_key_gc_spares_it
         sim.settle()
         for host in sim.hosts:
             assert sim.call("get", f"session:{token}", at=host)  # it reads no disk
+
+
+@pytest.mark.parametrize("sharing", [False, "process"])
+@pytest.mark.parametrize("patience_s", [0, 0.3])
+def test_a_cancelled_add_frees_its_key_before_its_election_would_have_ended(sharing, patience_s):
+    async def give_up(node):
+        task = asyncio.ensure_future(node.aadd("code", True, ttl="1h", confirm="region"))
+        await asyncio.wait([task], timeout=patience_s)
+        return task.cancel()
+
+    with Simulation(itself, 3, one_copy_per_host=sharing) as sim:
+        sim.fault("pause", "node-3", 5)  # the election would wait two seconds for it
+        assert sim.call(give_up, at="node-1")
+        sleep(0.2)
+        assert sim.call(redeem, at="node-2")
