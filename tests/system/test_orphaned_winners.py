@@ -102,3 +102,39 @@ def test_the_replica_that_returns_ends_the_reservation_of_a_lock_that_it_has_rel
         sim.settle()
         sleep(1)
         assert sim.call(take, "next", at="eu-2")
+
+
+def test_a_host_that_was_away_for_minutes_does_not_undo_the_release_by_a_successor():
+    with hosts(3) as sim:
+        assert sim.call(take, "first", at="eu-1")
+        sleep(1)
+        sim.fault("cut", "us", 90)
+        sim.fault("deploy", "eu-1", 1)
+        sleep(10)
+        sim.call(release, "first", at="eu-1")
+        sleep(1)
+        assert sim.call(take, "second", at="eu-2")
+        sim.call(release, "second", at="eu-2")
+        sim.settle()
+        sleep(15)
+        assert sim.call(take, "third", at="eu-2")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_expired_reservation_of_a_stand_in_is_no_release_of_a_renewed_lock(seed):
+    def hold(node):
+        with node.lock("export", ttl=15, renew=True) as held:
+            sleep(55)
+            return held.owned()
+
+    with hosts(3, seed=seed) as sim:
+        sim.fault("cut", "us", 8)
+        holder = sim.request(hold, at="eu-1")
+        sleep(0.5)
+        assert sim.call(take, "of us", at="us-1")
+        sim.call(release, "of us", at="us-1")
+        sim.fault("cut", "eu-1", 30)
+        sleep(48)
+        assert not sim.call(take, "early", at="eu-2")
+        sim.settle()
+        assert holder.result

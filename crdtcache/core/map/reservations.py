@@ -184,15 +184,14 @@ class Reservations:
         lwwmap = self._map
         winner = version_of(lost)
         name = (RESERVED, *winner)
-        earlier = lwwmap.table.entries.get(name)  # that of a stand-in, or the tombstone of a release (Q2)
-        was_released = earlier is not None and earlier[STATE] != LOADING
+        earlier = lwwmap.table.entries.get(name)  # that of a stand-in, perhaps expired, or a delete (Q2)
+        was_released = earlier is not None and earlier[AS_OF] == earlier[STAMP]
         if was_released or lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, winner):
             return False
         if len(self._winners) >= _MOST_KEYS or home_of(key) is not None:  # H1: no hash of a regional value may leave
             return False
         stamp = lwwmap.clock.issue(reading.wall_ms)
-        # It is backdated, so that the tombstone of `follow_touch` beats it.
-        as_of = max(winner.stamp, self._backdated(stamp))
+        as_of = winner.stamp  # so the delete of `follow_touch` beats it, however long ago that was made
         content = pack((key, fingerprint(lost[VALUE])))
         entry = (stamp, lwwmap.origin, stamp, lwwmap.origin, lost[EXPIRES], as_of, LOADING, content)
         lwwmap.write(name, entry, earlier, reading)
