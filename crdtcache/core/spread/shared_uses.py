@@ -1,8 +1,8 @@
 """V6: some uses count on every replica, so that no single crash loses a value that cannot be loaded again.
 
 A touch is such a use. A *shared use* is one without a new expiry: a record in the log that names a stored version, as
-that of a touch does. Its slice carries the entry as it is, which merges like any offer. A disk saves the key, so that the
-value returns to memory after a crash. Key GC would otherwise take it for unused.
+that of a touch does. Its slice carries the entry as it is, which merges like any offer. A disk saves the key, so that
+the value returns to memory after a crash. Key GC would otherwise take it for unused.
 
 Decision: a shared use changes no entry. Refused: a touch that repeats the expiry. It would beat a concurrent extension
 or `expire` with an earlier stamp. Earlier releases pass the record on, and merely do not count it as a use.
@@ -66,8 +66,7 @@ class SharedUses:
             self._evicted = self._map.journal.evicted
             self._turned_ms = now_ms
         is_due = abs(now_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
-        has_disk = self._map.journal.unsaved is not None
-        return is_due and (has_disk or bool(self._members.up()))
+        return is_due and (self._has_disk() or bool(self._members.up()))
 
     def take_unsaved(self) -> list[Key]:
         """The keys of the shared uses since the last call, for a disk. The latest comes last."""
@@ -116,12 +115,20 @@ class SharedUses:
         shared = self._shared_ms
         shared[key] = now_ms
         shared.move_to_end(key)
-        self._unsaved += 1
+        if self._has_disk():
+            self._unsaved += 1
         for _ in range(2):  # more than one, so that the record can shrink
-            if shared and (
-                next(iter(shared.values())) < now_ms - SHARE_MS or len(shared) > self._map.table.budget.live
-            ):
+            if self._may_drop_oldest(now_ms):
                 shared.popitem(last=False)
+
+    def _may_drop_oldest(self, now_ms: int) -> bool:
+        shared = self._shared_ms
+        if len(shared) > self._map.table.budget.live:
+            return True
+        return len(shared) > self._unsaved and next(iter(shared.values())) < now_ms - SHARE_MS
+
+    def _has_disk(self) -> bool:
+        return self._map.journal.unsaved is not None
 
 
 def _add_bounded(keys: OrderedDict[Key, None], key: Key) -> None:
