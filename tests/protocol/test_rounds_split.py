@@ -31,6 +31,45 @@ def test_both_halves_of_a_split_overflow_and_keep_the_keys_that_both_use(gc_hold
         assert world.values("c", OTHERS[5:]) == 5
 
 
+def test_keys_from_beyond_a_split_wait_for_their_user_if_another_member_returns_first():
+    world = Cluster("abcd")
+    world.stream("a", 400)
+    for near, far in product("ab", "cd"):
+        world.cut(near, far)
+    world.stream("a", 1_200)
+    world.write("d", FLAGS, "d")
+    world.stream("c", 60)
+    world.cut("c", "d")
+    for near in "ab":
+        world.link(near, "c")
+    for turn in range(15):
+        world.write("a", [f"burst:{turn}:{number}" for number in range(40)], value="x")
+    world.heal()
+    assert world.values("d", FLAGS) == 10
+
+
+def test_a_round_that_a_disk_has_saved_is_not_carried_out_without_the_members():
+    world = Cluster("ab")
+    world.write("a", FLAGS, "b")
+    world.stream("a", 200)
+    while not world["a"]._components.rounds.is_running:
+        world.pages += 1
+        world.put("a", f"page:{world.pages}", "x")
+        world.step(1)
+    world["a"].persistence.track()
+    saved = world["a"].persistence.checkpoint()
+    world.cut_off("a")
+    del world.nodes["a"]
+    world.run(20)
+    node = world.add("a", **SMALL)
+    node.persistence.inherit_members()
+    node.persistence.restore(list(saved.entries.items()), world.reading("a"))
+    node.persistence.account(saved.accounted, whole=True)
+    world.run(200)
+    world.heal()
+    assert world.values("b", FLAGS) == 10
+
+
 def test_an_older_write_from_beyond_a_split_loses_also_if_all_that_forgot_the_newer_one_were_replaced():
     world = Cluster()
     world.cut_off("c")
