@@ -90,7 +90,14 @@ def _with_options(random: Random, set_up: SetUp) -> SetUp:
     if not set_up.fills and random.random() < 0.3:
         set_up = replace(set_up, session_ttl=4)
     session_alias = random.random() < 0.7 and django
-    return replace(set_up, django=django, session_alias=session_alias, distributed_lock=random.random() < 0.5)
+    return replace(
+        set_up,
+        django=django,
+        session_alias=session_alias,
+        distributed_lock=random.random() < 0.5,
+        wait_for=random.choice(["region", "all"]),
+        lingers_s=random.choice([0, 0.002]),
+    )
 
 
 # ---- faults -------------------------------------------------------------------------------------------------------

@@ -30,6 +30,8 @@ class SetUp:
     django: bool = False  # the node is that of Django's cache
     session_alias: bool = False  # Django's sessions have an alias with a NAMESPACE
     distributed_lock: bool = False  # of dogpile.cache
+    wait_for: str = "region"  # the option of the adapters
+    lingers_s: float = 0  # how long a handler of `Node` works between a write and its wait for the acks
 
     @property
     def fills(self) -> bool:

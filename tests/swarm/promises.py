@@ -134,7 +134,10 @@ class Promises:
         span = write.began, write.ended
         if write.waits_for is None or self.of_process(write, *span):
             return []
-        awaited = [host for host in self.hosts if write.waits_for == "all" or region_of(host) == region_of(write.host)]
+        reach = write.waits_for
+        if write.entry_point not in ("node", "async") and write.name != "redeem":
+            reach = self.set_up.wait_for
+        awaited = [host for host in self.hosts if reach == "all" or region_of(host) == region_of(write.host)]
         return [host for host in awaited if self.connected(host, write.host, *span)]
 
     def _may_die_unsent(self, write: Call) -> bool:

@@ -1,4 +1,4 @@
-"""Short stories at the edges of each fault: a key is made, changed once, and read on every host at the end.
+"""Stages `stories` at the edges of each fault, and as races. At the end, every host reads their keys.
 
 Requests at random times seldom meet those edges, and a later write of their key hides what was lost. Each scene has
 a key of its own. The workloads judge it like any other.
@@ -7,23 +7,22 @@ a key of its own. The workloads judge it like any other.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import NamedTuple
 
-from tests.swarm.clients import Clients, entry_point_of
-from tests.swarm.entry_points import ENTRY_POINTS
+from tests.swarm import stories
+from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, Fault, Request, is_in
 
-_SCENES = 12
-_SCENES_IF_FULL = 4  # their keys take room that `keeping` counts on
-
-
-class Story(NamedTuple):
-    """Each call is the name of a request, followed by its arguments after the key."""
-
-    key: str
-    make: tuple
-    change: tuple
-    read: tuple
+_WEIGHTS = {
+    stories.value: 5,
+    stories.row: 4,
+    stories.session: 2,
+    stories.expiring_value: 2,
+    stories.code: 1,
+    stories.counter: 1,
+    stories.lock: 1,
+}
 
 
 class Cue(NamedTuple):
@@ -34,25 +33,35 @@ class Cue(NamedTuple):
 
 
 def requests(clients: Clients, faults: Sequence[Fault]) -> Iterator[Request]:
-    if not faults:
-        return
     random = clients.random
-    for number in range(_SCENES_IF_FULL if clients.set_up.fills else _SCENES):
-        [tell] = random.choices([_value, _row, _session, _code, _counter], [5, 4, 2, 1, 1])
-        story = tell(clients, f"scene-{number}")
-        making, changing = _cues(clients, random.choice(faults))
-        yield _request(clients, making, story.key, story.make)
-        if random.random() < 0.3:  # so the process has a copy of its own, which the change must reach
-            yield _request(clients, making._replace(at=(making.at + changing.at) / 2), story.key, story.read)
-        yield _request(clients, changing, story.key, story.change)
-        name, *args = story.read
-        yield from clients.at_the_end(name, story.key, *args)
+    # In a full cache, the keys of the scenes take room that `keeping` counts on.
+    at_faults, races = (4, 2) if clients.set_up.fills else (12, 6)
+    for number in range(at_faults if faults else 0):
+        yield from _at_a_fault(clients, f"scene-{number}", random.choice(faults))
+    for number in range(races):
+        race = random.choice([_crossing_writes, _change_during_a_load, _change_beside_a_reader])
+        yield from race(clients, f"race-{number}", random.uniform(1, clients.set_up.busy_s - 2))
 
 
-def _request(clients: Clients, cue: Cue, key: str, call: tuple) -> Request:
+def _request(clients: Clients, at: float, key: str, call: tuple) -> Request:
     name, *args = call
-    request = clients.request(round(max(0, cue.at), 3), name, key, *args)
-    return request._replace(host=clients.random.choice(cue.hosts))
+    return clients.request(round(max(0, at), 3), name, key, *args)
+
+
+# ---- at a fault ---------------------------------------------------------------------------------------------------
+
+
+def _at_a_fault(clients: Clients, name: str, fault: Fault) -> Iterator[Request]:
+    random = clients.random
+    [tell] = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+    story = tell(clients, name)
+    making, changing = _cues(clients, fault)
+    calls = [(making, story.make), (changing, story.change)]
+    if random.random() < 0.3:  # so a process has a copy of its own, which the change must reach
+        calls.append((making._replace(at=(making.at + changing.at) / 2), story.read))
+    for cue, call in calls:
+        yield _request(clients, cue.at, story.key, call)._replace(host=random.choice(cue.hosts))
+    yield from clients.at_the_end(story.read[0], story.key, *story.read[1:])
 
 
 def _cues(clients: Clients, fault: Fault) -> tuple[Cue, Cue]:
@@ -71,41 +80,44 @@ def _cues(clients: Clients, fault: Fault) -> tuple[Cue, Cue]:
     [changing] = random.choices(
         [Cue(just_before, struck), Cue(inside, struck), Cue(inside, spared), Cue(just_after, hosts)], [4, 2, 2, 1]
     )
-    return Cue(min(changing.at, fault.at) - random.choice([0.1, 1, 4]), hosts), changing
+    making_at = min(changing.at, fault.at) - random.choice([0.1, 1, 4])
+    return Cue(making_at, random.choice([struck, hosts])), changing
 
 
-# ---- stories ------------------------------------------------------------------------------------------------------
+# ---- races --------------------------------------------------------------------------------------------------------
 
 
-def _value(clients: Clients, name: str) -> Story:
+def _crossing_writes(clients: Clients, name: str, at: float) -> Iterator[Request]:
+    """Every worker has a copy, and then all of them write at once."""
+    story = stories.value(clients, name)
+    set_up = clients.set_up
+    yield _request(clients, at - 1, story.key, story.make)
+    for number, (host, worker) in enumerate(product(set_up.hosts, range(set_up.workers)), 1):
+        write = ("put", f"v{number}", None, "one")
+        for moment, call in (at - 0.3, story.read), (at, write), (AT_THE_END, story.read):
+            yield _request(clients, moment, story.key, call)._replace(host=host, worker=worker)
+
+
+def _change_during_a_load(clients: Clients, name: str, at: float) -> Iterator[Request]:
+    """The worker of a slow load gets the next request for that row too, before the load has ended."""
+    story = stories.row(clients, name, takes=2)
+    load = _request(clients, at, story.key, story.make)
+    yield load
+    yield _request(clients, at + clients.random.choice([0.15, 0.7]), story.key, story.change)
+    if clients.random.random() < 0.5:
+        yield _request(clients, at + 1.6, story.key, story.read)._replace(host=load.host, worker=load.worker)
+    yield from clients.at_the_end(story.read[0], story.key, *story.read[1:])
+
+
+def _change_beside_a_reader(clients: Clients, name: str, at: float) -> Iterator[Request]:
+    """A worker with a copy reads it the moment that another one's change returns. It may be slow to hear of that."""
     random = clients.random
-    [key] = clients.keys("put", name, 1)
-    ways = ENTRY_POINTS[entry_point_of(key)]
-    overwrite = ("put", "v1", None, random.choice(ways.WRITES))
-    delete = ("delete", random.choice(["one", "many"]))
-    return Story(key, ("put", "v0", None, "one"), random.choice([overwrite, delete]), ("get", "one"))
-
-
-def _row(clients: Clients, name: str) -> Story:
-    [key] = clients.keys("load", name, 1)
-    loaders = ENTRY_POINTS[entry_point_of(key)].LOADERS
-    # The clear of the namespace would remove the stale values of other rows before anybody reads them.
-    loader = clients.random.choice([each for each in loaders if each != "namespace"])
-    return Story(key, ("load", loader, 0.002), ("change", loader), ("load", loader, 0))
-
-
-def _session(clients: Clients, name: str) -> Story:
-    random = clients.random
-    [user] = clients.keys("log_in", name, 1)
-    change = random.choice([("save", 1, 0), ("log_out", False), ("log_out", True)])
-    return Story(user, ("log_in",), change, ("visit",))
-
-
-def _code(clients: Clients, name: str) -> Story:
-    [key] = clients.keys("redeem", name, 1)
-    return Story(key, ("redeem",), ("redeem",), ("redeem",))
-
-
-def _counter(clients: Clients, name: str) -> Story:
-    [key] = clients.keys("incr", name, 1)
-    return Story(key, ("incr", 1), ("incr", 4), ("count",))
+    story = random.choice([stories.value, stories.value, stories.row, stories.session])(clients, name)
+    read = _request(clients, at - 0.2, story.key, story.read)
+    change = _request(clients, at, story.key, story.change)._replace(then=(read,))
+    is_another_worker = (read.host, read.worker) != (change.host, change.worker)
+    if clients.set_up.one_copy_per_host == "process" and is_another_worker:
+        change = change._replace(inside=Fault(0, "stall", read.host, 0.1, process=read.worker))
+    yield _request(clients, at - 1, story.key, story.make)
+    yield read
+    yield change

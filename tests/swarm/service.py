@@ -23,15 +23,16 @@ node.start().wait_ready(60)
 sessions = Sessions(node, ttl=world.set_up.session_ttl)
 prices = node.namespace("prices", ttl="1h")
 rights = node.namespace("rights", ttl="1h", partition_ttl=PARTITION_TTL)
-flask_cache = functools.cache(functools.partial(cache_of, node))
-region = make_region().configure(
-    "crdtcache",
-    expiration_time=3600,
-    arguments={"node": node, "distributed_lock": world.set_up.distributed_lock, "lock_timeout": 4},
-)
-rights_region = make_region().configure(
-    "crdtcache", expiration_time=3600, arguments={"node": node, "partition_ttl": PARTITION_TTL}
-)
+flask_cache = functools.cache(functools.partial(cache_of, node, world.set_up.wait_for))
+
+
+def _region(**arguments):
+    arguments |= {"node": node, "wait_for": world.set_up.wait_for}
+    return make_region().configure("crdtcache", expiration_time=3600, arguments=arguments)
+
+
+region = _region(distributed_lock=world.set_up.distributed_lock, lock_timeout=4)
+rights_region = _region(partition_ttl=PARTITION_TTL)
 
 
 def query(key, takes):

@@ -203,5 +203,25 @@ def test_a_stalled_follower_trusts_its_entries_only_for_its_lease(until, is_excu
     assert bool(broken(calls, Trouble("stall", "eu-2", 2, until, process=0), one_copy_per_host="process")) != is_excused
 
 
+@pytest.mark.parametrize(("second", "rules"), [("old", []), ("rival", ["nodes converge"])])
+def test_either_of_two_crossing_writes_may_win_but_not_both(second, rules):
+    reads = [call(5, 1, "get", "one", result="old"), call(5, 2, "get", "one", result=second)]
+    assert broken([PUT, call(1, 2, "put", "rival", None), *reads]) == rules
+
+
+@pytest.mark.parametrize(("wait_for", "rules"), [("region", []), ("all", ["the later write wins"])])
+def test_the_delete_of_an_adapter_waits_as_far_as_its_option_says(wait_for, rules):
+    delete = replace(call(2, 1, "delete"), entry_point="flask")
+    read = replace(call(2.02, 1, "get", "one", result="old"), host="us-1")
+    assert broken([PUT, delete, read], regions=("eu", "us"), wait_for=wait_for) == rules
+
+
+@pytest.mark.parametrize(("stalled_at", "rules"), [(2, ["a lock expires"]), (3, [])])
+def test_a_lock_is_not_renewed_while_its_replica_stands_still(stalled_at, rules):
+    holder = call(1, 1, "hold", 2.5, True, 0, 4, result=Held(1, 5, True), takes=4)
+    stall = Trouble("stall", "eu-1", stalled_at, 9, process="replica")
+    assert broken([holder], stall, one_copy_per_host="process") == rules
+
+
 def test_a_healthy_cache_does_not_repeat_a_query():
     assert broken([call(at, 1, "load", result=(0, at)) for at in (1, 3)]) == ["a result is reused"]

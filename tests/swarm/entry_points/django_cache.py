@@ -23,10 +23,14 @@ def configured(set_up):
     """A context with the settings of the manual."""
     if not settings.configured:
         settings.configure(SECRET_KEY="swarm" * 10)
-    default = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "TIMEOUT": 3600}
-    aliases = {"default": default, "rights": {**default, "OPTIONS": {"PARTITION_TTL": PARTITION_TTL}}}
+
+    def alias(**options):
+        options["WAIT_FOR"] = set_up.wait_for
+        return {"BACKEND": "crdtcache.contrib.django.CrdtCache", "TIMEOUT": 3600, "OPTIONS": options}
+
+    aliases = {"default": alias(), "rights": alias(PARTITION_TTL=PARTITION_TTL)}
     if set_up.session_alias:
-        aliases["sessions"] = {**default, "OPTIONS": {"NAMESPACE": "sessions", "SLIDING": True}}
+        aliases["sessions"] = alias(NAMESPACE="sessions", SLIDING=True)
     return override_settings(
         CACHES=aliases,
         SESSION_ENGINE="django.contrib.sessions.backends.cache",
@@ -101,7 +105,9 @@ def change(service, key, loader):
 
 
 def authorize(service, key, loader):
-    return caches["rights"].get_or_set(key, lambda: service.query(key, 0))
+    rights = caches["rights"]
+    found = rights.get(key) if loader == "function" else rights.get_many([key]).get(key)
+    return found or rights.get_or_set(key, lambda: service.query(key, 0))
 
 
 def revoke(service, key, loader):

@@ -40,7 +40,9 @@ def change(service, key, loader):
 
 
 def authorize(service, key, loader):
-    return service.rights_region.get_or_create(key, lambda: service.query(key, 0))
+    if loader == "function":
+        return service.rights_region.get_or_create(key, lambda: service.query(key, 0))
+    return service.rights_region.get_or_create_multi([key], lambda _: [service.query(key, 0)])[0]
 
 
 def revoke(service, key, loader):

@@ -8,8 +8,8 @@ from flask_caching import Cache
 WRITES = READS = ("one", "many")
 
 
-def cache_of(node):
-    config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": node}}
+def cache_of(node, wait_for):
+    config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": node, "WAIT_FOR": wait_for}}
     return Cache(Flask(__name__), with_jinja2_ext=False, config=config)
 
 

@@ -15,7 +15,13 @@ LOADERS = ("function", "tag", "inherited-tag", "added-tag", "given-tag", "batch-
 _OTHER_ROW = "other"
 
 
+def _linger(service):
+    if seconds := service.world.set_up.lingers_s:
+        time.sleep(seconds)
+
+
 def _confirm(service):
+    _linger(service)
     service.node.wait_replicated(to="region", timeout=1, skip_stalled=True)
 
 
@@ -24,7 +30,10 @@ def put(service, key, value, ttl, how):
         service.node.set_many({"other": 0, key: value}, ttl)
     else:
         service.node.set(key, value, ttl)
-    return how in ("region", "all") and service.node.wait_replicated(to=how).ok
+    if how not in ("region", "all"):
+        return False
+    _linger(service)
+    return service.node.wait_replicated(to=how).ok
 
 
 def get(service, key, how="one"):

@@ -52,8 +52,17 @@ def _of_a_holder(call, promises):
     held = call.result
     if held.left < _expiry(call, promises) and promises.neighbours(call, call, call.began, call.ended):
         yield Check("a holder keeps its lock", held.owned, (call,))
-    if not renew and held.left > held.entered + ttl + 2 * promises.clock_error(call.ended):
+    renewed = _last_renewal(call, promises) if renew else held.entered
+    if held.left > renewed + ttl + 2 * promises.clock_error(call.ended):
         yield Check("a lock expires", not held.owned, (call,))
+
+
+def _last_renewal(call, promises):
+    """The latest time at which a renewal may have reached the holder's replica."""
+    held = call.result
+    stops = [each for each in promises.of_process(call, held.entered, held.left) if each.process == "replica"]
+    lasting = [each.began for each in stops if each.kind == "stall" and each.ended >= held.left]
+    return max(held.entered, min(lasting, default=held.left))
 
 
 def _of_a_successor(call, other, promises):

@@ -50,6 +50,7 @@ def checks(calls, promises):
         own = [call for call in calls if call.began <= read.ended and (call.key == read.key or call.name == "clear")]
         if read.result is not None:
             yield from _of_a_hit(read, own, promises)
+            yield from _beside_other_hits(read, own, promises)
         puts = named(own, "put")
         seen = [put for put in puts if promises.must_see(read, put)]
         if not seen:
@@ -71,6 +72,18 @@ def _of_a_hit(read, own, promises):
     for write in named(own, "put", "delete", "clear"):
         if promises.must_see(read, write) and not _may_miss(write, source, promises):
             yield Check("the later write wins", not promises.is_later(write, source), (source, write, read))
+
+
+def _beside_other_hits(read, own, promises):
+    """Whichever of two writes has won, the processes that have seen both agree on it."""
+    puts = {put.args[1]: put for put in named(own, "put")}
+    if read.result not in puts:
+        return
+    for other in answered(own, "get"):
+        if other is read or other.result not in puts:
+            continue
+        if promises.must_see(read, puts[other.result]) and promises.must_see(other, puts[read.result]):
+            yield Check("nodes converge", read.result == other.result, (other, read))
 
 
 def _may_miss(write, put, promises):
