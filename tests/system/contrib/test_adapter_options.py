@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
 import pytest
@@ -54,6 +55,15 @@ def test_the_middleware_waits_for_all_regions_in_the_place_of_a_delete(regions):
     regions.latency(0.1)
     ReadYourWritesMiddleware(eu.delete)("role")
     assert us.get("role") is None
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_first_save_of_a_session_waits_for_all_regions_too(regions, is_async):
+    eu, us = (django_cache(node, {"WAIT_FOR": "all"}) for node in regions)
+    regions.latency(0.1)
+    key = f"{SESSION}123"
+    assert asyncio.run(eu.aadd(key, "ada")) if is_async else eu.add(key, "ada")
+    assert us.get(key) == "ada"
 
 
 @pytest.mark.parametrize(("key", "found"), [(f"{SESSION}123", "ada"), (f"{SESSION}d_db123", None)])
