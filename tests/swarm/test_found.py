@@ -178,3 +178,22 @@ def test_a_cancelled_add_frees_its_key_before_its_election_would_have_ended(shar
         assert sim.call(give_up, at="node-1")
         sleep(0.2)
         assert sim.call(redeem, at="node-2")
+
+
+def test_a_replica_that_is_killed_behind_a_cut_takes_back_no_value_that_it_has_replaced_and_forgotten():
+    def write_pages(node, turn):
+        node.set_many({f"page:{turn}:{number}": "x" * 100 for number in range(150)})
+
+    with Simulation(itself, 2, one_copy_per_host="process", path="cache", max_bytes="160kB") as sim:
+        sim.fault("cut", "node-2", 40)
+        sim.call("set", "price", "old", at="node-1")
+        sim.call("set", "resent", True, at="node-2")
+        sleep(3)
+        sim.fault("kill", "node-2", 0.2, process="replica")
+        sleep(1)
+        sim.call("set", "price", "new", at="node-2")
+        for turn in range(15):
+            sim.call(write_pages, turn, at="node-2")
+            sleep(1)
+        sim.settle()
+        assert sim.call("fetch", "price", at="node-2") != "old"

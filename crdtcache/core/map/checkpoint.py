@@ -147,5 +147,4 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     for version in saved.dots:
         context.leave_dot(*version)
     lwwmap.clock.accept(saved.stamp)
-    lwwmap.horizon.since = min(lwwmap.horizon.since, saved.since or lwwmap.horizon.since)
     return True
