@@ -197,3 +197,28 @@ def test_a_replica_that_is_killed_behind_a_cut_takes_back_no_value_that_it_has_r
             sleep(1)
         sim.settle()
         assert sim.call("fetch", "price", at="node-2") != "old"
+
+
+@pytest.mark.parametrize("sharing", [False, "process"])
+def test_a_tag_that_a_slow_load_adds_at_its_end_loses_to_an_invalidation_beyond_a_cut(sharing):
+    prices = {"tea": "old"}
+
+    def price(node):
+        @node.cached(key="price:tea")
+        def load():
+            row = prices["tea"]
+            sleep(3)
+            node.add_tags("row:tea")
+            return row
+
+        return load()
+
+    with Simulation(itself, 2, one_copy_per_host=sharing) as sim:
+        sim.fault("cut", "node-2", 10)
+        sim.request(price, at="node-2")
+        sleep(0.5)
+        prices["tea"] = "new"
+        sim.call("invalidate_tags", "row:tea", at="node-1")
+        sim.settle()
+        sleep(3)
+        assert sim.call(price, at="node-2") == "new"
