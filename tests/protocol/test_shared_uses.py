@@ -270,6 +270,8 @@ def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
     world.run(200)
     if use == "shared":
         assert share(world, "a")
+        world.run(200)
+        assert world["a"].operations.evict("session", world.reading("a"))
     for _ in range(300):
         if use == "local":
             world["b"].table.promote("session")
@@ -280,3 +282,11 @@ def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
     for name in "ab":
         assert world.held(name, TAG + "unused") is None
         assert all(world.held(name, tag) for tag in needed)
+
+
+def test_a_shared_use_protects_the_value_on_the_replica_that_shares_it_too():
+    world = full_pair()
+    world.put("a", "session", SESSION)
+    assert share(world, "a")
+    pages(world, "a", 60)
+    assert has_session(world, "a")

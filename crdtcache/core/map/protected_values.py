@@ -1,4 +1,4 @@
-"""V6: the values that another replica has lately used. Eviction passes over them until their next use is due.
+"""V6: the values whose use was lately shared. Eviction passes over them until their next use is due.
 
 Decision: the receiver protects them for a time. The sender cannot know how fast another replica turns over its memory.
 """

@@ -52,6 +52,7 @@ class SharedUses:
             return
         if self._is_due(key, entry, unless_within_ms, reading.wall_ms):
             self._map.log_use(key, entry, reading)
+            self._map.protected.add(key, reading.mono_ns)
             self._remember(key, reading.wall_ms)
 
     def is_needless(self, key: Key, unless_within_ms: int, now_ms: int) -> bool:
