@@ -221,6 +221,7 @@ def test_a_lock_is_not_renewed_while_its_replica_stands_still(stalled_at, rules)
     holder = call(1, 1, "hold", 2.5, True, 0, 4, result=Held(1, 5, True), takes=4)
     stall = Trouble("stall", "eu-1", stalled_at, 9, process="replica")
     assert broken([holder], stall, one_copy_per_host="process") == rules
+    assert not broken([holder], stall, Trouble("kill", "eu-1", 3, 3.2, process="replica"), one_copy_per_host="process")
 
 
 def test_a_healthy_cache_does_not_repeat_a_query():

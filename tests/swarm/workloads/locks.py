@@ -60,9 +60,14 @@ def _of_a_holder(call, promises):
 def _last_renewal(call, promises):
     """The latest time at which a renewal may have reached the holder's replica."""
     held = call.result
-    stops = [each for each in promises.of_process(call, held.entered, held.left) if each.process == "replica"]
-    lasting = [each.began for each in stops if each.kind == "stall" and each.ended >= held.left]
-    return max(held.entered, min(lasting, default=held.left))
+    if promises.set_up.one_copy_per_host != "process":
+        return held.left
+    for stall in promises.of_process(call, held.left, held.left):
+        is_lasting = (stall.kind, stall.process) == ("stall", "replica") and stall.ended >= held.left
+        # Beside another fault, the stalled process may have been replaced.
+        if is_lasting and promises.of_process(call, stall.began, held.left) == [stall]:
+            return max(held.entered, stall.began)
+    return held.left
 
 
 def _of_a_successor(call, other, promises):
