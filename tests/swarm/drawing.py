@@ -76,7 +76,7 @@ def _any_set_up(random: Random) -> SetUp:
     workers = 2 if sharing is True or (n == 2 and random.random() < 0.3) else 1
     disk = random.random() < 0.4
     durable = random.random() < 0.6 and disk and not sharing and workers == 1
-    [limit] = random.choices([{}, _MAXSIZE, _KEY_GC], [10, 9, 1])
+    [limit] = random.choices([{}, _MAXSIZE, _KEY_GC], [9, 8, 3])
     return SetUp(
         n, regions, workers, sharing, disk=disk, durable=durable, join_timeout=random.choice([None, 2]), **limit
     )
