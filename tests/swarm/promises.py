@@ -170,14 +170,20 @@ class Promises:
         )
 
     def _has_spread(self, write: Call, read: Call) -> bool:
-        stalls = filter(self._is_of_a_worker, self.of_process(write, write.ended, write.ended + _TICK_S))
-        sent = max([write.ended, *(each.ended + RECOVERY_S for each in stalls if each.kind == "stall")])
+        sent = self._sent(write)
         if read.began < sent:
             return False
         if write not in self._spreads:
             self._spreads[write] = _Spread(self, write, sent, self._acknowledged(write))
         ticks = range(int(read.began / _TICK_S), ceil(read.ended / _TICK_S) + 1)
         return all(read.host in self._spreads[write].shown_at(tick) for tick in ticks)
+
+    def _sent(self, write: Call) -> float:
+        """When `write` has left its worker, which may stall before it sends one that nobody has acknowledged."""
+        if self._acknowledged(write):
+            return write.ended
+        stalls = filter(self._is_of_a_worker, self.of_process(write, write.ended, write.ended + _TICK_S))
+        return max([write.ended, *(each.ended + RECOVERY_S for each in stalls if each.kind == "stall")])
 
     def _has_bootstrapped(self, read: Call, write: Call) -> bool:
         """A host that restarts beside healthy peers has their entries as soon as it serves."""

@@ -226,3 +226,13 @@ def test_a_lock_is_not_renewed_while_its_replica_stands_still(stalled_at, rules)
 
 def test_a_healthy_cache_does_not_repeat_a_query():
     assert broken([call(at, 1, "load", result=(0, at)) for at in (1, 3)]) == ["a result is reused"]
+
+
+def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica_has_acknowledged():
+    calls = [LOG_IN, call(2, 1, "save", 1, result=True), call(4, 2, "visit", result=0), call(30, 2, "visit", result=0)]
+    stall = Trouble("stall", "eu-1", 2.02, 6, process=0)
+    power = Trouble("power", "eu-1", 2.02, 3)
+    alone_in_its_region = {"regions": ("eu", "us"), "n": 2, "one_copy_per_host": "process"}
+    calls = [replace(each, host="us-1") if each.name == "visit" else each for each in calls]
+    assert broken(calls[:3], stall, **alone_in_its_region) == ["the next request sees a save"]
+    assert not broken(calls, stall, power, **alone_in_its_region)
