@@ -48,6 +48,23 @@ def test_keys_from_beyond_a_split_wait_for_their_user_if_another_member_returns_
     assert world.values("d", FLAGS) == 10
 
 
+def test_keys_from_beyond_a_split_wait_for_their_user_if_it_returns_to_another_member_first(monkeypatch):
+    world = Cluster()
+    world.stream("a", 400)
+    world.cut_off("c")
+    world.stream("a", 1_200)
+    world.write("c", FLAGS, "c")
+    world.stream("c", 60)
+    monkeypatch.setattr(world["c"]._components.rounds, "_name", lambda *_: None)  # its answers are late
+    world.link("b", "c")
+    world.run(20, 20)
+    for turn in range(15):
+        world.write("a", [f"burst:{turn}:{number}" for number in range(40)], value="x")
+    monkeypatch.undo()
+    world.heal()
+    assert world.values("c", FLAGS) == 10
+
+
 def test_a_round_that_a_disk_has_saved_is_not_carried_out_without_the_members():
     world = Cluster("ab")
     world.write("a", FLAGS, "b")
