@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from math import ceil, inf
 
 from tests.swarm.history import Call, Trouble
@@ -15,6 +16,8 @@ SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the re
 _CLOSE_S = 9.0  # a closing node tries for 10 s
 _LEASE_S = 3.05  # a follower trusts its entries for three seconds
 _QUEUED_S = 9.0  # a follower keeps its writes for ten seconds
+_PAUSE_S = 1.5  # a node that has not run for so long asks its peers what it has missed
+_CATCH_UP_S = 4.0  # and waits so long for one that does not answer
 _HICCUP_S = 0.75  # a call waits a second for its region
 _RESEND_S = 0.4  # until TCP repeats what a cut has held up
 _STAMP_S = 0.005  # writes within this time may be ordered either way
@@ -36,7 +39,8 @@ class Promises:
         self._skews = [each for each in troubles if each.kind == "skew"]
         rest = [each for each in troubles if each.kind != "skew"]
         self._hiccups = [each for each in rest if _is_hiccup(each, rest)]
-        self._troubles = [each for each in rest if each not in self._hiccups]
+        lasting = [each for each in rest if each not in self._hiccups]
+        self._troubles = [_with_catching_up(each, lasting, set_up) for each in lasting]
         self._spreads: dict[Call, _Spread] = {}
 
     # ---- faults ---------------------------------------------------------------------------------------------------
@@ -191,6 +195,20 @@ class Promises:
             case [restart] if restart.kind in RESTARTS and not all(map(restart.strikes, self.hosts)):
                 return write.ended + SPREAD_S + self.lag(write.began, restart.began) < restart.began
         return False
+
+
+def _with_catching_up(trouble: Trouble, troubles: list[Trouble], set_up: SetUp) -> Trouble:
+    """A paused replica serves its followers again when a peer answers, or after four seconds (docs/waiting.md)."""
+    replica = "replica" if set_up.one_copy_per_host == "process" else trouble.process
+    is_of_a_replica = trouble.kind in ("pause", "stall") and trouble.process in (None, replica)
+    if not (is_of_a_replica and set_up.one_copy_per_host) or trouble.ended - trouble.began < _PAUSE_S:
+        return trouble
+    meanwhile = [each for each in troubles if each.began - SPREAD_S <= trouble.ended <= each.ended]
+    others = [host for host in set_up.hosts if not trouble.strikes(host)]
+    pairs = product(filter(trouble.strikes, set_up.hosts), others)
+    if not any(each.separates(*pair) for pair in pairs for each in meanwhile if each is not trouble):
+        return trouble
+    return trouble._replace(ended=trouble.ended + _CATCH_UP_S + SPREAD_S - RECOVERY_S)
 
 
 def _lag(trouble: Trouble) -> float:

@@ -236,3 +236,13 @@ def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica
     calls = [replace(each, host="us-1") if each.name == "visit" else each for each in calls]
     assert broken(calls[:3], stall, **alone_in_its_region) == ["the next request sees a save"]
     assert not broken(calls, stall, power, **alone_in_its_region)
+
+
+@pytest.mark.parametrize(
+    ("is_cut_off", "at", "is_excused"), [(True, 12, True), (True, 12.6, False), (False, 12, False)]
+)
+def test_a_paused_replica_may_ignore_its_followers_only_while_it_waits_for_a_peer(is_cut_off, at, is_excused):
+    change = replace(call(at, 1, "change", result=1), worker=1)
+    troubles = [Trouble("stall", "eu-1", 4, 8, process=0), *[Trouble("cut", "eu-2", 5, 20)] * is_cut_off]
+    found = broken([change, call(at + 0.02, 1, "load", result=(0, 0))], *troubles, one_copy_per_host=True, workers=2)
+    assert found == ([] if is_excused else ["an invalidation beats an older load"])
