@@ -21,6 +21,8 @@ _SHARE_SHIFT = 52
 _MOST_LOADED = 1_024
 # Stamps are `STEP` apart. Setting these low bits in a stamp gives an `as_of` after it and before the next stamp.
 _LAST = STEP - 1
+# With these instead, the `as_of` of an `add` says that its key may have changed then, but is not known to have (Q1).
+_PRESUMED = _LAST - 1
 
 
 class LoadOrder:
@@ -76,6 +78,19 @@ class LoadOrder:
         changed = self.latest(key)
         return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
 
+    def of_bid(self, key: Key, as_of: int, stamp: int) -> int:
+        """Q1: the `as_of` of a pinned `add`, marked if it only follows a forgotten change, which may be of another key.
+
+        Otherwise a full cache would take a concurrent `add` for one after a delete, and protect no earlier winner.
+        """
+        changed = self.changed(key)
+        if as_of != changed | _LAST:
+            return as_of
+        if changed == self.latest(key):
+            return following(changed)
+        presumed = as_of + 1 + _PRESUMED
+        return presumed if presumed < stamp else as_of
+
     def latest(self, key: Key) -> int:
         """The `as_of` of the latest change of `key` that is stored here, clears included; 0 for none."""
         entry = self._table.entries.get(key)
@@ -126,6 +141,16 @@ class LoadOrder:
     def _forgotten(self, key: Key) -> int:
         """The time of the latest forgotten change that may concern `key`, which is not in `loaded`; 0 for none."""
         return max(self._shares.get(self._share_of(key), 0) if self._shares else 0, self._of_any, self._of_all)
+
+
+def is_presumed(as_of: int) -> bool:
+    """Whether the `add` with this `as_of` follows no known change of its key (`LoadOrder.of_bid`)."""
+    return as_of & _LAST == _PRESUMED
+
+
+def following(changed: int) -> int:
+    """The `as_of` of an `add` that replaces an entry as of `changed`. Its later stamp breaks a tie."""
+    return changed if is_presumed(changed) else changed | _LAST
 
 
 def beginning(clock: Clock, tuning: Tuning, changed: int, reading: Reading, *, writes: bool) -> int:

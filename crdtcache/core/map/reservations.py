@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, NEVER, STEP, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
     EXPIRES,
@@ -48,6 +48,7 @@ from crdtcache.core.entry import (
     version_of,
 )
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
+from crdtcache.core.map.load_order import following, is_presumed
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.regional import home_of
 
@@ -205,7 +206,7 @@ class Reservations:
             return
         lwwmap.clock.issue(reading.wall_ms)
         stamp = lwwmap.clock.pin()
-        as_of = max(lwwmap.loads.latest(key) | (STEP - 1), self._backdated(stamp))
+        as_of = max(following(lwwmap.loads.latest(key)), self._backdated(stamp))
         entry = live_entry(stamp, winner.origin, expires_at, displaced.value, as_of)
         self._displaced[winner] = displaced._replace(version=version_of(entry))
         lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
@@ -238,9 +239,9 @@ class Reservations:
             return False
         if not _is_bid(entry):
             return entry[AS_OF] > winner.stamp
-        # An `add` is backdated by `load_ms`, or to the last change that its writer knew.
+        # An `add` is backdated by `load_ms`, or to the last change that its writer knew or had to presume.
         follows_change = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) < self._map.tuning.load_ms()
-        return follows_change and entry[AS_OF] > winner.stamp
+        return follows_change and not is_presumed(entry[AS_OF]) and entry[AS_OF] > winner.stamp
 
     def _index(self, name: Key, entry: Entry) -> None:
         """Note a reservation that was just stored. Other notes, and malformed ones, are ignored."""

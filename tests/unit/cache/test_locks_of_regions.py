@@ -63,6 +63,24 @@ def test_a_code_stays_used_for_its_own_ttl_after_a_shorter_one_has_replaced_it(c
     assert redeem(cluster[1], ttl=1)
 
 
+@pytest.mark.parametrize("rivals", [1, 2])
+def test_a_code_stays_used_if_the_other_region_has_forgotten_later_keys_before_its_add(rivals):
+    with MemoryCluster(3, regions=["eu", "eu", "us"], max_bytes=160_000, maxsize=40) as cluster:
+        cluster.cut("us")
+        cluster.advance(10)
+        assert redeem(cluster[0], ttl=60)
+        for second in range(20):
+            cluster.advance(1)
+            cluster[2].set_many({f"page:{second}:{number}": "x" for number in range(60)})
+        assert cluster[2].stats()["forgotten"]
+        for _ in range(rivals):
+            assert is_free(cluster[2])
+        heal(cluster)
+        for _ in range(4):
+            assert not any(map(is_free, cluster))
+            cluster.advance(0.3)
+
+
 def test_a_reservation_outlasts_the_replica_that_wrote_it(cluster):
     assert redeem(cluster[0], ttl=None)
     cluster.advance(0.1)
