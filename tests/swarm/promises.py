@@ -193,7 +193,8 @@ class Promises:
         """A host that restarts beside healthy peers has their entries as soon as it serves."""
         match self.troubles(write.began, read.ended):
             case [restart] if restart.kind in RESTARTS and not all(map(restart.strikes, self.hosts)):
-                return write.ended + SPREAD_S + self.lag(write.began, restart.began) < restart.began
+                spread = write.ended + SPREAD_S + self.lag(write.began, restart.began)
+                return spread < min(restart.began, read.began)
         return False
 
 

@@ -246,3 +246,10 @@ def test_a_paused_replica_may_ignore_its_followers_only_while_it_waits_for_a_pee
     troubles = [Trouble("stall", "eu-1", 4, 8, process=0), *[Trouble("cut", "eu-2", 5, 20)] * is_cut_off]
     found = broken([change, call(at + 0.02, 1, "load", result=(0, 0))], *troubles, one_copy_per_host=True, workers=2)
     assert found == ([] if is_excused else ["an invalidation beats an older load"])
+
+
+@pytest.mark.parametrize(("rival_at", "must_wait"), [(1.02, False), (1.6, True)])
+def test_a_deploy_during_a_call_does_not_make_a_claim_cross_regions_sooner(rival_at, must_wait):
+    rival = replace(hold(rival_at, 1, takes=3), host="us-1")
+    found = broken([hold(1, 1, takes=2), rival], Trouble("deploy", "us-1", 4, 6), n=2, regions=("eu", "us"))
+    assert found == (["a lock has one holder"] if must_wait else [])
