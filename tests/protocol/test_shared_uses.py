@@ -95,6 +95,25 @@ def test_reads_are_shared_again_only_when_the_cache_turns_over():
     assert share(world, "a", SHARE_MS)
 
 
+@pytest.mark.parametrize("is_bootstrapping", [False, True])
+def test_a_read_is_shared_again_for_a_member_that_has_joined_since(is_bootstrapping):
+    world = full_pair()
+    world.put("a", "session", SESSION)
+    assert share(world, "a")
+    world.run(100)
+    world.add("c", region="eu").joining.begin(seeded=is_bootstrapping)
+    world.link_all()
+    world.run(500)
+    assert share(world, "a", SHARE_MS)
+    world.run(10)
+    assert not share(world, "a", SHARE_MS)
+    for number in range(60):
+        world.put("c", f"own:{number}", "x")
+        world["c"].table.promote(f"own:{number}")
+        world.run(10)
+    assert has_session(world, "c")
+
+
 def only_in_a_worker():
     world = full_pair()
     worker = world.follower("a")

@@ -24,7 +24,7 @@ from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.messages import ItemColumns
 
 SHARE_MS: Final = 60_000
-"""The reads of a key are shared once in this time, and again whenever a quarter of the values has been evicted."""
+"""The reads of a key are shared once in this time, and again after a join, or when a quarter of the cache is new."""
 
 _MOST_AWAITED: Final = 4_096
 
@@ -68,6 +68,15 @@ class SharedUses:
             self._turned_ms = now_ms
         is_due = abs(now_ms - last_ms) >= unless_within_ms or last_ms < self._turned_ms
         return is_due and (self._has_disk() or bool(self._members.up()))
+
+    def met(self, link: Link, reading: Reading) -> None:
+        """Note a new link. Its peer may be a new process that has become ready without this replica."""
+        if link.is_ready and link.hello.generation > self._turned_ms:
+            self.note_newcomer(reading)
+
+    def note_newcomer(self, reading: Reading) -> None:
+        """Share the next read of each key, because a member that has just become ready knows of no earlier use."""
+        self._turned_ms = reading.wall_ms
 
     def take_unsaved(self) -> list[Key]:
         """The keys of the shared uses since the last call, for a disk. The latest comes last."""
