@@ -137,6 +137,7 @@ class _Attempt:
         self._step = step
         self._now = now
         self._due = due
+        self._operator = current()
         self._function = getattr(ENTRY_POINTS[step.entry_point], step.name)
         self.handler = self._aserve if inspect.iscoroutinefunction(self._function) else self._serve
         self.call = Call(step.host, step.worker, step.entry_point, step.name, step.args, now(), inf, ok=False)
@@ -160,3 +161,11 @@ class _Attempt:
             self.call = replace(self.call, error=error.with_traceback(None), ended=self._now())
         if self._step.then:
             self._due.put(self._step.then)
+            self._let_a_fault_strike_first()
+
+    def _let_a_fault_strike_first(self) -> None:
+        """Otherwise the threads that the request has woken would first save or send its write."""
+        runnable = self._operator.scheduler.runnable
+        if isinstance(self._step.then[0], Fault) and self._operator in runnable:
+            runnable.remove(self._operator)
+            runnable.appendleft(self._operator)
