@@ -65,15 +65,17 @@ arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aq
 
 @node.cached(ttl="1h", key="offer:{key}")
 def offer(key, takes):
-    """It inherits its tags."""
+    """It inherits tags, and then adds one."""
     row = tagged_price(key, takes / 2)
+    node.add_tags(f"offer:{key}")
     time.sleep(takes / 2)
     return row
 
 
 @node.cached(ttl="1h", key="report:{key}")
 def report(key, takes):
-    """It learns its tag from the query."""
+    """It learns its tags from the query, one at a time."""
     row = query(key, takes)
     node.add_tags(f"row:{key}")
+    node.add_tags(f"table:{key}")
     return row
