@@ -164,7 +164,7 @@ class Promises:
         if write.name not in _RESENT or restart.began > write.began + _QUEUED_S:
             return False
         others = [each for each in self.troubles(write.began, restart.ended + RECOVERY_S) if each is not restart]
-        return all(each.kind in OF_LINKS for each in others)
+        return all(each.kind in OF_LINKS or not each.strikes(write.host) for each in others)
 
     def _may_trust_its_lease(self, read: Call) -> bool:
         """Whether the reader has stood still, and has not yet read what came meanwhile."""

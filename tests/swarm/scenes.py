@@ -41,6 +41,9 @@ def requests(clients: Clients, faults: Sequence[Fault]) -> Iterator[Request]:
     for number in range(races):
         race = random.choice([_crossing_writes, _change_during_a_load, _change_beside_a_reader])
         yield from race(clients, f"race-{number}", random.uniform(1, clients.set_up.busy_s - 2))
+    for number, fault in enumerate(faults):
+        if fault.kind == "kill":
+            yield from _just_before_a_kill(clients, f"unsaved-{number}", fault)
 
 
 def _request(clients: Clients, at: float, key: str, call: tuple) -> Request:
@@ -61,6 +64,14 @@ def _at_a_fault(clients: Clients, name: str, fault: Fault) -> Iterator[Request]:
         calls.append((making._replace(at=(making.at + changing.at) / 2), story.read))
     for cue, call in calls:
         yield _request(clients, cue.at, story.key, call)._replace(host=random.choice(cue.hosts))
+    yield from clients.at_the_end(story.read[0], story.key, *story.read[1:])
+
+
+def _just_before_a_kill(clients: Clients, name: str, kill: Fault) -> Iterator[Request]:
+    """The host's replica has a change, but its disk does not, and behind a cut no other host does."""
+    story = stories.value(clients, name)
+    yield _request(clients, 0, story.key, story.make)
+    yield _request(clients, kill.at - 0.01, story.key, story.change)._replace(host=kill.place)
     yield from clients.at_the_end(story.read[0], story.key, *story.read[1:])
 
 

@@ -90,6 +90,10 @@ def test_an_unsent_write_needs_a_disk_or_a_close_that_outlasts_the_cut(stop, cut
 def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must_stay):
     cut = Trouble("cut", "eu-1", 0, 20)
     assert bool(broken([PUT, call(40, 2, "get", "one")], cut, kill, one_copy_per_host="process")) == must_stay
+    elsewhere = Trouble("stall", "eu-3", 1, 11, process=0)
+    assert (
+        bool(broken([PUT, call(40, 2, "get", "one")], cut, kill, elsewhere, one_copy_per_host="process")) == must_stay
+    )
 
 
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
