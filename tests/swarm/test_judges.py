@@ -257,3 +257,10 @@ def test_a_deploy_during_a_call_does_not_make_a_claim_cross_regions_sooner(rival
     rival = replace(hold(rival_at, 1, takes=3), host="us-1")
     found = broken([hold(1, 1, takes=2), rival], Trouble("deploy", "us-1", 4, 6), n=2, regions=("eu", "us"))
     assert found == (["a lock has one holder"] if must_wait else [])
+
+
+@pytest.mark.parametrize(("clear_at", "is_excused"), [(1, False), (4, True)])
+def test_only_a_clear_that_a_winner_has_not_seen_may_free_its_code(clear_at, is_excused):
+    tries = [call(6, 1, "redeem", result=False), call(6, 2, "redeem", result=True), call(30, 1, "redeem", result=True)]
+    found = broken([call(clear_at, 1, "clear", result=1), *tries], Trouble("cut", "eu-1", 3, 10))
+    assert found == ([] if is_excused else ["a code is redeemed once"])

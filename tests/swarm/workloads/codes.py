@@ -17,9 +17,11 @@ def requests(clients):
 
 
 def checks(calls, promises):
+    clears = named(calls, "clear")
     for key in sorted({call.key for call in named(calls, "redeem")}):
         tries = named(calls, "redeem", key=key)
-        if any(promises.may_remove(clear, tries[0], tries[-1]) for clear in named(calls, "clear")):
+        claims = [tries[0], *(call for call in tries if call.result)]  # a clear beats each one that has not seen it
+        if any(promises.may_remove(clear, claim, tries[-1]) for clear in clears for claim in claims):
             continue
         if tries[-1].ok and not any(promises.troubles(call.began, call.ended) for call in tries):
             yield Check("a code has a winner", any(call.result for call in tries), tuple(tries))
