@@ -1,6 +1,6 @@
 """V6: the values whose use was lately shared. Eviction passes over them until their next use is due.
 
-Decision: the receiver protects them for a time. The sender cannot know how fast another replica turns over its memory.
+Decision: each replica protects them for a time. A sender cannot know how fast another replica turns over its memory.
 """
 
 from __future__ import annotations
