@@ -99,16 +99,13 @@ def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: 
     if not key_of.repeats or not isinstance(produce, functools.partial):
         return
     requests = [name for name, each in produce.keywords.items() if _is_request(each)]
-    if requests and not any(map(key_of.depends_on, requests)):
-        cure = f"add {{{requests[0]}.url}} to a template in key="
-    elif _is_flask_view(produce):
-        cure = "write key=lambda **_: request.url"
-    else:
+    omits_request = bool(requests) and not any(map(key_of.depends_on, requests))
+    if not omits_request and not _is_flask_view(produce):
         return
     cache.note_once(
         f"request {key_of.name}",
         f"the key of the route {key_of.name} leaves out the request, so a stored answer serves all users; "
-        f"if it takes only GET and only the URL matters, {cure}, else cache the function that loads its data",
+        "cache the function that loads its data instead",
     )
 
 

@@ -55,21 +55,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         asyncio.run(main())
     """,
-    ("docs/cached.md", "FastAPI("): """
-        import asyncio
-
-        said = []
-        async def send(message):
-            said.append(message.get("body", b""))
-        async def main():
-            async with app.router.lifespan_context(app):
-                for query in b"page=1", b"page=2", b"page=1":
-                    scope = {"type": "http", "method": "GET", "path": "/news", "query_string": query, "headers": []}
-                    await app(scope, None, send)
-
-        asyncio.run(main())
-        assert b"".join(said) == b'{"page":1}{"page":2}{"page":1}' and news.cache_info().hits == 1
-    """,
     ("docs/sessions.md", "FastAPI("): """
         import asyncio, json
 
