@@ -15,7 +15,7 @@ from crdtcache.cache.presence import accept_all
 from crdtcache.cache.special_marks import is_shared
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
-from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.wire.regional import home_of
 from crdtcache.values.tag_envelope import Marks, marks_in
 

@@ -1,4 +1,4 @@
-"""V7: copies evicted values between the disks of a region. `core.value_transfer.warm_up` shows the conversation.
+"""V7: copies evicted values between the disks of a region. `core.full_cache.warm_up` shows the conversation.
 
 The thread of the disk does the work in short steps, between its lookups and writes. No value passes through a table.
 
@@ -18,11 +18,11 @@ import msgpack
 
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
-from crdtcache.core.gc.last_use import Run, merged
+from crdtcache.core.full_cache.last_use import Run, merged
+from crdtcache.core.full_cache.warm_up import REPLY_BYTES
 from crdtcache.core.link_state import Link
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import part_of, value_of, wire_size
-from crdtcache.core.value_transfer.warm_up import REPLY_BYTES
 from crdtcache.core.wire.fields import FrameError, as_bytes, as_list, as_number
 from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import is_foreign

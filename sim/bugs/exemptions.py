@@ -11,11 +11,11 @@ from crdtcache.core import replica
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, expired_entry
 from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.full_cache.refetch import Refetch
 from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import clock_rewind, eviction
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.timers import Timers
-from crdtcache.core.value_transfer.refetch import Refetch
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.write_queue import Queue
 from sim.bugs import Patch, bug

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.core.follower_relay import FollowerRelay
+from crdtcache.core.full_cache.handover import Handover
 from crdtcache.core.map.replication_log import Log
-from crdtcache.core.repair.handover import Handover
 from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.followers.protocol.apply_writes import WriteApplier
 from crdtcache.followers.protocol.barrier import Barriers

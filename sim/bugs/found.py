@@ -7,6 +7,7 @@ from typing import Any
 from crdtcache.core import clock, outbox
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
+from crdtcache.core.full_cache.refetch import Refetch
 from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import delta_slices, lwwmap
@@ -15,7 +16,6 @@ from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.catch_up import Gaps
-from crdtcache.core.value_transfer.refetch import Refetch
 from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 

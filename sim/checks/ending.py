@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 
 from crdtcache.core.entry import DEAD, EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Key, order_of
-from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text_of

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, DEAD, STATE, Entry, Key, Version
-from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.regional import home_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdtcache.core.gc.evicted_keys import is_note
+from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.replica import Replica
 from sim.checks.ending import equal_maps
 from sim.engine.adapter import SimNode

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtcache.core.gc import evicted_keys
+from crdtcache.core.full_cache import evicted_keys
 from crdtcache.core.map import clears
 from crdtcache.core.repair import session
 from crdtcache.core.replica import Replica

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from crdtcache.core.entry import EXPIRES
+from crdtcache.core.full_cache.shared_uses import SHARE_MS
 from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.map.protected_values import PROTECTED_MS
-from crdtcache.core.spread.shared_uses import SHARE_MS
 from crdtcache.values.tag_envelope import wrap
 from tests.protocol.following import WorldWithFollowers
 

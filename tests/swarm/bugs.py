@@ -69,7 +69,7 @@ BUGS = {
         suited.evicts_under_followers,
     ),
     "close-gives-up-in-an-outage": Bug(
-        "crdtcache.core.repair.handover.Handover.awaits_return",
+        "crdtcache.core.full_cache.handover.Handover.awaits_return",
         lambda *_: False,
         (*_LOSSES, "the later write wins", "a log-out is final"),
         suited.deploys_as_a_cut_ends,
@@ -105,7 +105,7 @@ BUGS = {
         suited.crashes_beside_a_reader,
     ),
     "key-gc-forgets-tags": Bug(
-        "crdtcache.core.gc.evicted_keys.evicted_tags",
+        "crdtcache.core.full_cache.evicted_keys.evicted_tags",
         lambda *_: [],
         _LOSSES,
         suited.forgets_keys_without_a_disk,

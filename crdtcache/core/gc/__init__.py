@@ -1,1 +1,1 @@
-"""Garbage collection of tombstones, of the keys of evicted values, and of the origins of ended processes."""
+"""Garbage collection of tombstones, and of the origins of ended processes."""

@@ -13,7 +13,7 @@ import pytest
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
 from crdtcache.core.follower_relay import FollowerRelay
-from crdtcache.core.repair import handover
+from crdtcache.core.full_cache import handover
 from crdtcache.runtime.roles import Roles
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, following, led, upstream_of

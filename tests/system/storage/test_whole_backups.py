@@ -13,7 +13,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.cli.backup_source import FolderSource
 from crdtcache.cli.commands import main
-from crdtcache.core.value_transfer.warm_up import WarmUp
+from crdtcache.core.full_cache.warm_up import WarmUp
 from crdtcache.node import assembly_of
 from crdtcache.process.platforms import is_root, lock_for_file
 from crdtcache.process.timeouts import TIMEOUTS

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from crdtcache.core.entry import DEAD, STATE, VALUE
-from crdtcache.core.value_transfer.warm_up import READINESS_MS
+from crdtcache.core.full_cache.warm_up import READINESS_MS
 from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.storage import warm_up

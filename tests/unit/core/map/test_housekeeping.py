@@ -9,7 +9,7 @@ import pytest
 from crdtcache.core import key_listing
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import GHOST, STATE, VALUE
-from crdtcache.core.gc.evicted_keys import _HEAD, _NAMES, _ROUND, _SPAN, _Round
+from crdtcache.core.full_cache.evicted_keys import _HEAD, _NAMES, _ROUND, _SPAN, _Round
 from crdtcache.core.map import expiry
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.large_values import Early

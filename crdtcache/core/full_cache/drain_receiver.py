@@ -20,7 +20,7 @@ from typing import Final
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
-from crdtcache.core.gc.last_use import LastUse, Run, merged
+from crdtcache.core.full_cache.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.replica_state import ReplicaState

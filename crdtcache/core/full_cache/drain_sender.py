@@ -28,7 +28,7 @@ from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, VALUE, Key
-from crdtcache.core.gc.last_use import LastUse, Run, merged
+from crdtcache.core.full_cache.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.repair.answers import offer_of
 from crdtcache.core.replica_state import ReplicaState

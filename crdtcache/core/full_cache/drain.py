@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.gc.last_use import LastUse
+from crdtcache.core.full_cache.drain_receiver import DrainReceiver
+from crdtcache.core.full_cache.drain_sender import DrainSender
+from crdtcache.core.full_cache.last_use import LastUse
 from crdtcache.core.link_state import Link
-from crdtcache.core.repair.drain_receiver import DrainReceiver
-from crdtcache.core.repair.drain_sender import DrainSender
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Drain, DrainReply
 

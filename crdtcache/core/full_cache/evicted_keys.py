@@ -27,8 +27,8 @@ from typing import Final
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
-from crdtcache.core.gc.early_rounds import EarlyRounds
-from crdtcache.core.gc.needed_tags import evicted_tags
+from crdtcache.core.full_cache.early_rounds import EarlyRounds
+from crdtcache.core.full_cache.needed_tags import evicted_tags
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed

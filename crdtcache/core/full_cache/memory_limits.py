@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
-from crdtcache.core.gc.evicted_keys import Rounds
-from crdtcache.core.gc.last_use import LastUse
+from crdtcache.core.full_cache.evicted_keys import Rounds
+from crdtcache.core.full_cache.last_use import LastUse
 from crdtcache.core.map import eviction, expiry, forgetting
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState

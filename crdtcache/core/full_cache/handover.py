@@ -20,7 +20,7 @@ member that had evicted their values. So it is sent the keys of the values here,
 step takes a second, in which the index here goes on growing, so it is left out if there is no third member.
 
 In a full cache, the members of the region then take the used values that they lack (`drain_sender`). A new one may
-still be copying the evicted values (`value_transfer.warm_up`).
+still be copying the evicted values (`full_cache.warm_up`).
 
 Decision: the leaving replica asks for a comparison and sends nothing by itself. The session moves what is missing, and
 equal maps cost one round trip.
@@ -34,14 +34,14 @@ from itertools import accumulate
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.compat import full_links
 from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, Key, key_bytes
-from crdtcache.core.gc.memory_limits import is_larger
+from crdtcache.core.full_cache.drain import Drains
+from crdtcache.core.full_cache.memory_limits import is_larger
+from crdtcache.core.full_cache.warm_up import WarmUp
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.outbox import Outbox
 from crdtcache.core.repair.anti_entropy import Sessions
-from crdtcache.core.repair.drain import Drains
 from crdtcache.core.replica_state import ReplicaState, recovering
-from crdtcache.core.value_transfer.warm_up import WarmUp
 from crdtcache.core.wire.messages import InUse, Leaving
 
 _PATIENCE_NS = 1_000_000_000  # how long to wait for a peer's next request for a chunk, or for a lost link to return

@@ -1,0 +1,9 @@
+"""What replicas do so that a full cache keeps the values in use. `table.lru` has the order of eviction.
+
+- A limit is reached: `memory_limits` evicts values.
+- Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds` and `needed_tags`.
+- There is room again: `refetch` gets values back.
+- A replica may crash: `shared_uses` keeps each session on all replicas.
+- A replica leaves: `handover` waits for a successor, and `drain` gives away the values that `last_use` ranks first.
+- A replica joins with an empty disk: `warm_up` copies the evicted values.
+"""
