@@ -20,6 +20,7 @@ RELEASES: Final = {
     "0.5.0": "17e372e9b357e8565a4823d40891c70a549cf7d6",
     "0.6.0": "90b7a075b0daff29fcacd11689c83df645729c5f",
     "0.7.0": "d79252abfcc60737e50e84f6c888375be9f67814",
+    "0.8.0": "dfbed7a174e4fff2c3c85f44f9bc4365bf00ff8d",
 }
 """The commit of each release that newer nodes must work with."""
 
