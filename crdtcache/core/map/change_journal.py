@@ -34,7 +34,7 @@ class Journal:
         self.is_on_disk: Callable[[Key, Entry], bool] | None = None
         #: With `overflow=`: called with the key and version of a ghost that is touched, replaced or forgotten.
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
-        # The keys of newly stored entries that start or answer a key GC round. `full_cache.evicted_keys` has yet to read them.
+        # The keys of newly stored entries that start or answer a key GC round. `evicted_keys` has yet to read them.
         self.notes: dict[Key, None] = {}
         # The keys of writes that arrived without their values, which `refetch` will request (E9).
         self.lacking: dict[Key, None] = {}
