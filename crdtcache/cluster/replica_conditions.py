@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import MS
 from crdtcache.core.entry import COUNT, GHOST
 from crdtcache.core.map.forgetting import has_many_counters
@@ -126,8 +127,7 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     if budget.max_bytes is None:
         return found
     limit = f"max_bytes={budget.max_bytes}"
-    # Allow a quarter above the limit, because writes go on while a key GC round runs.
-    far_above = 4 * budget.bytes > 5 * budget.max_bytes
+    far_above = budget.bytes > shares.OVERRUN * budget.max_bytes
     if far_above and not budget.evicts() and not has_many_counters(budget):
         text = (
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "
@@ -140,10 +140,11 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     if "tombstones" in lately:
         text = f"{limit} has no room for all tombstones: the oldest are dropped early"
         found.append(Condition("tombstones", "", text))
+    counters_exceed = budget.sizes[COUNT] > shares.COUNTERS * budget.max_bytes
     if "counters" in lately:
         text = f"{limit} has no room for all counters: those written longest ago are deleted"
         found.append(Condition("counters", "deleted", text))
-    elif 2 * budget.sizes[COUNT] > budget.max_bytes and replica.report.journal.evicted and not budget.has_room(0):
+    elif counters_exceed and replica.report.journal.evicted and not budget.has_room(0):
         text = f"counters take more than half of {limit}, and values are evicted for them"
         found.append(Condition("counters", "", text))
     if "late writes" in lately:
@@ -159,4 +160,4 @@ def _is_squeezed(budget: Budget) -> bool:
     a disk has their values.
     """
     most = budget.max_bytes or 0
-    return not budget.has_room(0) and not budget.indexes_disk and 3 * budget.sizes[GHOST] > 2 * most
+    return not budget.has_room(0) and not budget.indexes_disk and budget.sizes[GHOST] > shares.SQUEEZING_GHOSTS * most

@@ -12,6 +12,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from crdtcache.core import shares
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading
 from crdtcache.core.components import Components
 from crdtcache.core.entry import AS_OF, COUNT, DEAD, GHOST, ORIGIN, STAMP, STATE, Entry, Key
@@ -94,7 +95,8 @@ class Batches:
         spills, most, sizes = journal.spill is not None, budget.max_bytes or _ANY >> 1, budget.sizes
         # `MemoryLimits` frees expired entries, and an excess of tombstones or counters. While there are any, the fast
         # path must leave it to Python to stay within `max_bytes`.
-        others_go_first = lwwmap.expired_entries.overdue or sizes[DEAD] > most // 8 or 2 * sizes[COUNT] > most
+        has_excess = sizes[DEAD] > shares.TOMBSTONES * most or sizes[COUNT] > shares.COUNTERS * most
+        others_go_first = lwwmap.expired_entries.overdue or has_excess
         needs_python = (alone and spills) or lwwmap.protected  # for each eviction
         return Permit(
             origin=lwwmap.origin,

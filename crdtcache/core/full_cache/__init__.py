@@ -1,4 +1,6 @@
-"""What replicas do so that a full cache keeps the values in use. `table.lru` has the order of eviction.
+"""What replicas do so that a full cache keeps the values in use.
+
+`core.shares` divides the memory, and `table.lru` has the order of eviction.
 
 - A limit is reached: `memory_limits` evicts values.
 - Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds` and `needed_tags`.

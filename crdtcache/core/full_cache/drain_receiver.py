@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
 from crdtcache.core.full_cache.last_use import LastUse, Run, merged
@@ -68,9 +69,9 @@ class Selection:
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
-        self._count = _Room(max(0, maxsize - budget.live), 3 * (maxsize - budget.pins) // 4)
-        for_values = max(max_bytes - budget.bytes + budget.value_bytes - budget.pin_bytes, max_bytes // 4)
-        self._bytes = _Room(max(0, max_bytes - budget.bytes), 3 * for_values // 4)
+        self._count = _Room(max(0, maxsize - budget.live), int(shares.DRAINED * (maxsize - budget.pins)))
+        for_values = max(max_bytes - budget.bytes + budget.value_bytes - budget.pin_bytes, shares.VALUES * max_bytes)
+        self._bytes = _Room(max(0, max_bytes - budget.bytes), int(shares.DRAINED * for_values))
 
     def learn(self, run: Run) -> None:
         """Note the next of the values that are used here."""

@@ -32,6 +32,7 @@ from crdtcache.core.full_cache.last_use import LastUse, Run, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.repair.answers import offer_of
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.shares import FULL, MUCH_LARGER
 from crdtcache.core.table.budget import weight
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
@@ -84,8 +85,8 @@ class DrainSender:
         budget, peers = self._map.table.budget, [link.hello for link in self._receivers()]
         if not peers or not budget.live:
             return False
-        is_tight = any(8 * budget.live > 7 * peer.maxsize or 8 * budget.bytes > 7 * peer.max_bytes for peer in peers)
-        return bool(budget.sizes[GHOST]) or budget.is_filled(7) or is_tight
+        is_tight = any(budget.live > FULL * peer.maxsize or budget.bytes > FULL * peer.max_bytes for peer in peers)
+        return bool(budget.sizes[GHOST]) or budget.is_filled() or is_tight
 
     def begin(self, *, is_last: bool = True) -> None:
         """Start a drain. `has_begun` tells only of the last one, after which the replica leaves."""
@@ -121,7 +122,7 @@ class DrainSender:
 
     def _rank(self, peer: Hello) -> tuple[bool, int, int]:
         budget = self._map.table.budget
-        is_small = 2 * peer.maxsize < budget.live or 2 * peer.max_bytes < budget.bytes
+        is_small = MUCH_LARGER * peer.maxsize < budget.live or MUCH_LARGER * peer.max_bytes < budget.bytes
         return is_small, -peer.generation, peer.origin
 
     def _drain(self) -> Iterator[int]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.entry import GHOST
 from crdtcache.core.map.forgetting import room_of
@@ -41,7 +42,7 @@ class EarlyRounds:
         if self._has_met_disk or self._state.has_overflow or not self._state.links or most is None:
             return NEVER
         ghosts = budget.sizes[GHOST]
-        if 8 * budget.bytes < 7 * most or _SLACK * (ghosts - self._kept) <= most:
+        if budget.bytes < shares.FULL * most or _SLACK * (ghosts - self._kept) <= most:
             return NEVER
         # From half of the room on, members up to 0.6.0 would give up values that they have in memory (F2).
         return self._rested_ns if 2 * (self._kept + most // _SLACK) < room_of(budget) else NEVER

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
 from crdtcache.core.full_cache.evicted_keys import Rounds
@@ -43,7 +44,7 @@ class MemoryLimits:
         eviction.make_room(lwwmap, reading, most, sent, alone=self.is_alone())
         if crowded and sheds:
             forgetting.drop_counters(lwwmap, reading, most)
-        if crowded or 2 * table.budget.sizes[GHOST] > (table.budget.max_bytes or NEVER):
+        if crowded or table.budget.sizes[GHOST] > shares.GHOSTS * (table.budget.max_bytes or NEVER):
             # Let each write advance the key GC round, so that writes cannot add ghosts faster than rounds remove them.
             self._rounds.step(reading)
 
@@ -104,4 +105,4 @@ def is_larger(member: Member, table: Table) -> bool:
     would grow without end.
     """
     most = table.budget.max_bytes
-    return most is not None and (member.max_bytes or 0) > 2 * most and bool(member.row.advertise)
+    return most is not None and (member.max_bytes or 0) > shares.MUCH_LARGER * most and bool(member.row.advertise)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.map.lwwmap import LWWMap
@@ -54,7 +55,8 @@ def has_many_ghosts(lwwmap: LWWMap, passing: int = 0) -> bool:
     """
     table = lwwmap.table
     ghosts = len(table.entries) - table.budget.live - passing
-    return table.budget.max_bytes is not None and 2 * table.budget.index_bytes * ghosts > table.budget.max_bytes
+    most = table.budget.max_bytes
+    return most is not None and table.budget.index_bytes * ghosts > shares.GHOSTS * most
 
 
 def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:

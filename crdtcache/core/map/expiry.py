@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import (
     COUNT,
@@ -195,7 +196,7 @@ def _cutoff_ms(lwwmap: LWWMap, entry: Entry, cutoff: Cutoff) -> int:
     cannot be evicted, so the ended windows of a rate limiter would push out values, and then be deleted anyway.
     """
     budget = lwwmap.table.budget
-    if entry[STATE] == COUNT and budget.max_bytes is not None and 8 * budget.bytes > 7 * budget.max_bytes:
+    if entry[STATE] == COUNT and budget.max_bytes is not None and budget.bytes > shares.FULL * budget.max_bytes:
         return min(cutoff.usual_ms, cutoff.present_ms)
     return cutoff.of(entry)
 

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence, Sized
 from typing import Final, cast
 
+from crdtcache.core import shares
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
 from crdtcache.core.table.pins import Pins
 
@@ -108,24 +109,24 @@ class Budget(ABC):
 
     def admits_pin(self, size: int) -> bool:
         """Whether this node may write one more pinned entry, of `size` bytes. Pins have half of each limit (V4)."""
-        if self.maxsize is not None and 2 * self.pins >= self.maxsize:
+        if self.maxsize is not None and self.pins >= shares.OWN_PINS * self.maxsize:
             return False
-        return self.max_bytes is None or 2 * (self.pin_bytes + size) <= self.max_bytes
+        return self.max_bytes is None or self.pin_bytes + size <= shares.OWN_PINS * self.max_bytes
 
     def evicts_pins(self) -> bool:
         """Whether pinned values take over three quarters of a limit, in which case they are evicted before others.
 
         This node stops pinning at half of a limit, so only the pins of other nodes can cause this.
         """
-        if self.maxsize is not None and self.pins and 4 * (self.pins - 1) >= 3 * self.maxsize:
+        if self.maxsize is not None and self.pins and self.pins - 1 >= shares.PINS * self.maxsize:
             return True
-        return self.max_bytes is not None and 4 * self.pin_bytes > 3 * self.max_bytes
+        return self.max_bytes is not None and self.pin_bytes > shares.PINS * self.max_bytes
 
     def has_room(self, coming: int) -> bool:
         """Whether one more value would fit, besides `coming` others that are on their way."""
         if self.maxsize is not None and self.live + coming >= self.maxsize:
             return False
-        return self.max_bytes is None or 8 * self.bytes < 7 * self.max_bytes
+        return self.max_bytes is None or self.bytes < shares.FULL * self.max_bytes
 
     def fits(self, value: Value) -> bool:
         """Whether a ghost can get `value` without an eviction."""
@@ -134,12 +135,12 @@ class Budget(ABC):
         size = weight(value) - weight(None)
         if self.max_bytes is None or self.bytes + size <= self.max_bytes:
             return True
-        return 4 * (self.value_bytes - self.pin_bytes + size) <= self.max_bytes  # values always have their share (E3)
+        return self.value_bytes - self.pin_bytes + size <= shares.VALUES * self.max_bytes
 
-    def is_filled(self, eighths: int) -> bool:
-        """Whether at least `eighths` / 8 of either limit is in use."""
+    def is_filled(self, share: float = shares.FULL) -> bool:
+        """Whether at least `share` of either limit is in use."""
         limits = (self.live, self.maxsize), (self.bytes, self.max_bytes)
-        return any(most is not None and 8 * taken >= eighths * most for taken, most in limits)
+        return any(most is not None and taken >= share * most for taken, most in limits)
 
     def crowded(self) -> bool:
         """Whether values and index together exceed `max_bytes`."""
@@ -216,4 +217,4 @@ class PythonBudget(Budget):
         most = self.max_bytes
         if most is None or self.bytes <= most:
             return False
-        return (live > 0 and 4 * (self.value_bytes - self._pins.bytes) > most) or self.evicts_pins()
+        return (live > 0 and self.value_bytes - self._pins.bytes > shares.VALUES * most) or self.evicts_pins()

@@ -184,7 +184,7 @@ class Twins:
             budget = table.budget
             taken = budget.bytes, budget.overhead, budget.sizes, budget.live, budget.value_bytes
             taken += budget.pins, budget.pin_bytes
-            limits = budget.over(), budget.evicts(), budget.crowded(), budget.has_room(1), budget.is_filled(4)
+            limits = budget.over(), budget.evicts(), budget.crowded(), budget.has_room(1), budget.is_filled(1 / 2)
             sizes = [len(part) for part in (table.entries, table.young, table.old, table.former, table.expiring)]
             return taken, limits, sizes, table.expiring.next_ms(), self.has_digest and table.digest.root()
 

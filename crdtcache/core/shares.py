@@ -1,0 +1,47 @@
+"""How a full cache divides its limits among the kinds of entries. A kind may take more while the others need less.
+
+`native/budget.c` repeats the shares that the native table needs.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FULL: Final = 7 / 8
+"""From this share of a limit on, a cache counts as full."""
+
+OVERRUN: Final = 5 / 4
+"""Writes go on while a key GC round runs. So a condition reports only a cache that is this far above `max_bytes`."""
+
+VALUES: Final = 1 / 4
+"""Values without a pin may always take this much of `max_bytes`, however large the index is (E3)."""
+
+OWN_PINS: Final = 1 / 2
+"""A node writes pins until they take this much of a limit (V4)."""
+
+PINS: Final = 3 / 4
+"""Beyond this, pins are evicted. The room above `OWN_PINS` is for those that other nodes write meanwhile."""
+
+TOMBSTONES: Final = 1 / 8
+"""Beyond this, the oldest tombstones are dropped early."""
+
+COUNTERS: Final = 1 / 2
+"""Beyond this, the counters that were written longest ago are deleted."""
+
+LEAST_GHOSTS: Final = 1 / 8
+"""The keys of evicted values have this much, whatever the other kinds take."""
+
+GHOSTS: Final = 1 / 2
+"""Beyond this, a key GC round forgets the old keys of evicted values (F1)."""
+
+GHOSTS_ON_DISK: Final = 3 / 4
+"""The same if a disk has their values. Such a key gives a hit for far less memory than a value."""
+
+SQUEEZING_GHOSTS: Final = 2 / 3
+"""Keys of evicted values that take this much without a disk leave unusually little room for values."""
+
+DRAINED: Final = 3 / 4
+"""The values of a replica that leaves may displace this much of a receiver's own values (V5)."""
+
+MUCH_LARGER: Final = 2
+"""A member is much larger than another if it has more than this multiple of its memory (F8)."""
