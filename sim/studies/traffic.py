@@ -47,6 +47,8 @@ class Figures(NamedTuple):
     idle_bytes: float
     duplicates: int
     pulls: int
+    far_idle_bytes: float = 0.0  # between all regions, in a second
+    far_busy_bytes: float = 0.0  # the same during the writes
 
 
 class Dead(NamedTuple):
@@ -81,6 +83,7 @@ class _Crossings:
 
     def __init__(self, world: PlannedWorld) -> None:
         self.bytes = 0
+        self.far_bytes = 0
         self.entries: dict[tuple[int, int], int] = {}
         self._region = {n.replica.origin: n.region for n in world.nodes if n.replica is not None}
         self._limits = Limits(1 << 16, 1 << 20)
@@ -90,6 +93,7 @@ class _Crossings:
         self.bytes += len(frame) + 4
         to = connection.ends[1 - connection.side(node)].region
         if to != node.region:
+            self.far_bytes += len(frame) + 4
             for message in decode(frame, self._limits)[1]:
                 if isinstance(message, Slice) and message.items:
                     pair = self._region[message.origin], to
@@ -164,6 +168,10 @@ def measure(nodes: int, writes: int = 200, seed: int = 1, settle_ms: int = 0) ->
     idle = crossings.bytes / nodes / 3
     before = _counts(world)
     crossings.entries.clear()
+    far_idle = crossings.far_bytes / 3
+    crossings.far_bytes = 0
+    world.engine.run((meet_ms + 5_000) * MS)
+    far_busy = crossings.far_bytes / 5
     world.engine.run((meet_ms + 5_000 + _QUIET_MS) * MS)
     after = _counts(world)
     slowest = max(max(row) for row in WORLD_MS) / 2 * MS
@@ -185,6 +193,8 @@ def measure(nodes: int, writes: int = 200, seed: int = 1, settle_ms: int = 0) ->
         idle,
         after["duplicates"] - before["duplicates"],
         after["pulls"] - before["pulls"],
+        far_idle,
+        far_busy,
     )
 
 
@@ -240,5 +250,6 @@ def lines(nodes: int) -> list[str]:
         f"{found.writes} writes in 5 s: {found.duplicates} duplicates, {found.pulls} pulls",
         f"to the last node: {found.last_median:.2f} slowest one-way delays (median), {found.last_most:.2f} (most)",
         f"idle: {found.idle_bytes:,.0f} bytes a second and node",
+        f"between regions: {found.far_idle_bytes:,.0f} bytes a second when idle, {found.far_busy_bytes:,.0f} when busy",
         f"{dead[0].dead} dead, not yet suspected, gateways of all {len(dead)} writers: {most_ms:.0f} ms to the last",
     ]
