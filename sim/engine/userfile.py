@@ -7,6 +7,9 @@
     [tuning]                        put = 50                 between = [[0, 1], [2, 3, 4, 5]]
     gc_hold_ms = 60_000             delete = 10              amount = 0
 
+In `between` and `nodes`, the name of a region stands for all its nodes. The file `rtt` names the regions, or else a
+list `regions` does.
+
 Every table may be left out. An error names the line, the field, and what is allowed there.
 
 Decision: the file becomes a normal `Plan`. So the same tools run, replay and shrink it.
@@ -18,6 +21,7 @@ import re
 import tomllib
 from collections.abc import Callable
 from dataclasses import fields
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,6 +38,8 @@ _INTEGERS = {field.name: field.type in (int, "int") for field in fields(Tuning)}
 _MIX = (*workload.MIX, "clear_local")
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m)")
 _MOST_OPERATIONS = 5_000_000
+_NEAR_MS = 0.5  # the round trips of regions that have only a name
+_FAR_MS = 100.0
 
 
 class _Field(NamedTuple):
@@ -54,10 +60,24 @@ def _either(field: _Field) -> _Field:
     return _Field(f"{field.what}, or the same below 0", lambda v: type(v) is int and field.check(abs(v)))
 
 
+def _is_group(value: Any) -> bool:
+    if isinstance(value, list):
+        return bool(value) and all(type(each) in (int, str) for each in value)
+    return isinstance(value, str)
+
+
+def _are_names(value: Any) -> bool:
+    if not isinstance(value, list) or not all(isinstance(name, str) for name in value):
+        return False
+    are_readable = all(name.strip() and name.isprintable() for name in value)
+    return are_readable and 0 < len(value) == len(set(value))
+
+
 _TIME = _Field('a time such as "500ms", "10s" or "2m"', lambda v: isinstance(v, str) and bool(_DURATION.fullmatch(v)))
-_NODES = _Field("a list of node numbers", lambda v: isinstance(v, list) and bool(v) and all(type(n) is int for n in v))
+_NODES = _Field("a list of node numbers or names of regions", _is_group)
 _SIDES = _Field(
-    "a list of two lists of node numbers", lambda v: isinstance(v, list) and len(v) == 2 and all(map(_NODES.check, v))
+    'a list of two lists of node numbers or names of regions, such as [["eu"], ["us", "ap"]],',
+    lambda v: isinstance(v, list) and len(v) == 2 and all(map(_is_group, v)),
 )
 _DAY_MS = 86_400_000
 _AMOUNTS = {
@@ -82,6 +102,7 @@ _TABLES: dict[str, dict[str, _Field]] = {
         "rtt": _Field("the path of a CSV file of round trips in ms", lambda v: isinstance(v, str)),
         "maxsize": _whole(1, 10**9),
         "max_bytes": _whole(1, 10**12),
+        "regions": _Field('a list of different names, such as ["eu", "us"],', _are_names),
     },
     "workload": {
         "rate": _whole(1, 100_000),
@@ -167,13 +188,8 @@ class _File:
 def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
     cluster, work, tuning = raw.get("cluster", {}), raw.get("workload", {}), raw.get("tuning", {})
     nodes = cluster.get("nodes", 5)
-    names, matrix = ["r0"], None
-    if "rtt" in cluster:
-        try:
-            names, rows = read_matrix(file.path.parent / cluster["rtt"])
-        except (OSError, ValueError) as error:
-            raise file.mistake("cluster", 0, "rtt", str(error)) from None
-        matrix = tuple(tuple(row) for row in rows)
+    names, matrix = _regions(file, cluster)
+    homes = [names[node % len(names)] for node in range(nodes)]
     limits = {name: cluster[name] for name in ("maxsize", "max_bytes") if name in cluster}
     mix = {kind: work[kind] for kind in _MIX if kind in work} or dict(workload.MIX)
     if not sum(mix.values()):
@@ -188,13 +204,13 @@ def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
         seed,
         nodes=nodes,
         calm_ms=1_000 * seconds,
-        faults=[_fault(file, i, table, nodes, 1_000 * seconds) for i, table in enumerate(raw.get("fault", []))],
+        faults=[_fault(file, i, table, homes, 1_000 * seconds) for i, table in enumerate(raw.get("fault", []))],
         count=rate * seconds,
         keys=work.get("keys", 50),
         skew=work.get("skew", 0.8),
         mix=mix,
         ttl_ms=(max(1, ttl // 16), ttl),
-        machines={i: {**limits, "region_name": names[i % len(names)]} for i in range(nodes)},
+        machines={i: {**limits, "region_name": homes[i]} for i in range(nodes)},
         regions=len(names),
     ).but(tuning=tuning)
     try:
@@ -211,7 +227,23 @@ def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
     return plan.but(matrix_ms=matrix)
 
 
-def _fault(file: _File, index: int, table: dict[str, Any], count: int, end_ms: int) -> Fault:
+def _regions(file: _File, cluster: dict[str, Any]) -> tuple[list[str], tuple[tuple[float, ...], ...] | None]:
+    """The names of the regions, and the round trips between them. None stands for those of a single region."""
+    if "regions" in cluster:
+        if "rtt" in cluster:
+            raise file.mistake("cluster", 0, "regions", "the file of 'rtt' names the regions; leave one of them out")
+        names = cluster["regions"]
+        return names, tuple(tuple(_NEAR_MS if here == there else _FAR_MS for there in names) for here in names)
+    if "rtt" not in cluster:
+        return ["r0"], None
+    try:
+        names, rows = read_matrix(file.path.parent / cluster["rtt"])
+    except (OSError, ValueError) as error:
+        raise file.mistake("cluster", 0, "rtt", str(error)) from None
+    return names, tuple(map(tuple, rows))
+
+
+def _fault(file: _File, index: int, table: dict[str, Any], homes: list[str], end_ms: int) -> Fault:
     """Check the fields that belong together: the nodes, the length and the amount that the kind needs."""
 
     def mistake(field: str | None, text: str) -> PlanError:
@@ -231,7 +263,8 @@ def _fault(file: _File, index: int, table: dict[str, Any], count: int, end_ms: i
         if name in table:
             raise mistake(name, f"{kind!r} has no {name!r}; {meaning}")
     needs(where)
-    pairs = _pairs(table, count, lambda text: mistake(where, text))
+    nodes = _nodes(table.get("nodes", []), homes, partial(mistake, where))
+    pairs = _pairs(table.get("between", [[], []]), homes, partial(mistake, where))
     if kind not in _AT_ONCE:
         needs("for")
     if kind in _AMOUNTS:
@@ -244,14 +277,29 @@ def _fault(file: _File, index: int, table: dict[str, Any], count: int, end_ms: i
     if end > end_ms:
         text = f"the fault ends at {end} ms, after the {end_ms} ms of seconds in [workload]"
         raise mistake("for" if "for" in table else "at", text)
-    return Fault(kind, start, end, tuple(table.get("nodes", [])), pairs, table.get("amount", 0))
+    return Fault(kind, start, end, tuple(nodes), pairs, table.get("amount", 0))
 
 
-def _pairs(table: dict[str, Any], count: int, mistake: Callable[[str], PlanError]) -> tuple[tuple[int, int], ...]:
-    left, right = table.get("between", [[], []])
-    for number in (*table.get("nodes", []), *left, *right):
-        if not 0 <= number < count:
-            raise mistake(f"no node {number}; there are 0..{count - 1}")
+def _nodes(group: str | list[int | str], homes: list[str], mistake: Callable[[str], PlanError]) -> list[int]:
+    """The numbers of the nodes in a group. `homes` has the region of each node."""
+    if isinstance(group, str):
+        group = [group]
+    numbers = []
+    for each in group:
+        if each in homes:
+            numbers += [node for node, home in enumerate(homes) if home == each]
+        elif isinstance(each, str):
+            known = ", ".join(map(repr, dict.fromkeys(homes)))
+            raise mistake(f"no node is in a region {each!r}; by 'regions' or 'rtt' of [cluster], there are {known}")
+        elif 0 <= each < len(homes):
+            numbers.append(each)
+        else:
+            raise mistake(f"no node {each}; there are 0..{len(homes) - 1}")
+    return list(dict.fromkeys(numbers))
+
+
+def _pairs(sides: list[Any], homes: list[str], mistake: Callable[[str], PlanError]) -> tuple[tuple[int, int], ...]:
+    left, right = (_nodes(side, homes, mistake) for side in sides)
     both = sorted(set(left) & set(right))
     if both:
         raise mistake(f"node {both[0]} is on both sides")
