@@ -10,8 +10,8 @@ A run is a function of its plan, and a plan is a function of a scenario and a se
     reports      pictures and explanations of a run
     studies      measurements, and other protocols under the same plan
 
-Decision: the world is simulated and the code is not. `sim` imports `crdtcache.core` and nothing above it, and nothing
-in the core knows that it is being simulated.
+Decision: the world is simulated and the code is not. `sim` runs the parts of the product that do no I/O: the core, the
+protocol of followers, and the waits for acks. None of them knows that it is being simulated.
 """
 
 from sim import shortcuts

@@ -9,7 +9,7 @@ Decision: faults may overlap, and add up. `KINDS` says what `amount` means for e
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Protocol
 
 from crdtcache.testing.engine.clocks import CLOCK_FAULTS
@@ -224,10 +224,11 @@ def longest_cut(plan: Plan) -> Fault | None:
     return max(cuts, key=lambda f: (f.end_ms - f.start_ms, len(f.pairs)), default=None)
 
 
-def sides(fault: Fault | None, nodes: int) -> list[list[int]]:
-    """The islands that a cut leaves. One island of all nodes if they stay connected."""
+def sides(fault: Fault | None, nodes: int, among: Collection[int] = ()) -> list[list[int]]:
+    """The islands that a cut leaves, of all nodes or `among` some. One island if they stay connected."""
     apart = set(fault.pairs) if fault is not None else set()
-    left, found = list(range(nodes)), []
+    left = sorted(among or range(nodes))
+    found = []
     while left:
         island = [left.pop(0)]
         for node in island:

@@ -109,9 +109,7 @@ def _verdict(recording: Recording) -> str:
     if found is not None:
         text = f"<strong>Violation of {escape(found.invariant)}</strong><p>{escape(str(found))}</p>"
     else:
-        text = (
-            f"<strong>No violation</strong><p>Agreed {result.converged_ms} ms after the calm, and then fell silent.</p>"
-        )
+        text = "<strong>No violation</strong><p>The nodes agreed after the last fault, and then fell silent.</p>"
         text += "" if rough(result) else "<p class='soft'>A mild run: it does not count as evidence.</p>"
     listed = "".join(f"<div><dt>{name}</dt><dd>{value}</dd></div>" for name, value in facts.items())
     return f"<div class='box verdict{' failed' if found else ''}'>{text}<dl>{listed}</dl></div>"

@@ -31,14 +31,8 @@ class Judgement(NamedTuple):
 def verdict(recording: Recording, *, target_ms: int) -> Judgement:
     """Compare the time that the nodes needed after the faults with `target_ms`. Faults that overlap count as one."""
     plan, worst = recording.result.plan, 0
-    outages: list[list[Fault]] = []
-    for fault in sorted(plan.faults, key=lambda fault: fault.start_ms):
-        if outages and fault.start_ms <= max(other.end_ms for other in outages[-1]):
-            outages[-1].append(fault)
-        else:
-            outages.append([fault])
     lines = []
-    for outage in outages:
+    for outage in outages(plan):
         end_ms = max(fault.end_ms for fault in outage)
         late = recording.whole_after(end_ms)
         worst = max(worst, _NEVER if late is None else late)
@@ -51,6 +45,17 @@ def verdict(recording: Recording, *, target_ms: int) -> Judgement:
     )
     good = recording.result.violation is None and worst <= target_ms
     return Judgement(good, (f"The target of {target_ms:,} ms is {'met' if good else 'MISSED'}.", *lines))
+
+
+def outages(plan: Plan) -> list[list[Fault]]:
+    """The faults in the order of time. Those that overlap make one outage."""
+    found: list[list[Fault]] = []
+    for fault in sorted(plan.faults, key=lambda fault: fault.start_ms):
+        if found and fault.start_ms <= max(other.end_ms for other in found[-1]):
+            found[-1].append(fault)
+        else:
+            found.append([fault])
+    return found
 
 
 def _where(plan: Plan, fault: Fault) -> str:

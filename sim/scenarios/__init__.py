@@ -10,16 +10,24 @@ import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
+from itertools import chain
 
 from sim.engine.plan import Plan, PlanError
 
 __all__ = ["SCENARIOS", "Scenario", "find", "scenario"]
 
-_ROOMS = (
-    *("named", "loading", "directed", "returners", "adoption", "membership", "spreading", "disks", "large_values"),
-    *("full", "followers", "deploys", "partitions", "swarm", "slow_links", "upgrades", "regions", "written_once"),
-    "fleet",
-)
+_FIRST = ("split-brain", "region-outage", "rolling-restart", "wrong-clock", "kitchen-sink")
+#: The modules that register scenarios, under the heading of their group.
+_GROUPS = {
+    "Everyday faults of networks, clocks and processes": ("named", "membership", "swarm"),
+    "Regions and slow links": ("regions", "slow_links", "spreading"),
+    "Long partitions, and nodes that return": ("partitions", "returners", "adoption"),
+    "Deploys, upgrades and large fleets": ("deploys", "upgrades", "fleet"),
+    "Full caches, disks and large values": ("full", "disks", "large_values"),
+    "Loads and counters": ("loading",),
+    "Workers that follow a replica": ("followers",),
+    "Corner cases of the protocol": ("directed", "written_once"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,5 +62,15 @@ def find(name: str) -> Scenario:
 
 def load() -> None:
     """Import the modules that register scenarios."""
-    for room in _ROOMS:
-        import_module(f"sim.scenarios.{room}")
+    for module in chain.from_iterable(_GROUPS.values()):
+        import_module(f"{__name__}.{module}")
+
+
+def groups() -> dict[str, list[Scenario]]:
+    """Each scenario once, under a heading."""
+    load()
+    found = {"To begin with": [SCENARIOS[name] for name in _FIRST]}
+    others = [each for each in SCENARIOS.values() if each.name not in _FIRST]
+    for heading, modules in _GROUPS.items():
+        found[heading] = [each for each in others if each.draw.__module__.rpartition(".")[2] in modules]
+    return found

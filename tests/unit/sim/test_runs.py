@@ -152,7 +152,7 @@ class TestCommandLine:
 
     def test_run_and_replay(self, tmp_path, capsys, monkeypatch):
         monkeypatch.chdir(tmp_path)
-        assert main(["run", "split-brain", "--seed", "2", "--nodes", "3", "--plan", "plan.json"]) == 0
+        assert main(["run", "split-brain", "--seed", "2", "--nodes", "3", "--plan", "plan.json", "--counters"]) == 0
         said = capsys.readouterr().out.splitlines()
         assert max(map(len, said)) <= 100
         assert "  op        " in "\n".join(said)

@@ -1,0 +1,82 @@
+"""`sim run` and `sim list` answer the questions of a new user."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from sim import bugs
+from sim.__main__ import main
+from sim.engine.userfile import read_toml
+from sim.reports.record import record
+from sim.reports.summary import summary
+from sim.scenarios import SCENARIOS, find
+
+SPLIT = """
+[cluster]
+nodes = 4
+regions = ["eu", "us", "ap"]
+[workload]
+seconds = 10
+keys = 5
+put = 1
+[[fault]]
+kind = "cut"
+at = "2s"
+for = "6s"
+between = ["eu", ["us", 2]]
+"""
+
+
+@pytest.fixture
+def split(tmp_path):
+    path = tmp_path / "split.toml"
+    path.write_text(SPLIT)
+    return path
+
+
+def test_a_run_tells_the_cut_the_drift_the_recovery_and_the_guarantees(split, capsys):
+    assert main(["run", str(split)]) == 0
+    said = capsys.readouterr().out
+    assert "2.0 s to 8.0 s: cut between [eu] and [us, ap]\n" in said
+    assert re.search("behind on up to [45] of 5 keys", said)
+    needed_ms = record(read_toml(split)).whole_after(8_000)
+    assert needed_ms >= 50, "a frame between regions takes so long"
+    assert f"{needed_ms:,} ms after the heal" in said
+    assert "held  What was deleted stays deleted." in said
+    assert "events" not in said
+
+
+def test_a_region_stands_for_its_nodes(split):
+    assert sorted(read_toml(split).faults[0].pairs) == [(0, 1), (0, 2), (1, 3), (2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "complaint"),
+    [
+        ('["us", 2]', '"asia"', r"line 13, \[fault]: no node is in a region 'asia'.* 'eu', 'us', 'ap'"),
+        ('["us", 2]', "[3]", "node 3 is on both sides"),
+        ('"ap"]', '"eu"]', "line 4.*a list of different names"),
+        ("nodes = 4", 'rtt = "pings.csv"', "leave one of them out"),
+    ],
+)
+def test_a_wrong_region_is_named(split, old, new, complaint, capsys):
+    split.write_text(SPLIT.replace(old, new))
+    assert main(["run", str(split)]) == 64
+    assert re.search(complaint, capsys.readouterr().err)
+
+
+def test_a_run_with_a_violation_claims_no_guarantee():
+    found = bugs.hunt("o3-off", seeds=10)
+    with bugs.planted("o3-off"):
+        said = summary(record(find(found.scenario).draw(found.seed, None), for_pictures=False))
+    assert f"violation of {found.invariant}" in said
+    assert "  held  " not in said
+
+
+def test_the_list_begins_with_five_and_has_each_scenario_once(capsys):
+    assert main(["list"]) == 0
+    groups = [re.findall(r"^[\w-]+", group, re.MULTILINE) for group in capsys.readouterr().out.split("\n\n")]
+    assert len(groups[0]) == 5
+    assert sorted(name for group in groups for name in group) == sorted(SCENARIOS)
