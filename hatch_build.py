@@ -1,11 +1,13 @@
-"""Compiles `crdtcache/native/*.c` into the optional extension, with setuptools.
+"""The hooks of the build. One compiles the optional extension, and one writes the description for a package index.
 
-Hatchling calls the hook for each wheel and editable install. If compiling fails, the wheel is pure Python and has the
+Hatchling calls them for each wheel and editable install. If compiling fails, the wheel is pure Python and has the
 tag of one. In a checkout, `python hatch_build.py` compiles the extension again, and fails if the compiler does.
 """
 
 from __future__ import annotations
 
+import os
+import re
 import runpy
 import shutil
 import sys
@@ -15,13 +17,21 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.metadata.plugin.interface import MetadataHookInterface
 from setuptools import Distribution, Extension
 from setuptools.errors import BaseError, CCompilerError
 
 NATIVE = Path(__file__).resolve().parent / "crdtcache" / "native"
-MSVC = sysconfig.get_platform().startswith("win")
-FLAGS = ["/std:c11", "/experimental:c11atomics"] if MSVC else ["-std=gnu11", "-fvisibility=hidden", "-Wall"]
-ACROSS_FILES = [] if MSVC else ["-flto"]  # lets the compiler inline a function of one file in another
+FLAGS = ["-std=gnu11", "-fvisibility=hidden", "-Wall"]
+ACROSS_FILES = ["-flto"]  # lets the compiler inline a function of one file in another
+_PICTURE = re.compile(r"^<img .*\n\n", re.MULTILINE)
+_RELATIVE_LINK = re.compile(r"\[([^][]+)]\((?!https?://)[^)\s]+\)")
+
+
+def supports_extension() -> bool:
+    """The extension needs POSIX, and CPython with the GIL."""
+    has_gil = not sysconfig.get_config_var("Py_GIL_DISABLED")
+    return os.name == "posix" and sys.implementation.name == "cpython" and has_gil
 
 
 def compile_extension(folder: Path) -> Path:
@@ -39,7 +49,7 @@ def _compile(folder: Path, flags: list[str]) -> Path:
         sorted(map(str, NATIVE.glob("*.c"))),
         define_macros=[("FINGERPRINT", f"{fingerprint}UL")],
         extra_compile_args=flags,
-        extra_link_args=[] if MSVC else flags,
+        extra_link_args=flags,
     )
     command = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
     command.build_lib = command.build_temp = str(folder)
@@ -60,7 +70,7 @@ class ExtensionHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Hatchling calls this before it collects the files."""
         self._folder = tempfile.TemporaryDirectory()
-        if sys.implementation.name != "cpython" or sysconfig.get_config_var("Py_GIL_DISABLED"):
+        if not supports_extension():
             return
         try:
             built = compile_extension(Path(self._folder.name))
@@ -76,6 +86,19 @@ class ExtensionHook(BuildHookInterface):
     def finalize(self, *_: object) -> None:
         """Hatchling calls this when the wheel is written."""
         self._folder.cleanup()
+
+
+class DescriptionHook(MetadataHookInterface):
+    """Takes the description from the README, without what refers to other files: an index does not have those."""
+
+    def update(self, metadata: dict[str, Any]) -> None:
+        """Hatchling calls this for the fields that `pyproject.toml` calls dynamic."""
+        readme = Path(self.root, "README.md").read_text(encoding="utf-8")
+        text = readme.partition("## Manual\n")[0]
+        text = _PICTURE.sub("", text)
+        text = _RELATIVE_LINK.sub(r"\1", text)
+        text += "## Manual\n\nThe source distribution has the manual in `docs/`, the simulator and the notebooks.\n"
+        metadata["readme"] = {"content-type": "text/markdown", "text": text}
 
 
 if __name__ == "__main__":

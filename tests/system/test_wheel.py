@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import zipfile
@@ -94,6 +95,13 @@ def test_it_says_what_it_needs(wheel):
     ]
     assert set(head.get_all("Provides-Extra")) >= {"bench", "dev", "notebooks", "redis", "server"}
     assert "crdtcache = crdtcache.cli.commands:main" in texts["entry_points.txt"]
+
+
+def test_its_description_refers_to_no_file_that_an_index_lacks(wheel):
+    description = Parser().parsestr(metadata(wheel)[1]["METADATA"]).get_payload()
+    assert "writes wait for no other region." in description
+    assert 'Node(peers=["localhost"]).start()' in description
+    assert not re.findall(r"]\((?!https://).*|<img.*|href=.*", description)
 
 
 def test_it_works_elsewhere(wheel, tmp_path):
