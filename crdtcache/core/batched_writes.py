@@ -96,7 +96,8 @@ class Batches:
         # `MemoryLimits` frees expired entries, and an excess of tombstones or counters. While there are any, the fast
         # path must leave it to Python to stay within `max_bytes`.
         has_excess = sizes[DEAD] > shares.TOMBSTONES * most or sizes[COUNT] > shares.COUNTERS * most
-        others_go_first = lwwmap.expired_entries.overdue or has_excess
+        has_expired = lwwmap.expired_entries.overdue or (alone and lwwmap.tombstones.ttl_expired)
+        others_go_first = has_expired or has_excess
         needs_python = (alone and spills) or lwwmap.protected  # for each eviction
         return Permit(
             origin=lwwmap.origin,

@@ -94,6 +94,8 @@ void expiry_set(Table *table, Record *record, uint64_t expires, bool is_schedule
     if (!stays && record->ring != NO_RING)
         leave_ring(table, record);
     record->expires = expires;
+    if (is_scheduled)
+        table->earliest_ms = Py_MIN(table->earliest_ms, expires);
     if (!stays && is_scheduled)
         join_ring(table, record, far < table->moved ? NEAR_RING : FAR_RING);
 }
@@ -105,6 +107,7 @@ void expiry_reset(Table *table)
     PyMem_Free(table->rings[FAR_RING].slots);
     memset(table->rings, 0, sizeof table->rings);
     table->moved = table->expiring = 0;
+    table->earliest_ms = UINT64_MAX;
 }
 
 /* Move the records of the far slots that begin within a minute. Until a slot begins, each call moves only some. */
@@ -144,6 +147,11 @@ static int take_due(Table *table, List *slot, uint64_t now_ms, Py_ssize_t most, 
     return 0;
 }
 
+static uint64_t begin_ms(const Ring *ring, int bits)
+{
+    return ring->count ? ring->slots[0].number << bits : UINT64_MAX;
+}
+
 PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most)
 {
     PyObject *keys = PyList_New(0);
@@ -157,6 +165,10 @@ PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most)
         emptied++;
     }
     remove_slots(ring, 0, emptied);
+    if (status == 0 && PyList_GET_SIZE(keys) < most) {
+        uint64_t first_ms = Py_MIN(begin_ms(ring, NEAR_BITS), begin_ms(&table->rings[FAR_RING], FAR_BITS));
+        table->earliest_ms = Py_MAX(now_ms + 1, first_ms);
+    }
     if (status < 0)
         Py_CLEAR(keys);
     return keys;
@@ -173,6 +185,14 @@ static PyObject *first_slots(PyObject *self, PyObject *unused)
     return Py_BuildValue("NN", first_slot(&rings[NEAR_RING]), first_slot(&rings[FAR_RING]));
 }
 
+static PyObject *may_be_due(PyObject *self, PyObject *time)
+{
+    long long now_ms = PyLong_AsLongLong(time);
+    if (now_ms == -1 && PyErr_Occurred())
+        return NULL;
+    return PyBool_FromLong(now_ms >= 0 && expiry_may_be_due(TABLE_OF(self), now_ms));
+}
+
 static Py_ssize_t count_expiring(PyObject *self) { return TABLE_OF(self)->expiring; }
 
 PyTypeObject WheelType = {
@@ -182,5 +202,5 @@ PyTypeObject WheelType = {
     .tp_base = &PartType,
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
     .tp_as_sequence = &(PySequenceMethods){.sq_length = count_expiring},
-    .tp_methods = (PyMethodDef[]){{"first_slots", first_slots, METH_NOARGS}, {NULL}},
+    .tp_methods = (PyMethodDef[]){{"first_slots", first_slots, METH_NOARGS}, {"may_be_due", may_be_due, METH_O}, {NULL}},
 };

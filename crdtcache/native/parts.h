@@ -111,6 +111,7 @@ int expiry_reserve(Table *table);
 void expiry_set(Table *table, Record *record, uint64_t expires, bool is_scheduled);
 List *expiry_list(Table *table, const Record *record);
 void expiry_reset(Table *table);
+static inline bool expiry_may_be_due(const Table *table, uint64_t now_ms) { return table->earliest_ms <= now_ms; }
 PyObject *expiry_due(Table *table, uint64_t now_ms, Py_ssize_t most);
 
 /* digest.c */

@@ -93,6 +93,7 @@ typedef struct {
     /* expiry.c */
     Ring rings[RINGS];
     uint64_t moved;
+    uint64_t earliest_ms; /* no scheduled record expires before this time */
     Py_ssize_t expiring;
     /* digest.c */
     struct Tree *tree; /* NULL without a seed */

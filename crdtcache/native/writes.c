@@ -179,11 +179,12 @@ static bool store(FastPath *fast, PyObject *key, Entry *entry, int64_t now_ms)
     return true;
 }
 
-/* What follows a write: make room, and wake the driver. False with an exception. */
-static bool follow_write(FastPath *fast)
+/* What follows a write: make room, and wake the driver. False with an exception.
+ * Expired entries go before live ones, and Python removes them. */
+static bool follow_write(FastPath *fast, int64_t now_ms)
 {
     Table *table = (Table *)fast->objects[TABLE];
-    while (budget_over(table) && evict(fast, table))
+    while (budget_over(table) && !expiry_may_be_due(table, now_ms) && evict(fast, table))
         continue;
     if (PyErr_Occurred() || (budget_over(table) && !succeeded(PyObject_CallNoArgs(fast->objects[MAKE_ROOM]))))
         return false;
@@ -210,7 +211,7 @@ static PyObject *write_value(FastPath *fast, PyObject *key, PyObject *value, PyO
     entry->expires = is_stored && span ? now_ms + span + extra_ms : 0;
     is_stored = is_stored && store(fast, key, entry, now_ms);
     Py_XDECREF(key);
-    if (!is_stored || !follow_write(fast))
+    if (!is_stored || !follow_write(fast, now_ms))
         Py_CLEAR(stored);
     return stored;
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST
@@ -29,24 +31,38 @@ class MemoryLimits:
             self.free(reading)
 
     def free(self, reading: Reading) -> None:
-        """Free a bounded amount of memory. Call it only when a limit is exceeded."""
-        lwwmap, table, step = self._map, self._map.table, self._map.tuning.step_entries
-        crowded = table.budget.crowded()
+        """Free a bounded amount of memory, expired entries first (E1). Call it only when a limit is exceeded."""
+        lwwmap = self._map
+        table = lwwmap.table
         # One call may remove more entries than one frame can bring, so that eviction keeps up with incoming writes.
-        most = max(step, lwwmap.tuning.frame_bytes // 32)
-        if lwwmap.expired_entries.overdue and crowded:
-            expiry.free_overdue(lwwmap, reading, step, unmet=self._state.absences.unmet)
+        most = max(lwwmap.tuning.step_entries, lwwmap.tuning.frame_bytes // 32)
+        alone = self.is_alone()
+        if table.expiring.may_be_due(reading.wall_ms):
+            hidden, _ = expiry.hide_due(lwwmap, reading, most)
+            if alone:
+                expiry.drop_unshared(lwwmap, hidden, reading)
+        crowded = table.budget.crowded()
+        if crowded:
+            self._free_expired(reading, most, alone=alone)
         sheds = self._rounds.may_begin
         if crowded and sheds:
             forgetting.drop_dead(lwwmap, reading, most)
         # Unsent writes are evicted last (E2). Without a link, all count as sent.
         sent = lwwmap.sent if self._links else lwwmap.clock.last
-        eviction.make_room(lwwmap, reading, most, sent, alone=self.is_alone())
+        eviction.make_room(lwwmap, reading, most, sent, alone=alone)
         if crowded and sheds:
             forgetting.drop_counters(lwwmap, reading, most)
         if crowded or table.budget.sizes[GHOST] > shares.GHOSTS * (table.budget.max_bytes or NEVER):
             # Let each write advance the key GC round, so that writes cannot add ghosts faster than rounds remove them.
             self._rounds.step(reading)
+
+    def _free_expired(self, reading: Reading, count: int, *, alone: bool) -> None:
+        """E1: free the bytes of entries that have expired earlier."""
+        lwwmap = self._map
+        if lwwmap.expired_entries.overdue:
+            expiry.free_overdue(lwwmap, reading, count, unmet=self._state.absences.unmet)
+        if alone and lwwmap.tombstones.ttl_expired:
+            expiry.drop_unshared(lwwmap, list(islice(lwwmap.tombstones.ttl_expired, count)), reading)
 
     def is_alone(self) -> bool:
         """Whether this replica has no seeds and knows no member, so that no entry was ever sent."""

@@ -6,6 +6,7 @@ corrected, or once a touch arrives that has extended its life.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -40,12 +41,21 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
     Each of the two steps handles about `count` entries. Returns the keys that were hidden, and whether more work may be
     due.
     """
-    table, entries, expired_entries, overdue = (
-        lwwmap.table,
-        lwwmap.table.entries,
-        lwwmap.expired_entries,
-        lwwmap.expired_entries.overdue,
-    )
+    hidden, more_are_due = hide_due(lwwmap, reading, count)
+    more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
+    if len(lwwmap.expired_entries.overdue) > len(lwwmap.expired_entries.recent):
+        more = _settle_waiting(lwwmap, reading, cutoff, count) or more
+    if lwwmap.table.budget.crowded():
+        free_overdue(lwwmap, reading, count, unmet=cutoff is None)
+    return hidden, more or more_are_due
+
+
+def hide_due(lwwmap: LWWMap, reading: Reading, count: int) -> tuple[list[Key], bool]:
+    """Hide about `count` entries that have expired by our clock. Returns their keys, and whether more may be due."""
+    table = lwwmap.table
+    entries = table.entries
+    expired_entries = lwwmap.expired_entries
+    overdue = expired_entries.overdue
     hidden: list[Key] = []
     due = table.due(reading.wall_ms, count)
     for key in due:
@@ -71,12 +81,23 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
     expired_entries.valued += due
     if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most listed keys have died since, so rebuild the list
         expired_entries.valued = list(overdue)
-    more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
-    if len(overdue) > len(expired_entries.recent):
-        more = _settle_waiting(lwwmap, reading, cutoff, count) or more
-    if table.budget.crowded():
-        free_overdue(lwwmap, reading, count, unmet=cutoff is None)
-    return hidden, more or len(due) >= count
+    return hidden, len(due) >= count
+
+
+def drop_unshared(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> None:
+    """In a replica that has never met a peer: forget the expired entries of `keys`, as an eviction would.
+
+    It stops at the first one that a fork or an earlier process may have too, because that one needs a tombstone.
+    """
+    for key in keys:
+        entry = lwwmap.table.entries.get(key)
+        if entry is None or key in lwwmap.counters.registers:
+            continue
+        if not eviction.only_here(lwwmap, entry):
+            return
+        eviction.drop(lwwmap, key, entry, reading)
+        lwwmap.expired_entries.overdue.pop(key, None)
+        lwwmap.expired_entries.recent.pop(key, None)
 
 
 def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
+from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import Key
 from crdtcache.core.table.buckets import Buckets
 
@@ -39,6 +40,10 @@ class _Slots:
             heapq.heappop(heap)
         return heap[0] if heap else None
 
+    def begin_ms(self, bits: int) -> int:
+        first = self.first()
+        return NEVER if first is None else first << bits
+
 
 class Expiring(ABC):
     """The read-only interface of a table's order of expiry."""
@@ -48,6 +53,10 @@ class Expiring(ABC):
     @abstractmethod
     def __len__(self) -> int:
         """The number of keys that are scheduled to expire."""
+
+    @abstractmethod
+    def may_be_due(self, now_ms: int) -> bool:
+        """False if `Table.due` would certainly return no key. It is cheap enough to ask before each eviction."""
 
     @abstractmethod
     def first_slots(self) -> tuple[int | None, int | None]:
@@ -70,7 +79,7 @@ class Wheel(Expiring):
     reference for each eviction and each touch until its time has come, which may be a year.
     """
 
-    __slots__ = ("_far", "_moved", "_near")
+    __slots__ = ("_earliest_ms", "_far", "_moved", "_near")
 
     def __init__(self) -> None:
         self._near = _Slots()
@@ -78,12 +87,15 @@ class Wheel(Expiring):
         # The 65 s slots below this number have been split into 64 ms slots, or are being split. A new key that expires
         # in one of them goes directly into a 64 ms slot.
         self._moved = 0
+        self._earliest_ms = NEVER  # no key expires before this time
 
     def __len__(self) -> int:
         return sum(map(len, self._near.keys.values())) + sum(map(len, self._far.keys.values()))
 
     def add(self, key: Key, expires_ms: int, was_ms: int = 0) -> None:
         """Note that `key` expires. `was_ms` is its previous expiry, or 0."""
+        if expires_ms < self._earliest_ms:
+            self._earliest_ms = expires_ms
         far = expires_ms >> _FAR
         if was_ms:
             if was_ms >> _FAR == far >= self._moved:
@@ -123,7 +135,13 @@ class Wheel(Expiring):
             if keys:
                 break
             del self._near.keys[slot]
+        if most is None or len(ready) < most:
+            self._earliest_ms = max(now_ms + 1, min(self._near.begin_ms(_NEAR), self._far.begin_ms(_FAR)))
         return list(ready)
+
+    def may_be_due(self, now_ms: int) -> bool:
+        """False if `due` would certainly return no key."""
+        return self._earliest_ms <= now_ms
 
     def _move_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
         """Spread the keys of the 65 s slots that begin within a minute over slots of 64 ms."""
