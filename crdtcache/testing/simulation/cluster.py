@@ -276,12 +276,14 @@ class Simulation:
 
         - "cut": no packet passes between the place and the other hosts, and nobody is told.
         - "delay": these packets take `by` longer.
+        - "loss": the share `by` of these packets is lost, and TCP sends them again after 200 ms or more.
         - "flap": these connections are reset at intervals of `by`, and lose what is in flight.
         - "choke": only small packets pass, as with a wrong MTU. So a connection opens, and then hangs.
         - "crash": all processes are killed. New ones start at the end, with the same disk.
         - "power": the same, but the host is silent meanwhile, so nobody is told. Its files stay whole.
         - "kill": one random process of each host is killed, a worker or the replica.
         - "pause": all processes stand still.
+        - "stutter": they stand still for `by` again and again, and run for 50 ms in between.
         - "stall": one random process of each host stands still.
         - "skew": the wall clock is set forward by `by`, or back by a negative number, and right at the end.
         - "deploy": each host in turn stops gracefully, is down for `lasts`, and starts again with the same disk.

@@ -21,11 +21,12 @@ from crdtcache.testing.virtual.system import System
 FAULTS: Final = ("cut", "delay", "crash", "kill", "pause", "skew", "deploy")
 """The kinds that `chaos` draws by default."""
 
-_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power")
-OF_LINKS: Final = ("cut", "delay", "flap", "choke")
+_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power", "loss", "stutter")
+OF_LINKS: Final = ("cut", "delay", "flap", "choke", "loss")
 _OF_ONE_PROCESS: Final = ("kill", "stall")
 _RESTARTS: Final = ("crash", "power", "deploy")
-_WITH_AMOUNT: Final = ("delay", "skew", "flap")
+_WITH_AMOUNT: Final = ("delay", "skew", "flap", "loss", "stutter")
+_AWAKE_S: Final = 0.05  # how long a host that stutters runs between its pauses
 
 
 def check_kind(kind: str) -> None:
@@ -49,6 +50,8 @@ class Order:
 
     def __post_init__(self) -> None:
         check_kind(self.kind)
+        if self.kind == "loss" and not 0 < self.by_s < 1:
+            raise ConfigError("a loss needs the share of the packets that are lost, such as by=0.05")
         amount_s = abs(self.by_s) if self.kind == "skew" else self.by_s
         if self.kind in _WITH_AMOUNT and amount_s <= 0:
             raise ConfigError(f"a {self.kind} needs its amount in seconds, such as by=0.5")
@@ -81,6 +84,7 @@ class Faults:
         self._without = without
         self._observers = observers
         self._delays_ms: Counter[tuple[int, int]] = Counter()
+        self._losses_ppm: Counter[tuple[int, int]] = Counter()
 
     def begin(self, order: Order) -> None:
         """Begin a fault at once, from any simulated thread. Raises `ConfigError` for one that would do nothing."""
@@ -97,7 +101,7 @@ class Faults:
             for host in order.hosts:
                 fault = undo.enter_context(self._recorded(order, host))
                 self._strike_links(fault, between([host.machine.index], others), undo)
-                self._strike_host(fault, host, undo)
+                self._strike_host(fault, host, order.lasts_s, undo)
                 if order.kind in _OF_ONE_PROCESS:
                     self._strike_process(fault, host, host.processes(order.process), undo)
             rest = partial(self._undo_after, order.lasts_s, undo)
@@ -129,13 +133,13 @@ class Faults:
                 on_each(network.cut, network.heal)
                 on_each(network.swallow, network.reset)
             case "delay":
-                by_ms = round(1_000 * fault.by)
-                self._delay(links, by_ms)
-                undo.callback(self._delay, links, -by_ms)
+                self._slow_down(links, self._delays_ms, round(1_000 * fault.by), undo)
+            case "loss":
+                self._slow_down(links, self._losses_ppm, round(1_000_000 * fault.by), undo)
             case "flap":
                 self._scheduler.spawn(self._scheduler.test.process, "the resets", partial(self._flap, fault, links))
 
-    def _strike_host(self, fault: Fault, host: Host, undo: ExitStack) -> None:
+    def _strike_host(self, fault: Fault, host: Host, lasts_s: float, undo: ExitStack) -> None:
         match fault.kind:
             case "crash" | "power":
                 host.crash()
@@ -145,6 +149,9 @@ class Faults:
             case "pause":
                 host.machine.pauses += 1
                 undo.callback(self._scheduler.unpause, host.machine)
+            case "stutter":
+                pauses = partial(self._stutter, fault, host, fault.began + lasts_s)
+                self._scheduler.spawn(self._scheduler.test.process, "the pauses", pauses)
             case "skew":
                 by_ms = round(1_000 * fault.by)
                 self._skew(host, by_ms)
@@ -168,10 +175,21 @@ class Faults:
                 self._network.reset(*link)
             current().sleep(fault.by)
 
-    def _delay(self, links: Pairs, by_ms: int) -> None:
-        for link in links:
-            self._delays_ms[link] += by_ms
-            self._network.slow_down(*link, delay_ms=self._delays_ms[link])
+    def _stutter(self, fault: Fault, host: Host, end_s: float) -> None:
+        while (left_s := end_s - self._scheduler.now) > 0:
+            host.machine.pauses += 1
+            current().sleep(min(fault.by, left_s))
+            self._scheduler.unpause(host.machine)
+            current().sleep(_AWAKE_S)
+
+    def _slow_down(self, links: Pairs, amounts: Counter[tuple[int, int]], amount: int, undo: ExitStack) -> None:
+        def add(more: int) -> None:
+            for link in links:
+                amounts[link] += more
+                self._network.slow_down(*link, delay_ms=self._delays_ms[link], loss_ppm=self._losses_ppm[link])
+
+        add(amount)
+        undo.callback(add, -amount)
 
     def _skew(self, host: Host, by_ms: int) -> None:
         host.machine.clock.step(self._scheduler.engine.now, by_ms)

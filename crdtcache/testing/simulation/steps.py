@@ -42,7 +42,9 @@ class Fault:
             words.append(f"of a {self.victim}")
         if self.towards:
             words.append(f"towards {', '.join(self.towards)}")
-        if self.by:
+        if self.kind == "loss":
+            words.append(f"of {self.by:.0%}")
+        elif self.by:
             words.append(f"by {self.by:+.2f} s")
         if self.ended is not None and self.kind != "kill":
             words.append(f"for {self.ended - self.began:.2f} s")

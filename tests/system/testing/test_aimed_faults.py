@@ -42,6 +42,20 @@ def test_a_choked_link_carries_only_small_writes():
         assert sim.call("get", "large", at="node-2") == page
 
 
+def write_to_all(node):
+    node["key"] = 1
+    return node.wait_replicated(to="all").elapsed
+
+
+@pytest.mark.parametrize(("kind", "by"), [("loss", 0.3), ("stutter", 0.4)])
+def test_a_lossy_or_stuttering_host_answers_late_until_the_fault_ends(kind, by):
+    with Simulation(itself, 2) as sim:
+        sim.fault(kind, "node-2", 3, by=by)
+        assert max(sim.call(write_to_all, at="node-1") for _ in range(5)) >= 0.2
+        sim.settle()
+        assert max(sim.call(write_to_all, at="node-1") for _ in range(5)) < 0.02
+
+
 def test_a_flapping_link_breaks_again_and_again():
     with Simulation(itself, 2, regions=["eu", "us"]) as sim:
         sim.fault("flap", "eu", 9, by=3)
