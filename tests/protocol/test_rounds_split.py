@@ -157,3 +157,20 @@ def test_rounds_that_can_free_nothing_do_not_follow_each_other_without_end(monke
     before = world["a"].report.stats()["rounds"]
     world.run(5_000)
     assert world["a"].report.stats()["rounds"] == before
+
+
+def test_beside_a_disk_an_absent_member_keeps_its_hot_and_its_latest_keys_and_leaves_room_for_new_ones():
+    world = Cluster()
+    for node in world.nodes.values():
+        node._state.has_overflow = node.table.budget.indexes_disk = True
+    world.write("c", FLAGS, "c")
+    world.stream("a", 800)
+    room = len(world["a"].table.entries)
+    world.write("c", OTHERS, "c")
+    world.cut_off("c")
+    world.stream("a", 800)
+    latest = [f"page:{world.pages - number}" for number in range(room // 2)]
+    assert world.known("a", latest) == len(latest)
+    assert world.known("a", [f"page:{number}" for number in range(801)]) < room // 3
+    world.heal()
+    assert (world.values("c", FLAGS), world.values("c", OTHERS)) == (10, 10)

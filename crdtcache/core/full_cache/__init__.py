@@ -3,7 +3,7 @@
 `core.shares` divides the memory, and `table.lru` has the order of eviction.
 
 - A limit is reached: `memory_limits` evicts values.
-- Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds` and `needed_tags`.
+- Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds`, `spared_keys` and `needed_tags`.
 - There is room again: `refetch` gets values back.
 - A replica may crash: `shared_uses` keeps each session on all replicas.
 - A replica leaves: `handover` waits for a successor, and `drain` gives away the values that `last_use` ranks first.

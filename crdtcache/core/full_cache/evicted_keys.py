@@ -24,11 +24,13 @@ from dataclasses import dataclass, field
 from itertools import filterfalse, islice
 from typing import Final
 
+from crdtcache.core import shares
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.full_cache.early_rounds import EarlyRounds
 from crdtcache.core.full_cache.needed_tags import evicted_tags
+from crdtcache.core.full_cache.spared_keys import SparedKeys
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
@@ -46,9 +48,6 @@ _EARLY: Final = b"e"  # follows the span of an early round (F11); releases up to
 # The header of a NAMES entry: the version of its round, and whether it is the writer's last batch. Key hashes of four
 # bytes each follow.
 _HEAD: Final = struct.Struct(">QQ?")
-# A round keeps the keys up to its `low` stamp for absent members. This special value of `low` says that members are
-# absent, but for so long that their keys are no longer kept.
-_UNSPARED: Final = 1
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # the typical size of a ghost, without its share of the index
 _BYTES_PER_READ: Final = 320  # one read from the disk is remembered for so many of `max_bytes`
@@ -144,8 +143,7 @@ class Rounds:
         # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
         # After `_patience_ms` it counts as absent.
         self._unanswered: dict[int, tuple[int, int]] = {}
-        # The rounds that we start forget no key up to this stamp, because absent members may still use those keys.
-        self._spared = 0
+        self._spared = SparedKeys()
         # The stamp up to which the last round kept keys for absent members, and the bytes of ghosts that it could not
         # free. They predict whether another round with the same lower bound would free enough.
         self._kept = (0, 0)
@@ -190,7 +188,8 @@ class Rounds:
         """Abandon the current round, because the replica has a new origin and perhaps another time."""
         self._round, self._map.horizon.forgetting = None, False
         self._unanswered.clear()
-        self._spared = self._check_ns = 0
+        self._spared = SparedKeys()
+        self._check_ns = 0
 
     def step(self, reading: Reading) -> None:
         """Do the next bounded piece of work, if any is due."""
@@ -238,10 +237,19 @@ class Rounds:
         if not stamps or lwwmap.clears.pending:
             return
         room, ghosts = room_of(table.budget), table.budget.sizes[GHOST]
-        low = self._own_low = self._low(stamps, ghosts // len(stamps), room, reading)
+        low = self._low(reading)
+        if low != self._own_low:
+            self._spared = SparedKeys()
+        self._own_low = low
         older = bisect_right(stamps, low)
         kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
-        if 4 * (ghosts - kept) < max(room, kept) or older == len(stamps):
+        has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
+        trim = self._spared.span_to_trim(stamps, len(stamps) * room / ghosts, low, spills=self._state.spills())
+        # While members come and go, no key is new. Otherwise a brief absence ends before the first trim.
+        if trim and (has_new_keys or ghosts > shares.SPARED * room):
+            self._write(_ROUND, _SPAN.pack(*trim), reading)
+            return
+        if not has_new_keys:
             return
         if table.budget.indexes_disk:  # each forgotten key costs a value, so rounds are smaller and more frequent
             newer = min(3 * room // 4, 7 * min(room, ghosts) // 8 - kept)
@@ -268,34 +276,24 @@ class Rounds:
         sample = [(key, table.entries[key]) for key in table.digest.keys_from(0, _SAMPLE)[0]]
         return sorted([last_needed(key, entry) for key, entry in sample if entry[STATE] == GHOST])
 
-    def _low(self, stamps: list[int], each: int, room: int, reading: Reading) -> int:
-        """The lower bound of the next round: keys up to this stamp are kept, because absent members may use them.
+    def _low(self, reading: Reading) -> int:
+        """The stamp of the latest departure, up to which absent members may use keys; 0 if nobody is absent."""
+        if self._may_have_unknown_members(reading):
+            return self._map.horizon.born
+        latest = max((self._absent_since(member, reading) for member in self._members(reading)), default=0)
+        # The time of a loss is computed from two clocks that are both rounded to ms.
+        if self._own_low and abs(stamp_ms(latest) - stamp_ms(self._own_low)) <= 1:
+            return self._own_low
+        return latest
 
-        `stamps` are the touch stamps of a sample of ghosts. Each sampled ghost represents `each` bytes.
-
-        The bound moves up to the time when the latest member was lost, but only while the ghosts before that time fit
-        in memory. Otherwise members that come and go would let the index grow without end.
-        """
-        lwwmap = self._map
-        departures = [since for member in self._members(reading) if (since := self._absent_since(member, reading))]
-        unheard = self._state.seeded or reading.wall_ms - stamp_ms(lwwmap.horizon.born) < lwwmap.tuning.min_dead_age_ms
-        if not self._state.members.known and not lwwmap.isolated and unheard:
-            # No member is known yet, but unknown members may use the entries that we restored from a disk. So keep all
-            # keys from before the start of this process.
-            departures.append(lwwmap.horizon.born)
-        if not departures:
-            return 0
-        left = max(departures)
-        # Check whether a member was lost after the current bound. Ignore a difference of 1 ms, because the time of a
-        # loss is computed from two clocks that are both rounded to ms.
-        moved = stamp_ms(left) - stamp_ms(self._spared) > 1
-        if not self._spared or (moved and 4 * each * bisect_right(stamps, left) <= 5 * room):
-            self._spared = left
-        elif reading.wall_ms - stamp_ms(self._spared) > lwwmap.tuning.gc_hold_ms and (
-            (moved and self._state.links) or each * bisect_right(stamps, self._spared) > 2 * room
-        ):
-            return _UNSPARED
-        return self._spared
+    def _may_have_unknown_members(self, reading: Reading) -> bool:
+        """Whether no member is known yet, although some may use the entries that came from a disk."""
+        state = self._state
+        if state.members.known or self._map.isolated:
+            return False
+        if state.seeded and not state.directory.book.all_answered():
+            return True
+        return reading.wall_ms - stamp_ms(self._map.horizon.born) < state.tuning.min_dead_age_ms  # they may yet call
 
     def _members(self, reading: Reading) -> list[Member]:
         """The members whose keys a round must not forget without their answer.
@@ -561,12 +559,9 @@ class Rounds:
             # Keep the estimate of what a round with our own bound cannot free. Otherwise two members with different
             # bounds would erase each other's estimates, and start useless rounds in turn for ever.
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
-        # A round frees nothing while the context is at its limit on dots. After such a round, do not start the next one
-        # at once, and do not reset the stamp up to which keys are kept for members that are still absent.
-        has_freed = lwwmap.journal.shed > current.shed
-        if not current.low or (current.low == _UNSPARED and has_freed):
-            self._spared = 0
-        if has_freed:
+        self._spared.note_round(current.high, self._low(reading))
+        # A round frees nothing while the context is at its limit on dots. The next one must then not start at once.
+        if lwwmap.journal.shed > current.shed:
             self._check_ns = 0
         self._round, lwwmap.horizon.forgetting = None, False
         self.early_rounds.ended(current.kept, reading.mono_ns)

@@ -159,18 +159,7 @@ def test_a_refused_late_write_is_noted_for_the_conditions():
 def test_the_only_seed_spares_the_keys_of_its_disk_until_members_had_time_to_call(age_ms, spares):
     world = World("a")
     world.now_ms += age_ms
-    assert world["a"]._components.rounds._low([1], 1, 100, world.reading("a")) == world["a"].map.horizon.born * spares
-
-
-def test_a_round_that_spares_an_absent_member_leaves_the_low_end_for_the_next():
-    world = World("ab", maxsize=5, max_bytes=40_000)
-    world.calm()
-    world.cut("a", "b")
-    world.run(20)
-    while not world["a"].report.stats()["rounds"]:
-        world.put("a", world.now_ms, "v")
-        world.run(5)
-    assert world["a"]._components.rounds._spared > world["a"].map.horizon.born
+    assert world["a"]._components.rounds._low(world.reading("a")) == world["a"].map.horizon.born * spares
 
 
 def test_a_load_loses_to_a_write_that_was_answered_gone_meanwhile():

@@ -1,0 +1,46 @@
+"""F4: the share of the index that is kept for absent members, and which keys leave it.
+
+An absent member cannot name the keys that it uses. They are most likely among the newest before its departure, or among
+the oldest, which have outlived earlier rounds because somebody named them. So the keys between these two ends go first.
+
+    oldest                                         departure             now
+      | spared |  trimmed, from left to right  | spared |    new keys    |
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Final
+
+from crdtcache.core import shares
+
+_LEAST_TRIM: Final = 1 / 16  # a smaller part of the room is not worth a round
+_LEFT_BY_TRIM: Final = 7 / 8  # a trim frees no more than it takes to get down to this part of the room
+
+
+class SparedKeys:
+    """Chooses the spans of the rounds that trim the spared keys to their share."""
+
+    def __init__(self) -> None:
+        self._trimmed = 0  # the ghosts up to this stamp have just survived a trim, so present members use them
+
+    def span_to_trim(self, stamps: list[int], room: float, departure: int, *, spills: bool) -> tuple[int, int] | None:
+        """The span of the next trim, or None if the keys up to `departure` fit their share.
+
+        `stamps` are those of a sample of the ghosts, in ascending order, and `room` is how many of them fit.
+        """
+        share = shares.SPARED_BESIDE_DISKS if spills else shares.SPARED
+        at_each_end = max(1, round(room * share / 2))
+        start = max(at_each_end, bisect_right(stamps, self._trimmed))
+        excess = bisect_right(stamps, departure) - at_each_end - start
+        if excess < room * _LEAST_TRIM:
+            return None
+        needed = max(len(stamps) - room * _LEFT_BY_TRIM, room * _LEAST_TRIM)
+        return stamps[at_each_end - 1], stamps[start + min(excess - 1, int(needed))]
+
+    def note_round(self, high: int, departure: int) -> None:
+        """A round of any member has forgotten the unnamed keys up to `high`."""
+        if high <= departure:
+            self._trimmed = max(self._trimmed, high)
+        else:
+            self._trimmed = 0
