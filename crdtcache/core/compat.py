@@ -175,7 +175,7 @@ class PartialMembers:
         reach = self._map.context.reach
         self._unlogged = {origin: last for origin, last in self._unlogged.items() if reach(origin) < last}
         for origin, last in self._unlogged.items() if link.hello.partial else ():
-            if link.compat.lost.get(origin, 0) < last and self._members.has_ended(origin):
+            if link.compat.lost.get(origin, 0) < last and self._members.is_gone(origin):
                 link.compat.lost[origin] = last
                 link.send(encode(TooOld(origin, last)))
 

@@ -194,7 +194,7 @@ class Partitions:
         if address in self._book.gone:
             return False
         if seed.origin:
-            has_ended = seed.origin not in self._arrivals and self._members.has_ended(seed.origin)
+            has_ended = seed.origin not in self._arrivals and self._members.is_gone(seed.origin)
             # A process that is closing may drop one dial, so the silence must last.
             is_silent = has_ended and self._is_silent(address, self._tuning.keepalive_ms, now_ns)
             return is_silent and self._still_counts(seed.first_failure_ns, now_ns)

@@ -161,7 +161,7 @@ class Members:
     def up(self) -> list[Member]:
         """The members that are connected, alive or suspect. The call does not scan members that are long gone."""
         for origin, member in list(self._recent.items()):
-            if member.link is None and self.has_ended(origin):
+            if member.link is None and self.is_gone(origin):
                 del self._recent[origin]
         return list(self._recent.values())
 
@@ -194,8 +194,8 @@ class Members:
         """How long to wait for an answer of this member, before another one is asked. `last`: there is no other one."""
         return _LAST_NS if last else 2 * self.round_trip_ms(origin) * MS + _HEDGE_NS
 
-    def has_ended(self, origin: int) -> bool:
-        """Whether the process with this origin has ended, as far as is known."""
+    def is_gone(self, origin: int) -> bool:
+        """Whether the process with this origin is down, has left or is unknown. It may still run behind a cut."""
         member = self.known.get(origin)
         return member is None or (member.link is None and (member.claim.gone or self.succeeded(member)))
 

@@ -65,7 +65,7 @@ class Reminders:
         for member in dict.fromkeys(remind.members):
             if (link := state.link_to(member)) is not None:
                 self._request(origin, link)
-            elif not state.members.has_ended(member):
+            elif not state.members.is_gone(member):
                 others.append(member)
         if not others:
             return
