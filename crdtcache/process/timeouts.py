@@ -60,7 +60,10 @@ class Timeouts:
     # ---- loads and events --------------------------------------------------------------------------------------------
 
     flight_s: float = 45.0
-    """The least time after which a load counts as hung. A waiter can still answer within a proxy's usual minute."""
+    """When a load of unknown duration counts as hung. A waiter can still answer within a proxy's usual minute."""
+
+    quick_flight_s: float = 5.0
+    """When a load counts as hung that usually takes less than a second."""
 
     load_heartbeat_s: float = 1.0
     """How often the announcement of a running load is repeated."""

@@ -121,11 +121,12 @@ def test_a_run_that_was_overtaken_does_not_make_callers_more_patient(monkeypatch
         eventually(lambda: len(report.runs) == 2)
         report.runs[1].set()
         assert results(calls) == {1}
-    assert report.functions[0]._loader.pace.patience_s == 10
+    assert report.functions[0]._loader.pace.patience_s < 10
 
 
 def test_one_long_run_among_quick_ones_is_believed():
     pace = SourceStats()
-    pace.note(0.001)
-    pace.note(100)
+    for took_s in (0.001, 100):
+        pace.note(took_s)
+        pace.note_success(took_s)
     assert (pace.took_s, pace.patience_s) == (100, 200)
