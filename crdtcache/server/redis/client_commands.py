@@ -128,31 +128,40 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
         return OK
     if len(args) % 2:
         raise CommandError(_SYNTAX)
-    skip = True
+    found = everyone
+    spares_caller = True
     for option, given in zip(args[2::2], args[3::2], strict=True):
-        match option.lower():
-            case b"id":
-                wanted = integer(given, "ERR client-id should be greater than 0")
-                everyone = [other for other in everyone if other.number == wanted]
-            case b"addr":
-                everyone = [other for other in everyone if other.address.encode() == given]
-            case b"laddr":
-                everyone = [other for other in everyone if b":%d" % client.server.port == given[given.rfind(b":") :]]
-            case b"type":
-                everyone = [other for other in everyone if _kind(other) == given.lower()]
-            case b"user":
-                if given != b"default":
-                    raise CommandError(f"ERR No such user '{given.decode('utf-8', 'surrogateescape')}'")
-            case b"maxage":
-                oldest = time.monotonic() - integer(given, "ERR maxage is not an integer or out of range")
-                everyone = [other for other in everyone if other.began_s <= oldest]
-            case b"skipme" if given.lower() in (b"yes", b"no"):
-                skip = given.lower() == b"yes"
-            case _:
-                raise CommandError(_SYNTAX)
-    found = [other for other in everyone if other is not client or not skip]
+        if option.lower() == b"skipme" and given.lower() in (b"yes", b"no"):
+            spares_caller = given.lower() == b"yes"
+        else:
+            found = _matching(found, option, given)
+    if spares_caller:
+        found = [other for other in found if other is not client]
     _kill(client, found)
     return number(len(found))
+
+
+def _matching(clients: list[Client], option: bytes, given: bytes) -> list[Client]:
+    """The clients that pass one filter of CLIENT KILL."""
+    match option.lower():
+        case b"id":
+            wanted = integer(given, "ERR client-id should be greater than 0")
+            return [client for client in clients if client.number == wanted]
+        case b"addr":
+            return [client for client in clients if client.address.encode() == given]
+        case b"laddr":
+            return [client for client in clients if given.endswith(b":%d" % client.server.port)]
+        case b"type":
+            return [client for client in clients if _kind(client) == given.lower()]
+        case b"user":
+            if given != b"default":
+                raise CommandError(f"ERR No such user '{given.decode('utf-8', 'surrogateescape')}'")
+            return clients
+        case b"maxage":
+            oldest = time.monotonic() - integer(given, "ERR maxage is not an integer or out of range")
+            return [client for client in clients if client.began_s <= oldest]
+        case _:
+            raise CommandError(_SYNTAX)
 
 
 def _kill(client: Client, others: list[Client]) -> None:
