@@ -107,19 +107,9 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
     if kind is dict or kind is list:
         return _pack_whole(value, limit)
     elif kind is str:
-        if limit is not None and len(stored) > limit:
-            raise ValueTooLarge.of_value(len(stored), limit, at_least=not stored.isascii())
-        try:
-            length = len(stored) if stored.isascii() else len(stored.encode())
-        except UnicodeEncodeError:
-            # The text has a lone surrogate, which is not valid UTF-8. Only a `Packed` value can carry it to other
-            # nodes.
-            stored = _packed(value)
-            length = len(stored)
-        if length > _LONG_TEXT and not stored.isascii():
-            # Store long non-ASCII text as bytes. Peers fetch it in chunks, and a str can be cut at byte offsets only if
-            # it is ASCII.
-            stored = _packed(value)
+        length = len(stored)
+        if not stored.isascii():
+            stored, length = _pack_non_ascii(stored, limit)
     elif kind in _UNLIMITED or (kind is int and _INT_LOW <= stored <= _INT_HIGH):
         return stored, True
     elif kind is bytes:
@@ -129,18 +119,37 @@ def pack(value: object, limit: int | None) -> tuple[Value, bool]:
     elif (kind is bytearray or kind is memoryview) and limit is not None and len(stored) > limit:
         raise ValueTooLarge.of_value(memoryview(stored).nbytes, limit)
     else:
-        try:
-            plain = _plain(value)
-        except NoEncoding:
-            raise
-        except Exception as error:
-            if not fails_again(error, _plain, value):
-                raise
-            raise explained(value, error) from error
-        return pack(plain, limit)[0], False
+        return pack(_plain_or_explained(value), limit)[0], False
     if limit is not None and length > limit:
         raise ValueTooLarge.of_value(length, limit)
     return stored, True
+
+
+def _pack_non_ascii(text: str, limit: int | None) -> tuple[Value, int]:
+    """The stored form of a text, and its length in bytes."""
+    if limit is not None and len(text) > limit:
+        raise ValueTooLarge.of_value(len(text), limit, at_least=True)
+    try:
+        length = len(text.encode())
+    except UnicodeEncodeError:
+        # A lone surrogate is not valid UTF-8. Only a `Packed` value can carry it to other nodes.
+        packed = _packed(text)
+        return packed, len(packed)
+    if length > _LONG_TEXT:
+        # Peers fetch it in chunks, and a str can be cut at byte offsets only if it is ASCII.
+        return _packed(text), length
+    return text, length
+
+
+def _plain_or_explained(value: object) -> object:
+    try:
+        return _plain(value)
+    except NoEncoding:
+        raise
+    except Exception as error:
+        if not fails_again(error, _plain, value):
+            raise
+        raise explained(value, error) from error
 
 
 def decode(value: Packed) -> object:
