@@ -7,7 +7,7 @@ import shlex
 import sys
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from crdtcache.cli.asking import Ask, asker, key_of, name_similar, parsed_json, print_answer
 from crdtcache.cli.output import beginning_line, group_line, text_of, write_lines
@@ -69,23 +69,35 @@ def run_del(options: argparse.Namespace, ask: Ask) -> int:
     return 1 if confirmation.problems or has_missed else 0
 
 
+class _Cleared(NamedTuple):
+    answer: dict[str, Any]  # of the node
+    similar: dict[str, Any]  # the groups and beginnings of keys that the user may have meant
+    matched: int
+    deleted: str  # the deleted keys, in words
+    wanted: str  # what a key had to be, in words
+
+
+def _clear(options: argparse.Namespace, ask: Ask, name: str) -> _Cleared:
+    if options.group:
+        answer = ask(do="clear_group", name=name, timeout_s=_SCAN_S)
+        deleted = f"{answer['cleared']:,} keys of the group {name!r}"
+        return _Cleared(answer, _groups_like(ask, name), answer["cleared"], deleted, f"is in the group {name!r}")
+    if options.starts_with:
+        answer = ask(do="clear_start", name=name, timeout_s=_SCAN_S)
+        deleted = f"{answer['cleared']:,} keys that begin with {name!r}"
+        return _Cleared(answer, _groups_like(ask, name), answer["cleared"], deleted, f"begins with {name!r}")
+    similar = _groups_like(ask, name)
+    answer = ask(do="clear", namespace=name, timeout_s=_SCAN_S)
+    name_similar(ask, f"{name}:", is_prefix=True, shown=without_tokens)
+    matched = max(answer["cleared"], similar["in_namespace"])
+    deleted = f"all keys of {name!r}, of which {matched} were here"
+    return _Cleared(answer, similar, matched, deleted, f"begins with {name + ':'!r}")
+
+
 def run_clear(options: argparse.Namespace, ask: Ask) -> int:
     """Clear a namespace, a group, or a beginning. It fails if nothing matched although keys have that name."""
     name = _name_to_clear(options)
-    is_namespace = not (options.group or options.starts_with)
-    if is_namespace:
-        found = _groups_like(ask, name)
-        answer = ask(do="clear", namespace=name, timeout_s=_SCAN_S)
-        matched = max(answer["cleared"], found["in_namespace"])
-        deleted = f"all keys of {name!r}, of which {matched} were here"
-        wanted = f"begins with {name + ':'!r}"
-        name_similar(ask, f"{name}:", is_prefix=True, shown=without_tokens)
-    else:
-        answer = ask(do="clear_group" if options.group else "clear_start", name=name, timeout_s=_SCAN_S)
-        found = _groups_like(ask, name)
-        matched = answer["cleared"]
-        deleted = f"{matched:,} keys {'of the group' if options.group else 'that begin with'} {name!r}"
-        wanted = f"{'is in the group' if options.group else 'begins with'} {name!r}"
+    answer, found, matched, deleted, wanted = _clear(options, ask, name)
     confirmation = confirm(ask)
     groups = found["groups"]
     meant = {group: size for group, size in groups.items() if f":{group}".endswith(f":{name}")}
