@@ -139,9 +139,13 @@ class Pushes:
                 self._take_chunk(link, push, reading)
 
     def _take_chunk(self, link: Link, push: Push, reading: Reading) -> None:
-        values, lwwmap, key, version = link.values, self._map, push.key, push[1:3]
+        values = link.values
+        lwwmap = self._map
+        key = push.key
+        version = push[1:3]
         skipped = lwwmap.large.skipped(key, version, reading.mono_ns)
-        fits = push.offset == values.got < values.got + len(push.data) <= push.size <= lwwmap.large.largest
+        continues = push.offset == values.got and len(push.data) > 0
+        fits = continues and push.offset + len(push.data) <= push.size <= lwwmap.large.largest
         if not (fits and (skipped is not None or self._fetches.pushed(link, Part(*push), reading))):
             self._state.send(link, Fetch(key, *version, _DECLINED, 0))
             self._end(link, key, version, reading)
