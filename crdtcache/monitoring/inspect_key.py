@@ -45,24 +45,21 @@ def sentence(
     def written(version: tuple[int, int]) -> str:
         return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {_writer(version[1], own, peers)}"
 
-    up = sum(peer.connected for peer in peers)
-    away = sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
-    apart = f"{away} not connected" if away else _cut_off(region, peers)
     if text := _without_result(entry, refused, now_ms, written):
         return f"{key!r} is not here{text}"
     if entry is None and bootstrapping:
         return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
     if entry is None:
         causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
-        causes += [f"cleared with all else {written(mark)}"] if mark[0] else []
-        causes += ["evicted, and then forgotten to make room for other keys"] if evicted else []
-        where = apart if up else "no peer is connected"
-        causes += [f"written where it is not heard of ({where})"] if peers and where else []
+        if mark[0]:
+            causes.append(f"cleared with all else {written(mark)}")
+        if evicted:
+            causes.append("evicted, and then forgotten to make room for other keys")
+        if peers and (apart := _out_of_reach(region, peers)):
+            causes.append(f"written where it is not heard of ({apart})")
         return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"
     version = version_of(entry)
-    others = f"seen by {seen} of {up + away} peers" if up else "no peer is connected"
-    if up and apart:
-        others += f" ({apart})"
+    others = _seen_by(seen, region, peers)
     ago = now_ms - entry[EXPIRES]
     if version <= mark:
         return f"{key!r} is not here: all was cleared {written(mark)}"
@@ -73,14 +70,43 @@ def sentence(
     expires = f"expires in {time_text(-ago)}" if entry[EXPIRES] else "never expires"
     where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
     if entry[STATE] == GHOST:
-        size = int(entry[VALUE][0]) if isinstance(entry[VALUE], tuple) else 0
-        when = "" if version.origin == own else ", here or before it was sent" if evicted else " before it was sent"
-        where = f"is not in this memory (evicted{when})"
-        if size > largest:
-            where = f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
-        elif here is not None:
-            where = f"is on its way ({here} of {size or 'its'} bytes are here)"
+        where = _where_value_is(entry, own=own, evicted=evicted, here=here, largest=largest)
     return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
+
+
+def _where_value_is(ghost: Entry, *, own: int, evicted: int, here: int | None, largest: int) -> str:
+    size = int(ghost[VALUE][0]) if isinstance(ghost[VALUE], tuple) else 0
+    if size > largest:
+        return f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
+    if here is not None:
+        return f"is on its way ({here} of {size or 'its'} bytes are here)"
+    if version_of(ghost).origin == own:
+        return "is not in this memory (evicted)"
+    if evicted:
+        return "is not in this memory (evicted, here or before it was sent)"
+    return "is not in this memory (evicted before it was sent)"
+
+
+def _seen_by(seen: int, region: str, peers: list[Peer]) -> str:
+    connected = sum(peer.connected for peer in peers)
+    apart = _out_of_reach(region, peers)
+    if not connected:
+        return apart
+    text = f"seen by {seen} of {connected + _count_away(peers)} peers"
+    return f"{text} ({apart})" if apart else text
+
+
+def _out_of_reach(region: str, peers: list[Peer]) -> str:
+    """A phrase for the peers whose writes may be missing here; "" if there are none."""
+    if not any(peer.connected for peer in peers):
+        return "no peer is connected"
+    if away := _count_away(peers):
+        return f"{away} not connected"
+    return _cut_off(region, peers)
+
+
+def _count_away(peers: list[Peer]) -> int:
+    return sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
 
 
 def _writer(origin: int, own: int, peers: list[Peer]) -> str:
