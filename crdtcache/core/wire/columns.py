@@ -42,24 +42,43 @@ def encode_entries(entries: list[Entry]) -> tuple[object, ...]:
     if len(entries) == 1:
         return _encode_one(entries[0])
     stamps, origins, touches, touchers, expires, begins, states, values = zip(*entries, strict=True)
-    table = {origin: i for i, origin in enumerate(dict.fromkeys(origins))}
-    makers = [table[origin] for origin in origins] if len(table) > 1 else None
     touched = None
     if touches != stamps or touchers != origins:
         touched = [(i, e[TOUCH], e[TOUCHER]) for i, e in enumerate(entries) if e[TOUCH : TOUCHER + 1] != e[:2]]
-    kinds = {*map(type, values)}
-    packed = bytes([value.__class__ is Packed for value in values]) if Packed in kinds and len(kinds) > 1 else None
-    return (
-        list(table),
-        bytes(makers) if makers is not None and len(table) < 256 else makers,
+    columns = (
+        *_encode_origins(origins),
         encode_column(array("Q", stamps)),
         encode_column(array("Q", expires)) if any(expires) else None,
         touched,
         bytes([min(state, 255) for state in states]) if any(states) else None,
-        True if kinds == {Packed} else packed,
+        _which_are_packed(values),
         values,
-        *(([stamp - begin for stamp, begin in zip(stamps, begins, strict=True)],) if begins != stamps else ()),
     )
+    if begins == stamps:
+        return columns
+    load_times = [stamp - begin for stamp, begin in zip(stamps, begins, strict=True)]
+    return *columns, load_times
+
+
+def _encode_origins(origins: Sequence[int]) -> tuple[list[int], Sequence[int] | None]:
+    """The different origins, and the place of each entry's origin among them. A single origin needs no places."""
+    table = {origin: place for place, origin in enumerate(dict.fromkeys(origins))}
+    if len(table) == 1:
+        return list(table), None
+    places = [table[origin] for origin in origins]
+    if len(table) < 256:
+        return list(table), bytes(places)
+    return list(table), places
+
+
+def _which_are_packed(values: Sequence[object]) -> bytes | bool | None:
+    """None for none of them, True for all, and else a byte for each."""
+    kinds = {*map(type, values)}
+    if Packed not in kinds:
+        return None
+    if len(kinds) == 1:
+        return True
+    return bytes([value.__class__ is Packed for value in values])
 
 
 def _encode_one(entry: Entry) -> tuple[object, ...]:
