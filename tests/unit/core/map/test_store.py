@@ -55,7 +55,7 @@ def play(replica: Replica, elapsed: list[int], model: dict, step: tuple) -> None
         replica.operations.put(key, value, expires, now)
         model[key] = (value, expires)
     elif name == "write":
-        replica.operations.put(key, value, 0, now)
+        replica.operations.write(key, value, 0, now.wall_ms)
         model[key] = (value, 0)
     elif name == "delete":
         _, shown = replica.operations.delete(key, now)
