@@ -72,7 +72,7 @@ class HeldSegments:
     def close(self) -> None:
         """Close all segments."""
         for segment in self._segments.values():
-            segment.file.close()
+            segment.close()
 
 
 def copy_entries(

@@ -16,12 +16,14 @@ checksum, key and version are right. So a damaged slot or record costs one value
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 import sys
 import time
 from array import array
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -116,18 +118,42 @@ class Slots:
 
 
 class Segment:
-    """An open segment. One whose header is damaged has no slots. Any thread may read, and one at a time may write."""
+    """A segment. One whose header is damaged has no slots. Any thread may read, and one at a time may write."""
 
     def __init__(self, path: Path, flags: int) -> None:
         self.path = path
         self.number = int(path.name, 16)
-        self.file = RandomAccessFile(path, flags)
+        self.open_file: RandomAccessFile | None = RandomAccessFile(path, flags)
+        self._flags = flags & ~(os.O_CREAT | os.O_EXCL)
+        self._is_closed = False
         self.slots = 0
         self.used_slots = 0
         self.swept_s = 0
         self.end = 0
         self.held_bytes = 0  # of the records that the index has
         self.is_damaged = False
+
+    @property
+    def file(self) -> RandomAccessFile:
+        """The file. After `release` it is opened for each caller, and closes with the caller's reference."""
+        if self._is_closed:
+            raise OSError(errno.EBADF, "the segment is closed")
+        return self.open_file or RandomAccessFile(self.path, self._flags)
+
+    def release(self) -> None:
+        """Give up the descriptor, as soon as no other thread reads from it."""
+        self.open_file = None
+
+    def reopen(self) -> None:
+        """Keep a descriptor again, if the system grants one."""
+        with suppress(OSError):
+            self.open_file = self.file
+
+    def close(self) -> None:
+        """Close the file for good."""
+        self._is_closed = True
+        if (file := self.open_file) is not None:
+            file.close()
 
     @property
     def size(self) -> int:

@@ -122,7 +122,8 @@ class Cleaner:
         worst = max(values.segments.values(), key=lambda segment: (segment.is_damaged, segment.garbage_share))
         is_full = values.size > values.most_bytes
         is_wasteful = values.size > 2 * values.held_bytes + _SPARE_BYTES or not worst.held_bytes
-        if worst.is_damaged or is_wasteful or (is_full and worst.garbage_share >= _WORTH_COMPACTING):
+        is_tight = is_full or len(values.segments) > values.most_open
+        if worst.is_damaged or is_wasteful or (is_tight and worst.garbage_share >= _WORTH_COMPACTING):
             return self._free(worst, _KEEP_ALL)
         if is_full or (self._frees_keys and self._replica.persistence.has_many_ghosts()):
             self._frees_keys = False

@@ -36,7 +36,9 @@ from crdtcache.storage.value_index import Position, ValueIndex
 
 VALUES: Final = "values"
 _FIRST_NUMBER: Final = 1 << 28  # leaves numbers for the segments of `add_older`
-_SEGMENTS: Final = 32  # of a full log; each is an open file
+_SEGMENTS: Final = 32  # of a full log
+_OPEN_SEGMENTS: Final = 96  # the others are opened for each read
+_BYTES_PER_SLOT: Final = 1_024  # of a new segment, unless the one before has needed more slots
 _GROWTH: Final = 8  # a new segment has up to 1/_GROWTH of the bytes and of the records of the log
 _YOUNG_BYTES: Final = 4_000_000  # and up to this many bytes while the log is small
 _LEAST_BYTES: Final = 16_384
@@ -80,12 +82,14 @@ class ValueLog:
         if self.segments:
             self._newest = max(self.segments)
             self._continue(self.segments[self._newest], flags)
+        self._assign_descriptors()
 
     def _open_segment(self, path: Path, flags: int) -> tuple[int, Slots, list[bool]]:
         """Returns the segment's number, its slots, and which of them have their whole record in the file."""
         segment = Segment(path, flags)
         self.segments[segment.number] = segment
         slots = segment.read_slots()
+        segment.release()
         end = segment.end
         are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
         segment.held_bytes = sum(compress(slots.sizes, are_whole))
@@ -106,7 +110,21 @@ class ValueLog:
     def close(self) -> None:
         """Close the files. It takes no lock, so a forked child may call it."""
         for segment in list(self.segments.values()):
-            segment.file.close()
+            segment.close()
+
+    def _assign_descriptors(self) -> None:
+        """Keep those segments open that are written to, and those with the most values."""
+        written = {*self._heads.values(), *self._unsynced}
+        ranked = sorted(self.segments.values(), key=lambda segment: (segment not in written, -segment.held_bytes))
+        for segment in ranked[self.most_open :]:
+            segment.release()
+        for segment in ranked[: self.most_open]:
+            segment.reopen()
+
+    @property
+    def most_open(self) -> int:
+        """How many segments may keep a descriptor. A huge log gets more, because the size of a segment is limited."""
+        return _OPEN_SEGMENTS + self.size // _MOST_BYTES
 
     @property
     def size(self) -> int:
@@ -157,7 +175,10 @@ class ValueLog:
         position = self.index.find(id_of(key, entry))
         if position is None or position.size > _SMALL_BYTES or (segment := self.segments.get(position.segment)) is None:
             return None
-        read = segment.file.read if waits else segment.file.read_cached
+        file = segment.file if waits else segment.open_file
+        if file is None:
+            return None
+        read = file.read if waits else file.read_cached
         return filled(key, entry, read(position.size, position.offset))
 
     def read_ahead(self, ghosts: Sequence[tuple[Key, Entry]]) -> None:
@@ -214,7 +235,7 @@ class ValueLog:
             head = self._heads.get(older)
             count = 0 if head is None else self._fitting(head, records)
             if head is None or not count:
-                self._begin_segment(records, older=older)
+                self._begin_segment(older=older)
                 continue
             try:
                 slots = head.append(records[:count])
@@ -244,17 +265,16 @@ class ValueLog:
             count += 1
         return count
 
-    def _begin_segment(self, records: Sequence[tuple[bytes, bytes]], *, older: bool) -> None:
+    def _begin_segment(self, *, older: bool) -> None:
         if not self._folder.exists():
             self._folder.mkdir(mode=0o700)
             sync_folder(self._folder.parent)
+        self.sync()
         if older:
             number = min([*self.segments, self._newest + 1]) - 1
         else:
-            self.sync()
             number = self._newest = self._newest + 1
-        usual_bytes = (self.held_bytes + sum(len(record) for _, record in records)) // (self.index.count + len(records))
-        slots = min(max(1_024, self.index.count // _GROWTH), 16 + 5 * self.segment_bytes() // (4 * usual_bytes))
+        slots = self._slots_after(self._heads.get(older))
         segment = Segment(self._folder / f"{number:08x}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
         self.segments[number] = self._heads[older] = segment
         try:
@@ -263,6 +283,14 @@ class ValueLog:
         except OSError:
             self._abandon(segment)
             raise
+        self._assign_descriptors()
+
+    def _slots_after(self, previous: Segment | None) -> int:
+        """The number of slots for a new segment. It follows the latest values, whatever the sizes of the others."""
+        slots = self.segment_bytes() // _BYTES_PER_SLOT
+        if previous is not None:
+            slots = max(slots, 2 * previous.used_slots)
+        return min(slots, max(1_024, self.index.count // _GROWTH))
 
     def _abandon(self, segment: Segment) -> None:
         """Write no more to a segment after an error. The cleaner moves its values."""
@@ -329,6 +357,7 @@ class ValueLog:
             self.index.remove_segment(segment.number)
         self._unsynced.pop(segment, None)
         del self.segments[segment.number]
-        segment.file.close()
+        segment.close()
+        self._assign_descriptors()
         with suppress(FileNotFoundError, PermissionError):  # Windows refuses while a backup reads the file
             segment.path.unlink()

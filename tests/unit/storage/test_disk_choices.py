@@ -1,0 +1,97 @@
+"""What the disk keeps when descriptors, room or sectors fail it."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from contextlib import closing, suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from crdtcache.core.entry import live_entry
+from crdtcache.node import assembly_of
+from crdtcache.process.files import RandomAccessFile
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage.segment_file import Segment, encode_record, id_of, segments_in
+from crdtcache.storage.value_log import ValueLog
+from tests.unit.storage.test_value_log import bytes_in, kinds, node_at, save
+from tests.waiting import eventually
+
+
+def store(node, keys, size=2_000):
+    keys = list(keys)
+    for first in range(0, len(keys), 10):
+        node.update(dict.fromkeys(keys[first : first + 10], bytes(size)))
+        save(node)
+
+
+def lost(node, keys):
+    return [key for key in keys if node.fetch(key, timeout=60) is None]
+
+
+def descriptors_in(folder):
+    count = 0
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(OSError):
+            count += link.readlink().is_relative_to(folder)
+    return count
+
+
+@pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="it counts the descriptors in /proc")
+def test_a_thousand_segments_take_a_hundred_descriptors(tmp_path):
+    with node_at(tmp_path) as node:
+        node.update(dict.fromkeys(range(1_000), "x" * 100))
+    shutil.rmtree(tmp_path / "values")
+    (tmp_path / "values").mkdir()
+    for key, entry in entries_of(node).items():
+        with closing(Segment(tmp_path / f"values/1{key:07x}", os.O_RDWR | os.O_CREAT)) as segment:
+            segment.begin(1)
+            segment.append([(id_of(key, entry), encode_record(key, entry[:2], entry[-1]))])
+    with node_at(tmp_path, maxsize=10) as node:
+        store(node, ["new"])
+        assert lost(node, range(1_000)) == []
+        assert descriptors_in(tmp_path) <= 104
+    assert descriptors_in(tmp_path) == 0
+
+
+def entries_of(closed_node):
+    return dict(assembly_of(closed_node).roles.disk._replica.table.entries)
+
+
+def test_large_values_do_not_make_the_segments_of_small_ones_tiny(tmp_path):
+    with closing(ValueLog(tmp_path, 10**9)) as values:
+        values.add((f"report {number}", live_entry(1, 1, 0, bytes(1_000_000))) for number in range(8))
+        values.add((number, live_entry(1, 1, 0, "price")) for number in range(1))
+        values.add((number, live_entry(1, 1, 0, "price")) for number in range(1, 1_000))
+        assert len(values.segments) == 3
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+@pytest.mark.parametrize("name", ["lock", "cache.db", "10000002"])
+def test_a_start_that_cannot_open_a_file_loses_nothing(tmp_path, monkeypatch, name, recovers):
+    def refusing(path, *more, real=os.open, **named):
+        if Path(path).name in refused:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return real(path, *more, **named)
+
+    settings = {"maxsize": 10, "max_disk_bytes": 500_000}
+    with node_at(tmp_path, **settings) as node:
+        store(node, range(40))
+        store(node, range(40, 45), size=5)
+    refused = {name}
+    monkeypatch.setattr(os, "open", refusing)
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.01)
+    with node_at(tmp_path, **settings) as node:
+        assert kinds(node) == ["disk"]
+        node.update(dict.fromkeys(range(100, 130), "evicts what the start has read"))
+        if recovers:
+            node.delete(0)
+            refused.clear()
+            eventually(lambda: node.status()["disk"] == "saving")
+            assert lost(node, range(45)) == [0]
+    refused.clear()
+    with node_at(tmp_path, **settings) as node:
+        assert lost(node, range(1, 45)) == []
