@@ -23,7 +23,7 @@ import sys
 import time
 from array import array
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -42,6 +42,7 @@ _VERSION: Final = struct.Struct(">QQ")
 _FIELDS: Final = struct.Struct(">QQBI")
 _CHECKSUM_BYTES: Final = 8
 _KEY_AT: Final = _CHECKSUM_BYTES + _FIELDS.size
+_SECTOR_BYTES: Final = 4_096
 PAGE_SLOTS: Final = 512
 PAGE_BYTES: Final = 1_000_000
 
@@ -174,12 +175,12 @@ class Segment:
     def read_slots(self) -> Slots:
         """Read the header and the slots."""
         self.end = self.file.size()
-        magic, slots, self.swept_s = _HEADER.unpack(self.file.read(_HEADER.size, 0).ljust(_HEADER.size))
+        magic, slots, self.swept_s = _HEADER.unpack(self._salvage(0, _HEADER.size).ljust(_HEADER.size))
         if magic != _MAGIC or _slot_at(slots) > self.end:
             self.is_damaged = True
             return Slots(b"")
         self.slots = slots
-        table = self.file.read(slots * SLOT.size, _HEADER.size)
+        table = self._salvage(_HEADER.size, slots * SLOT.size)
         self.used_slots = -(-len(table.rstrip(b"\0")) // SLOT.size)
         return Slots(table[: self.used_slots * SLOT.size])
 
@@ -188,7 +189,7 @@ class Segment:
         first = 0
         while first < self.used_slots:
             size = SLOT.size * min(PAGE_SLOTS, self.used_slots - first)
-            slots = list(SLOT.iter_unpack(self.file.read(size, _slot_at(first)).ljust(size, b"\0")))
+            slots = list(SLOT.iter_unpack(self._salvage(_slot_at(first), size).ljust(size, b"\0")))
             count, page = self._page(first, slots)
             first += count
             yield page
@@ -198,7 +199,7 @@ class Segment:
         start, least = next(((offset, size) for _, offset, size in slots if size), (0, 0))
         end = max(offset + size for _, offset, size in slots)
         length = max(least, min(PAGE_BYTES, end - start))
-        data = self.read(start, length)
+        data = self._salvage(start, length)
         page: list[Stored] = []
         for count, (record_id, offset, size) in enumerate(slots):
             if not size:
@@ -212,6 +213,26 @@ class Segment:
     def read(self, offset: int, size: int) -> bytes:
         """Up to `size` bytes. A damaged slot may name any size, so it is cut to that of the file."""
         return self.file.read(max(0, min(size, self.end - offset)), offset)
+
+    def _salvage(self, offset: int, size: int) -> bytes:
+        """As `read`, with zeroes for unreadable sectors. It raises if the whole disk fails, since that may pass."""
+        try:
+            return self.read(offset, size)
+        except OSError as error:
+            if error.errno != errno.EIO or not any(map(_is_readable, segments_in(self.path.parent))):
+                raise
+        skipped = offset % _SECTOR_BYTES
+        sectors = range(offset - skipped, min(offset + size, self.end), _SECTOR_BYTES)
+        return b"".join(map(self._read_sector, sectors))[skipped : skipped + size]
+
+    def _read_sector(self, offset: int) -> bytes:
+        try:
+            return self.read(offset, _SECTOR_BYTES)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            self.is_damaged = True
+            return bytes(_SECTOR_BYTES)
 
     def append(self, records: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, int, int]]:
         """Write records, each given with its id, and return their slots."""
@@ -236,6 +257,15 @@ class Segment:
         """Record that the file has no outdated value now."""
         self.swept_s = int(time.time()) % (1 << 32)
         self.file.write(_HEADER.pack(_MAGIC, self.slots, self.swept_s), 0)
+
+
+def _is_readable(path: Path) -> bool:
+    """Whether the first or the last byte of a file can be read."""
+    with suppress(OSError), closing(RandomAccessFile(path, os.O_RDONLY)) as file:
+        for offset in (0, file.size() - 1):
+            with suppress(OSError):
+                return bool(file.read(1, offset))
+    return False
 
 
 def _slot_at(slot: int) -> int:

@@ -155,6 +155,7 @@ class Cleaner:
             values.move(segment, self._sift(segment, page, used_since))
             yield True
         if values.segments.get(segment.number) is segment:
+            values.damaged += segment.held_bytes > 0  # the slots of these records were unreadable
             values.remove(segment)
         yield True
 

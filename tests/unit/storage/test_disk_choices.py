@@ -95,3 +95,41 @@ def test_a_start_that_cannot_open_a_file_loses_nothing(tmp_path, monkeypatch, na
     refused.clear()
     with node_at(tmp_path, **settings) as node:
         assert lost(node, range(1, 45)) == []
+
+
+@pytest.fixture
+def unreadable(monkeypatch):
+    """The offsets at which reads fail, by the inode of their file."""
+    offsets = {}
+
+    def read(file, size, offset, real=RandomAccessFile.read):
+        bad = offsets.get(os.fstat(file._descriptor).st_ino, range(0))
+        if offset < bad.stop and bad.start < offset + size:
+            raise OSError(errno.EIO, "Input/output error")
+        return real(file, size, offset)
+
+    monkeypatch.setattr(RandomAccessFile, "read", read)
+    monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.01)
+    return offsets
+
+
+@pytest.mark.parametrize(("offset", "most_lost"), [(9_000, 3), (20, 16)], ids=["records", "slots"])
+def test_an_unreadable_sector_costs_only_its_values(tmp_path, monkeypatch, unreadable, offset, most_lost):
+    with node_at(tmp_path, maxsize=5, max_disk_bytes=1_000_000) as node:
+        store(node, range(60))
+        oldest = segments_in(tmp_path / "values")[0]
+        with oldest.open("rb"):  # so that no new segment gets its inode
+            unreadable[oldest.stat().st_ino] = range(offset, offset + 1)
+            monkeypatch.setattr(TIMEOUTS, "erase_s", -1)
+            eventually(lambda: not oldest.exists() and kinds(node) == ["disk-loss"])
+            assert 0 < len(lost(node, range(60))) <= most_lost
+
+
+def test_a_disk_that_fails_all_reads_for_a_while_loses_nothing(tmp_path, monkeypatch, unreadable):
+    with node_at(tmp_path, maxsize=5, max_disk_bytes=1_000_000) as node:
+        store(node, range(60))
+        unreadable.update({path.stat().st_ino: range(10**9) for path in segments_in(tmp_path / "values")})
+        monkeypatch.setattr(TIMEOUTS, "erase_s", -1)
+        eventually(lambda: kinds(node) == ["disk"])
+        unreadable.clear()
+        assert lost(node, range(60)) == []
