@@ -132,6 +132,7 @@ class Segment:
         self.swept_s = 0
         self.end = 0
         self.held_bytes = 0  # of the records that the index has
+        self.unnamed_bytes = 0  # about how many of those no key names
         self.is_damaged = False
 
     @property
@@ -164,7 +165,7 @@ class Segment:
     @property
     def garbage_share(self) -> float:
         """The share of `size` that is outdated."""
-        return 1 - self.held_bytes / self.size if self.size else 1
+        return 1 - (self.held_bytes - self.unnamed_bytes) / self.size if self.size else 1
 
     def begin(self, slots: int) -> None:
         """Write the header of a new file."""

@@ -3,7 +3,11 @@
 - A segment with much garbage is compacted: its other values move to the newest one.
 - A full log drops its oldest segment. Values that are in memory, or have been lately, move instead. That is FIFO with
   reinsertion, as in CacheLib, and comes close to LRU without a write for each read.
+- A full volume gives way by the same two rules, at once. Only then do the values in use go too.
 - Every other segment is swept once an hour, which overwrites its deleted values with zeroes.
+
+A start takes every record for current. So before the cleaner drops its first value, it takes stock of the garbage and
+the uses that the earlier process has left.
 
 A value stays until the change that outdates it is saved. Otherwise a crash would leave its key with neither value.
 """
@@ -11,9 +15,11 @@ A value stays until the change that outdates it is saved. Otherwise a crash woul
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from enum import Enum, auto
+from itertools import chain
 from math import inf
 from typing import Final
 
@@ -21,11 +27,14 @@ from crdtcache.core.entry import DEAD, GHOST, STATE, Entry, Key
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage.disk_format import batches
 from crdtcache.storage.segment_file import Segment, Stored, id_of, key_id, write_in
 from crdtcache.storage.value_log import ValueLog
 
 _SPARE_BYTES: Final = 4_000_000  # this much garbage is tolerated even in a small log
 _WORTH_COMPACTING: Final = 1 / 3  # the share of garbage for which a full log compacts a segment, and drops none
+_OVERFULL: Final = 9 / 8  # of its limit; a log of this size takes stock without a pause for saves
+_STOCK_KEYS: Final = 1_024  # the keys that one step looks up
 _KEEP_ALL: Final = 0
 
 
@@ -60,6 +69,9 @@ class Cleaner:
         self._is_unsaved = is_unsaved
         self._freeing: Iterator[bool] = iter(())
         self._sweeping: Iterator[bool] = iter(())
+        self._stocktaking: Iterator[bool] = iter(())
+        if values.segments:
+            self._stocktaking = chain(self._count_unnamed(), values.inherit_uses())
         # Whether the last dropped segment let the replica forget keys. If not, none is dropped just to free memory.
         self._frees_keys = True
         self._least_bytes = -inf  # the size of the log when `give_way` last had nothing more to give
@@ -101,19 +113,32 @@ class Cleaner:
             return False
 
     def give_way(self, has_room: Callable[[], bool]) -> None:
-        """Drop evicted values, the oldest first, until the disk `has_room`."""
+        """Free segments until the disk `has_room`."""
         values = self._values
         with values.lock:
             if abs(values.size - self._least_bytes) < values.segment_bytes():
                 return
-            for _, segment in sorted(values.segments.items(), key=lambda pair: (pair[1].held_bytes > 0, pair[0])):
+            values.apply_notes()
+            all(self._stocktaking)
+            for segment, used_since in self._by_worth():
                 try:
-                    all(self._free(segment, inf))
-                except OSError:  # there is no room to move the values that are in memory, but the next may have none
+                    all(self._free(segment, used_since))
+                except OSError:  # there is no room to move the values that stay, but the next may have none
                     continue
                 if has_room():
                     return
             self._least_bytes = values.size
+
+    def _by_worth(self) -> Iterator[tuple[Segment, float]]:
+        """The arguments of `_free` that drop garbage, then unused values, and then all evicted ones."""
+        segments = self._values.segments
+        for segment in sorted(segments.values(), key=lambda segment: -segment.garbage_share):
+            if segment.garbage_share >= _WORTH_COMPACTING:
+                yield segment, _KEEP_ALL
+        for used_since in (self._younger_half(), inf):
+            for number, segment in sorted(segments.items()):
+                if number < used_since:
+                    yield segment, used_since
 
     def _next_to_free(self) -> Iterator[bool]:
         values = self._values
@@ -126,9 +151,36 @@ class Cleaner:
         if worst.is_damaged or is_wasteful or (is_tight and worst.garbage_share >= _WORTH_COMPACTING):
             return self._free(worst, _KEEP_ALL)
         if is_full or (self._frees_keys and self._replica.persistence.has_many_ghosts()):
+            if next(self._stocktaking, False):
+                return self._take_stock()
             self._frees_keys = False
             return self._free(values.segments[min(values.segments)], self._younger_half())
         return iter(())
+
+    def _take_stock(self) -> Iterator[bool]:
+        for step in self._stocktaking:
+            if self._values.size < _OVERFULL * self._values.most_bytes:
+                yield step
+        yield True
+
+    def _count_unnamed(self) -> Iterator[bool]:
+        """Set `unnamed_bytes` of each segment. Unlike a sweep, this reads no file."""
+        values = self._values
+        table = self._replica.table
+        held_before = {segment: segment.held_bytes for segment in values.segments.values()}
+        named: Counter[int] = Counter()
+        with self._lock:
+            all_keys = table.snapshot()
+        for keys in batches(all_keys, _STOCK_KEYS):
+            with self._lock:
+                entries = list(map(table.entries.get, keys))
+            for key, entry in zip(keys, entries, strict=True):
+                if entry is not None and entry[STATE] != DEAD and (position := values.index.find(id_of(key, entry))):
+                    named[position.segment] += position.size
+            yield True
+        for segment, held_bytes in held_before.items():
+            segment.unnamed_bytes = max(0, min(held_bytes, segment.held_bytes) - named[segment.number])
+        yield True
 
     def _younger_half(self) -> int:
         """The number of the first segment in the younger half of what the log can keep."""
@@ -167,6 +219,7 @@ class Cleaner:
                     segment.erase(stored)
             yield True
         if self._values.segments.get(segment.number) is segment:
+            segment.unnamed_bytes = 0
             segment.note_sweep()
 
     def _sift(self, segment: Segment, page: list[Stored], used_since: float) -> list[Stored]:

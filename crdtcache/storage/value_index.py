@@ -7,7 +7,7 @@ So one thread at a time may change the index, while others read it without a loc
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from itertools import compress
 from typing import Final, NamedTuple
 
@@ -91,10 +91,17 @@ class ValueIndex:
                     self.remove(record_id, offset, size, number)
 
     def note_use(self, record_id: bytes, used: int) -> None:
-        """Set `Position.used`."""
+        """Raise `Position.used`."""
         position = self.find(record_id)
-        if position is not None and position.used != used:
+        if position is not None and position.used < used:
             self._replace(_NAME.pack(*position[:-1]), _ITEM.pack(*position[:-1], used))
+
+    def uses(self) -> Iterator[tuple[bytes, int]]:
+        """The id and `Position.used` of each record that was used after its segment was full."""
+        for bucket in filter(None, self._buckets):
+            for record_id, _, _, segment, used in _ITEM.iter_unpack(bucket):
+                if used > segment:
+                    yield record_id, used
 
     def _replace(self, name: bytes, item: bytes) -> bool:
         number = self._bucket_of(name)

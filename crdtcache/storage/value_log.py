@@ -10,11 +10,12 @@ the table and one of its index, each through the journal, when it comes and agai
 from __future__ import annotations
 
 import os
+import struct
 import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from itertools import compress
+from contextlib import closing, suppress
+from itertools import compress, islice
 from operator import add
 from pathlib import Path
 from typing import Final
@@ -35,6 +36,9 @@ from crdtcache.storage.segment_file import (
 from crdtcache.storage.value_index import Position, ValueIndex
 
 VALUES: Final = "values"
+# A close saves the id and `Position.used` of the used records in this file. It is only a hint, so it has no checksum.
+_USES: Final = "uses"
+_USE: Final = struct.Struct(">16sI")
 _FIRST_NUMBER: Final = 1 << 28  # leaves numbers for the segments of `add_older`
 _SEGMENTS: Final = 32  # of a full log
 _OPEN_SEGMENTS: Final = 96  # the others are opened for each read
@@ -311,7 +315,29 @@ class ValueLog:
                     segment.is_damaged = True
                     raise
 
+    def save_uses(self) -> None:
+        """Let the next process know which evicted values are in use, if the disk has room for that."""
+        with self.lock, suppress(OSError):
+            self.apply_notes()
+            all(self.inherit_uses())
+            uses = bytearray()
+            for use in self.index.uses():
+                uses += _USE.pack(*use)
+            if uses:
+                with closing(RandomAccessFile(self._folder / _USES, os.O_RDWR | os.O_CREAT | os.O_TRUNC)) as file:
+                    file.write(bytes(uses), 0)
+
     # ---- for the cleaner, which holds `lock` ----------------------------------------------------------------------
+
+    def inherit_uses(self) -> Iterator[bool]:
+        """Enter the uses that an earlier process has saved, in steps."""
+        with suppress(OSError):
+            data = (self._folder / _USES).read_bytes()
+            uses = _USE.iter_unpack(data[: len(data) - len(data) % _USE.size])
+            while some := list(islice(uses, PAGE_SLOTS)):
+                for record_id, used in some:
+                    self.index.note_use(record_id, min(used, self._newest))
+                yield True
 
     def apply_notes(self) -> None:
         """Enter the uses and the damage that other threads have noted."""
@@ -347,6 +373,7 @@ class ValueLog:
     def remove_all(self) -> None:
         """Delete all segments."""
         self.index = ValueIndex(1)
+        (self._folder / _USES).unlink(missing_ok=True)
         for segment in list(self.segments.values()):
             self.remove(segment)
 

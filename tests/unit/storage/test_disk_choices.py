@@ -5,9 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +14,7 @@ from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
 from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.storage.disk_room import Room
 from crdtcache.storage.segment_file import Segment, encode_record, id_of, segments_in
 from crdtcache.storage.value_log import ValueLog
 from tests.unit.storage.test_value_log import bytes_in, kinds, node_at, save
@@ -133,3 +133,46 @@ def test_a_disk_that_fails_all_reads_for_a_while_loses_nothing(tmp_path, monkeyp
         eventually(lambda: kinds(node) == ["disk"])
         unreadable.clear()
         assert lost(node, range(60)) == []
+
+
+@pytest.fixture(params=["limit", "volume"])
+def small_disk(request, tmp_path, monkeypatch):
+    """The settings of a node with room for about 400 values of `store`."""
+    if request.param == "limit":
+        return {"maxsize": 10, "max_disk_bytes": 800_000}
+    monkeypatch.setattr(Room, "left", lambda _: 900_000 - bytes_in(tmp_path))
+    return {"maxsize": 10}
+
+
+def test_deleted_values_displace_no_live_ones_after_a_restart(tmp_path, small_disk):
+    with node_at(tmp_path, **small_disk) as node:
+        store(node, range(300))
+        node.delete_many(range(1, 300, 2))
+    with node_at(tmp_path, **small_disk) as node:
+        store(node, range(300, 500))
+        assert lost(node, [*range(0, 300, 2), *range(300, 500)]) == []
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+def test_a_full_disk_keeps_the_values_in_use(tmp_path, small_disk, restarts):
+    with ExitStack() as nodes:
+        node = nodes.enter_context(node_at(tmp_path, **small_disk))
+        store(node, range(340))
+        assert lost(node, range(0, 40, 2)) == []
+        store(node, range(340, 360))
+        for _ in range(restarts):
+            node.close()
+            node = nodes.enter_context(node_at(tmp_path, **small_disk))
+        store(node, range(360, 500))
+        assert lost(node, range(40)) == list(range(1, 40, 2))
+
+
+@pytest.mark.parametrize("content", [b"", b"cut", b"\xff" * 1_001])
+def test_a_damaged_file_of_uses_does_no_harm(tmp_path, content):
+    with node_at(tmp_path, maxsize=10, max_disk_bytes=100_000) as node:
+        store(node, range(40))
+    (tmp_path / "values/uses").write_bytes(content)
+    with node_at(tmp_path, maxsize=10, max_disk_bytes=100_000) as node:
+        store(node, range(40, 120))
+        assert lost(node, [0, *range(90, 120)]) == [0]
+        assert kinds(node) == []
