@@ -47,6 +47,7 @@ import msgpack
 
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, Packed
 from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
@@ -268,3 +269,10 @@ def batches(items: Iterable[T], count: int) -> Iterator[list[T]]:
     source = iter(items)
     while some := list(islice(source, count)):
         yield some
+
+
+def ghost_of(entry: Entry, inline_bytes: int) -> Entry:
+    """As `LargeValues.ghost_of`, which needs the lock of the node."""
+    value = entry[VALUE]
+    is_large = isinstance(value, str | bytes) and wire_size(value) > inline_bytes
+    return (*entry[:STATE], GHOST, announced(value) if is_large else number_of(value))

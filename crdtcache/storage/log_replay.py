@@ -16,7 +16,7 @@ from math import inf
 from operator import and_, not_
 from typing import Final
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned
 from crdtcache.core.map.checkpoint import Accounted, Recent
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
@@ -24,7 +24,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log_file import Database, Staged, Unreadable, staging_for
-from crdtcache.storage.disk_format import Row, batches, decode_accounted, decode_row
+from crdtcache.storage.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
 from crdtcache.storage.value_log import ValueLog
 
 # A log with so many changes for each key is rewritten at once. Its processes have ended before their compactions.
@@ -34,10 +34,16 @@ _BATCH_BYTES: Final = 1_000_000
 _LEAST_BYTES: Final = 200  # about the memory of the smallest value, with its key
 
 
+def _is_in_both_logs(key: Key, entry: Entry, values: ValueLog) -> bool:
+    """Whether a value of the change log may have been evicted without a later row, as after an upgrade from 0.7.0."""
+    return entry[STATE] == LIVE and not is_pinned(entry) and values.has(key, entry)
+
+
 class _Survey:
     """The first pass. `take` gets the rows, the latest first."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, values: ValueLog) -> None:
+        self._values = values
         budget = replica.table.budget
         most_values = min(budget.maxsize or inf, (budget.max_bytes or inf) / _LEAST_BYTES)
         self._most_recent = 2 * most_values  # some of them have expired or were deleted
@@ -88,10 +94,13 @@ class _Survey:
     def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:
         """Move the used entries that have their values from `mask` to `used_entries`, to restore them in order."""
         places = [place for place, state in enumerate(stored.states) if state == LIVE and mask[place]]
-        used = [place for place in places if self.recent.get(stored.keys[place])]
-        self.used_entries.update([(stored.keys[place], stored.entry_at(place)) for place in used])
-        for place in used:
-            mask[place] = False
+        used = []
+        for place in places:
+            key = stored.keys[place]
+            if self.recent.get(key) and not _is_in_both_logs(key, entry := stored.entry_at(place), self._values):
+                used.append((key, entry))
+                mask[place] = False
+        self.used_entries.update(used)
 
     def finish(self) -> None:
         """Free the memory that only this pass needs."""
@@ -128,7 +137,7 @@ class Replay:
         `Unreadable` if a part of the file is damaged, after the other parts were loaded.
         """
         persistence = self._replica.persistence
-        survey = _Survey(self._replica)
+        survey = _Survey(self._replica, self._values)
         context, self._whole = self._database.load(survey.take, latest_first=True)
         saved = decode_accounted(context) if context else None
         continues = self._begin(saved, has_entries=survey.changes > 0)
@@ -170,7 +179,17 @@ class Replay:
                 self._whole = False
                 continue
             row = decode_row(data, self._replica.profile.limits.value_bytes)
-            yield row.stored.where(mask)
+            yield self._without_copies(row.stored.where(mask))
+
+    def _without_copies(self, entries: EntryColumns) -> EntryColumns:
+        """`entries`, with ghosts for the values that the value log has too. The recent ones return from there."""
+        if LIVE not in entries.states or not self._values.segments:
+            return entries
+        pairs = entries.pairs()
+        for place, (key, entry) in enumerate(pairs):
+            if _is_in_both_logs(key, entry, self._values):
+                pairs[place] = (key, ghost_of(entry, self._replica.tuning.inline_bytes))
+        return EntryColumns.of(pairs)
 
     def _restore(self, entries: EntryColumns) -> None:
         with self._lock:

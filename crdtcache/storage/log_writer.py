@@ -13,9 +13,8 @@ from itertools import chain
 from typing import Final
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned
-from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.replica import Replica
-from crdtcache.core.value_bytes import announced, wire_size
+from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log_file import Database
 from crdtcache.storage.commits import Commits
@@ -26,6 +25,7 @@ from crdtcache.storage.disk_format import (
     encode_changes,
     encode_horizon,
     encode_used,
+    ghost_of,
     portions,
 )
 from crdtcache.storage.evicted_values import EvictedValues
@@ -210,15 +210,9 @@ class LogWriter:
             if wire_size(entry[VALUE]) > _INLINE_BYTES or values.has(key, entry)
         }
         self._keeper.write(apart)
-        return encode_changes(
-            [(key, self._ghost(apart[key]) if key in apart else entry) for key, entry in changes], apart
-        )
-
-    def _ghost(self, entry: Entry) -> Entry:
-        """As `LargeValues.ghost_of`, which needs the lock."""
-        value = entry[VALUE]
-        is_large = isinstance(value, str | bytes) and wire_size(value) > self._replica.tuning.inline_bytes
-        return (*entry[:STATE], GHOST, announced(value) if is_large else number_of(value))
+        inline_bytes = self._replica.tuning.inline_bytes
+        ghosts = {key: ghost_of(entry, inline_bytes) for key, entry in apart.items()}
+        return encode_changes([(key, ghosts.get(key, entry)) for key, entry in changes], apart)
 
 
 def _with_values(changes: Mapping[Key, Entry | None], waiting: Iterable[Mapping[Key, Entry]]) -> Iterator[Change]:

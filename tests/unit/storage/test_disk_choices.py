@@ -176,3 +176,15 @@ def test_a_damaged_file_of_uses_does_no_harm(tmp_path, content):
         store(node, range(40, 120))
         assert lost(node, [0, *range(90, 120)]) == [0]
         assert kinds(node) == []
+
+
+@pytest.mark.parametrize("max_disk_bytes", [0, "1GB"], ids=["rollback", "restart"])
+def test_values_that_an_upgrade_has_left_in_both_logs_displace_no_later_ones(tmp_path, max_disk_bytes):
+    with node_at(tmp_path, maxsize=20, max_disk_bytes=0) as node:
+        store(node, range(20))
+    with closing(ValueLog(tmp_path, 10**9)) as values:
+        values.add(entries_of(node).items())
+    with node_at(tmp_path, maxsize=20) as node:
+        store(node, range(20, 100))
+    with node_at(tmp_path, maxsize=20, max_disk_bytes=max_disk_bytes) as node:
+        assert list(node) == list(range(80, 100))
