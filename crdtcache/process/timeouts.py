@@ -21,7 +21,10 @@ class Timeouts:
     # ---- calls -------------------------------------------------------------------------------------------------------
 
     evicted_value_s: float = 1.0
-    """How long a decision waits for an evicted value with tags. Without it, the key counts as absent."""
+    """How long a decision waits for an evicted value: one with tags, or one that an `add` would replace."""
+
+    lost_value_s: float = 10.0
+    """How long a key counts as absent after a search has found its evicted value at no source."""
 
     settle_s: float = 1.0
     """How long a conditional write, such as `add`, waits for a replica that is being replaced."""

@@ -29,7 +29,7 @@ def test_add_stores_only_what_is_absent(node, clock):
     assert node.add("k", 3) is True
     assert node["k"] == 3
     node.evict("k")
-    assert node.add("k", 4) is False  # it is still there for the others
+    assert node.add("k", 4, confirm="region") is False  # it may be a redeemed code
     node.delete("k")
     assert node.add("k", 5) is True
 

@@ -86,7 +86,7 @@ def test_a_default_does_not_replace_a_value_that_was_evicted_here():
         there["settings"] = {"vat": 19}
         assert cluster.converged()
         here.evict("settings")
-        assert here.setdefault("settings", {}) == {}
+        assert here.setdefault("settings", {}) == {"vat": 19}
         assert cluster.converged()
         assert there["settings"] == here.fetch("settings") == {"vat": 19}
 
@@ -215,3 +215,13 @@ def test_pop_deletes_on_every_node_also_what_is_evicted_here():
         assert here.pop("session", None) is None
         assert cluster.converged()
         assert "session" not in there
+
+
+def test_add_does_not_replace_a_value_that_a_slow_peer_may_have():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        cluster[0]["key"] = "old"
+        assert cluster.converged()
+        cluster[0].evict("key")
+        cluster.latency("800ms")
+        assert not cluster[0].add("key", 7)
+        assert cluster[0].fetch("key") == "old"
