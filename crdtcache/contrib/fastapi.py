@@ -16,7 +16,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Annotated, Any, TypeAlias
 
 try:
-    from fastapi import Depends, routing
+    from fastapi import Depends
     from starlette.requests import HTTPConnection
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.fastapi needs FastAPI ({error}): pip install fastapi") from error
@@ -25,6 +25,8 @@ from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import StateError
 from crdtcache.loading.cached import Cached
+from crdtcache.loading.route_gate import follow_frameworks
+from crdtcache.loading.routing import included_routes
 from crdtcache.values.registry import expect_results
 
 __all__ = ["Cache", "current", "lifespan"]
@@ -42,6 +44,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
 
     @asynccontextmanager
     async def lifecycle(app: Any) -> AsyncIterator[Mapping[str, Any]]:
+        follow_frameworks()  # all cached functions may have been defined before FastAPI was imported
         _expect_response_models(app)
         async with node:
             await node.aready(ready_timeout)  # else the first requests would find no session
@@ -56,8 +59,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
 
 def _expect_response_models(app: Any) -> None:
     """Let this process read what the cached routes of `app` have returned in other processes."""
-    flattened = getattr(routing, "iter_route_contexts", iter)  # older releases keep included routes in one list
-    for route in flattened(getattr(app, "routes", ())):
+    for route in included_routes(app):
         if isinstance(getattr(route, "endpoint", None), Cached):
             expect_results(getattr(route, "response_model", None))
 

@@ -2,8 +2,8 @@
 
 A route of FastAPI may change its `Response`, `BackgroundTasks` or `Request` argument, and a view of Flask may use the
 global request. Their state is compared before and after the run, so the work of dependencies and hooks does not count:
-those also run before a hit. Reading a part of the request that the key lacks counts too (`request_reads`). What a hook
-has taken from the request, such as the current user, does not show, so a key without the request gets a warning.
+those also run before a hit. Reading a part of the request that the key lacks counts too (`request_reads`). What was
+read before the run, such as the current user, does not show. `route_gate` covers that, as far as a route declares it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 from crdtcache.loading.call_keys import KeyOf
 from crdtcache.loading.loader_api import Loads
 from crdtcache.loading.request_reads import PARTS, reads_of
+from crdtcache.loading.routing import flask_request, flask_view
 from crdtcache.values.libraries import name_of
 
 State: TypeAlias = dict[str, object]
@@ -45,7 +46,7 @@ def probes_of(produce: Callable[[], Any], arguments: Iterable[object], key_of: K
 def _probes_of_reads(produce: Callable[[], Any], key_of: KeyOf) -> Iterator[Probe]:
     """If `produce` is a route, a probe for the parts of its request that the key lacks."""
     if _is_flask_view(produce):
-        yield functools.partial(_of_reads, _flask_request(), PARTS)
+        yield functools.partial(_of_reads, flask_request(), PARTS)
     if not isinstance(produce, functools.partial):
         return
     for name, request in produce.keywords.items():
@@ -99,13 +100,12 @@ def warn_if_key_lacks_request(cache: Loads, produce: Callable[[], Any], key_of: 
     if not key_of.repeats or not isinstance(produce, functools.partial):
         return
     requests = [name for name, each in produce.keywords.items() if _is_request(each)]
-    omits_request = bool(requests) and not any(map(key_of.depends_on, requests))
-    if not omits_request and not _is_flask_view(produce):
+    if not requests or any(map(key_of.depends_on, requests)):
         return
     cache.note_once(
         f"request {key_of.name}",
         f"the key of the route {key_of.name} leaves out the request, so a stored answer serves all users; "
-        "cache the function that loads its data instead",
+        "use cached_response of crdtcache.contrib.responses in place of cached",
     )
 
 
@@ -148,22 +148,11 @@ def _is_request(argument: object) -> bool:
 
 def _is_flask_view(produce: Callable[[], Any]) -> bool:
     """Whether `produce` calls the function to which Flask has routed the current request."""
-    flask: Any = sys.modules.get("flask")
-    # Another thread may still be importing Flask.
-    if not (hasattr(flask, "has_request_context") and flask.has_request_context()):
-        return False
-    view = flask.current_app.view_functions.get(flask.request.endpoint)
-    if (kind := getattr(view, "view_class", None)) is not None:
-        view = getattr(kind, flask.request.environ["REQUEST_METHOD"].lower(), kind.dispatch_request)
-    return _calls(produce, view)
+    return "flask" in sys.modules and any(_calls(produce, layer) for layer in flask_view())
 
 
 def _calls(produce: Callable[[], Any], route: Any) -> bool:
     return isinstance(produce, functools.partial) and inspect.unwrap(route) is inspect.unwrap(produce.func)
-
-
-def _flask_request() -> object:
-    return sys.modules["flask"].request._get_current_object()  # noqa: SLF001 - public, by Flask's manual
 
 
 def _flask_context() -> dict[str, Any]:

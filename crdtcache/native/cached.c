@@ -20,6 +20,7 @@ typedef struct {
     double share;
     int is_async;
     char checks_saves; /* `Source.checks_saves` */
+    char is_route;     /* `RouteGate.is_route`: Python serves all calls */
 } CachedCall;
 
 static bool is_same_name(PyObject *name, PyObject *given)
@@ -197,8 +198,8 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
     CachedCall *cached = (CachedCall *)self;
     PyObject **parts = cached->parts, *bound[MOST_PARAMETERS], *key = NULL;
     Py_ssize_t count = PyVectorcall_NARGS(flags);
-    if (parts[LITERALS] != NULL && bind_arguments(cached, arguments, count, keywords, bound) && is_empty(parts[TRANSACTIONS])
-        && is_empty(parts[RUNS]))
+    if (parts[LITERALS] != NULL && !cached->is_route && bind_arguments(cached, arguments, count, keywords, bound)
+        && is_empty(parts[TRANSACTIONS]) && is_empty(parts[RUNS]))
         key = parts[SEPARATORS] == Py_None ? tuple_key(cached, bound) : text_key(cached, bound);
     if (key != NULL && cached->is_async && !fast_is_local((FastPath *)parts[FAST_PATH], key))
         Py_CLEAR(key); /* the lookup could block the event loop, so Python awaits the upstream */
@@ -297,6 +298,7 @@ PyTypeObject CachedCallType = {
     .tp_call = PyVectorcall_Call,
     .tp_vectorcall_offset = offsetof(CachedCall, call),
     .tp_members = (PyMemberDef[]){{"hits", T_PYSSIZET, offsetof(CachedCall, hits)},
+                                  {"is_route", T_BOOL, offsetof(CachedCall, is_route)},
                                   {"checks_saves", T_BOOL, offsetof(CachedCall, checks_saves)}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"use_keys", METHOD(use_keys), METH_O}, {NULL}},
 };

@@ -29,8 +29,7 @@ def request_for(page):
     return Request({"type": "http", "path": "/", "headers": [], "query_string": b"page=%d" % page})
 
 
-@pytest.mark.parametrize("make", [Account, request_for])
-def test_the_advised_template_keeps_all_calls_apart(make):
+def test_the_advised_template_keeps_all_calls_apart():
     def orders(subject, year): ...
 
     def invoices(subject, year): ...
@@ -39,17 +38,25 @@ def test_the_advised_template_keeps_all_calls_apart(make):
     keys = set()
     for function in orders, invoices:
         with pytest.raises(TypeError) as refusal:
-            cache.cached(function)(make(1), 2030)
+            cache.cached(function)(Account(1), 2030)
         advised = cache.cached(key=re.search(r"key='(.*?)'", str(refusal.value))[1])(function)
-        keys |= {advised.key(make(number), year) for number in (1, 2, 1) for year in (2030, 2031)}
+        keys |= {advised.key(Account(number), year) for number in (1, 2, 1) for year in (2030, 2031)}
     assert len(keys) == 8
 
 
 @pytest.mark.parametrize("key", [None, "page:{request}"])
-def test_the_advice_for_a_request_is_its_url(key):
-    with pytest.raises(TypeError, match=r"\{request\.url}") as refusal:
+def test_the_advice_for_a_request_is_the_cache_of_responses(key):
+    with pytest.raises(TypeError, match="cached_response") as refusal:
         Node().cached(key=key)(lambda request: None)(request_for(1))
     assert "ignore=" not in str(refusal.value)
+    assert ".url" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("key", [None, "rows:{session}"])
+def test_no_advice_names_an_id_that_does_not_exist(key):
+    with pytest.raises(TypeError, match="identifies it") as refusal:
+        Node().cached(key=key)(lambda session: None)(object())
+    assert "session.id" not in str(refusal.value)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,236 @@
+"""Decides before the lookup whether a request to a cached route may use the cache, by what the route declares.
+
+- The key or `ignore=` must cover each parameter that FastAPI takes from the request (`route_inputs`).
+- A Flask view declares no inputs. If its key is the bare URL, a request with credentials or a body skips the cache.
+- A key belongs to one method. If several could make it, it belongs to GET, and HEAD may read it.
+
+Decision: the method is no part of the key, because `invalidate` and `writes` must find a result without a request.
+
+Decision: the frameworks report their requests, Flask by a signal, and FastAPI by a wrapper around `Route.handle`. The
+arguments cannot tell: `def items(page: int)` shows neither that it is a route nor the method. The refused alternative,
+a hidden `Request` parameter, would change the signature of every cached function.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+import sys
+from collections.abc import Callable, Hashable, Iterable
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
+
+from crdtcache.context_variables import assigned
+from crdtcache.loading import routing
+from crdtcache.loading.call_keys import KeyOf
+from crdtcache.loading.loader_api import Loads
+from crdtcache.loading.results import Rule
+from crdtcache.loading.route_inputs import RouteInputs
+from crdtcache.native import compiled
+
+_READING: Final = ("GET", "HEAD")
+_FIELD: Final = re.compile(r"\{.*?}")
+
+
+class _Routed(NamedTuple):
+    """A request that FastAPI or Starlette has routed to a cached function."""
+
+    gates: list[RouteGate]
+    route: Any
+    scope: dict[str, Any]
+
+
+class _Terms(NamedTuple):
+    """What follows from the declarations of a route, for all of its requests."""
+
+    #: The methods whose requests may make the same keys.
+    methods: set[str]
+    #: The parameters that the key lacks.
+    outside_key: list[str]
+    #: The parameters that it lacks if a key function returns the bare URL.
+    outside_url: list[str]
+
+    def admits(self, method: str) -> bool:
+        """Whether a request with this method may use the keys."""
+        if method == "GET" or self.methods <= {method}:
+            return True
+        return method == "HEAD" and "GET" in self.methods
+
+
+_routed: Final[ContextVar[_Routed | None]] = ContextVar("crdtcache_route", default=None)
+#: The modules of the frameworks that report their requests.
+_followed: Final[set[str]] = set()
+
+
+class RouteGate:
+    """Stands before the lookups of one cached function. It costs nothing until a request is routed to that."""
+
+    def __init__(self, cache: Loads, rule: Rule, key_of: KeyOf) -> None:
+        self._cache = cache
+        self._rule = rule
+        self.key_of = key_of
+        #: Whether each call must ask `refuses`.
+        self.is_route = False
+        #: The C code that serves the function's hits, which cannot ask.
+        self._native: compiled.CachedCall | None = None
+
+    def await_requests(self, native: compiled.CachedCall | None) -> None:
+        """Have the frameworks report a request to the function."""
+        self._native = native
+        follow_frameworks()
+        if _lacks_signals():
+            self.note_route()
+
+    def note_route(self) -> None:
+        """Send all further calls through the gate."""
+        self.is_route = True
+        if self._native is not None:
+            self._native.is_route = True
+
+    def refuses(self, key: Hashable) -> bool:
+        """Whether the call with this stored key must run without the cache."""
+        routed = _routed.get()
+        if routed is not None and self in routed.gates:
+            return self._refuses_asgi(routed, key)
+        if self in _gates_in(routing.flask_view()):
+            return self._refuses_flask(routing.flask_request(), key)
+        return False
+
+    def only_reads(self) -> bool:
+        """Whether the call answers HEAD. Its result may lack the body, so it must not serve GET."""
+        routed = _routed.get()
+        if routed is not None and self in routed.gates:
+            return bool(routed.scope["method"] == "HEAD")
+        return self in _gates_in(routing.flask_view()) and routing.flask_method(routing.flask_request()) == "HEAD"
+
+    def _refuses_asgi(self, routed: _Routed, key: Hashable) -> bool:
+        terms = self._terms(routed.route, lambda: self._asgi_terms(routed))
+        lacking = terms.outside_key
+        if terms.outside_url:
+            url = sys.modules["starlette.datastructures"].URL(scope=routed.scope)
+            if self._is_among(key, [str(url), url.path]):
+                lacking = terms.outside_url
+        if lacking:
+            self._report(lacking)
+            return True
+        return not terms.admits(routed.scope["method"])
+
+    def _refuses_flask(self, request: Any, key: Hashable) -> bool:
+        name = self._rule.name
+        self._cache.note_once(
+            f"request {name}",
+            f"the Flask view {name} may depend on more than its key, such as the user, and a stored answer serves all "
+            "users with that key; use cached_view of crdtcache.contrib.responses in place of cached",
+        )
+        method = routing.flask_method(request)
+        is_personal = method not in _READING or "Cookie" in request.headers or "Authorization" in request.headers
+        if is_personal and self._is_among(key, [request.url, request.base_url, request.full_path, request.path]):
+            return True
+        rule = request.url_rule
+        terms = self._terms(rule, lambda: _Terms(self._methods(rule.rule, routing.flask_routes()), [], []))
+        return not terms.admits(method)
+
+    def _terms(self, route: object, work_out: Callable[[], _Terms]) -> _Terms:
+        """The terms of `route`. They are kept in it, so that they end with its app."""
+        known: dict[RouteGate, _Terms] = vars(route).setdefault("_crdtcache_terms", {})
+        if self not in known:
+            known[self] = work_out()
+        return known[self]
+
+    def _asgi_terms(self, routed: _Routed) -> _Terms:
+        route = routed.route
+        routes = [route, *routing.included_routes(routed.scope.get("router"))]
+        methods = self._methods(route.path, routing.asgi_routes(routes))
+        if not hasattr(route, "dependant"):  # a route of Starlette takes only the request
+            return _Terms(methods, [], [])
+        inputs = RouteInputs(route, routed.scope)
+        if "method" in self.key_of.attributes_of(route.dependant.request_param_name):
+            methods.clear()
+        if self.key_of.repeats:
+            return _Terms(methods, inputs.outside_key(self.key_of), [])
+        return _Terms(methods, [], inputs.outside_url(self.key_of))
+
+    def _methods(self, path: str, routes: Iterable[routing.Declared]) -> set[str]:
+        """The methods of those `routes` that may make the same keys as this function does at `path`."""
+        return {
+            route.method
+            for route in routes
+            for gate in _gates_in(route.layers)
+            if _may_collide(self.key_of, gate.key_of, at_one_path=route.path == path)
+        }
+
+    def _is_among(self, key: Hashable, urls: list[str]) -> bool:
+        return any(key == self._rule.stored_key(self.key_of.with_version(url)) for url in urls)
+
+    def _report(self, lacking: list[str]) -> None:
+        name = self._rule.name
+        fault = f"its key lacks {', '.join(lacking)}"
+        self._cache.note_result(name, fault)
+        self._cache.note_once(
+            f"request {name}",
+            f"the route {name} is not cached: {fault}, which FastAPI takes from the request; add that to key=, or "
+            f"write ignore={lacking!r} if the answer does not depend on it, or use cached_response of "
+            "crdtcache.contrib.responses",
+        )
+
+
+def _may_collide(one: KeyOf, other: KeyOf, *, at_one_path: bool) -> bool:
+    """Whether the keys of two routes may be equal. Those of a key function are taken to differ between paths."""
+    if one is other:
+        return True
+    if one.by_arguments or other.by_arguments:
+        return False
+    if one.repeats and other.repeats:
+        return _FIELD.split(one.shape) == _FIELD.split(other.shape)
+    return at_one_path
+
+
+def _gates_in(layers: list[Any]) -> list[RouteGate]:
+    gates = (getattr(layer, "_route_gate", None) for layer in layers)
+    return [gate for gate in gates if isinstance(gate, RouteGate)]
+
+
+def follow_frameworks() -> None:
+    """Have the frameworks that are imported by now report their requests."""
+    for module, name, follow in _HOOKS:
+        if module in sys.modules and module not in _followed and hasattr(sys.modules[module], name):
+            _followed.add(module)
+            follow(getattr(sys.modules[module], name))
+
+
+def _lacks_signals() -> bool:
+    """Whether this is a Flask before 2.3 without blinker. Any cached function may then be a view."""
+    return "flask.signals" in sys.modules and "blinker" not in sys.modules
+
+
+def _follow_flask(request_started: Any) -> None:
+    if not _lacks_signals():
+        request_started.connect(_note_flask_view)
+
+
+def _note_flask_view(_app: object, **_: object) -> None:
+    for gate in _gates_in(routing.flask_view()):
+        gate.note_route()
+
+
+def _follow_routes(kind: Any) -> None:
+    if (handle := vars(kind).get("handle")) is None:  # older releases of FastAPI inherit it
+        return
+
+    @functools.wraps(handle)
+    async def reporting(route: Any, scope: dict[str, Any], receive: object, send: object) -> Any:
+        if not (gates := _gates_in(routing.layers_of(route.endpoint))):
+            return await handle(route, scope, receive, send)
+        for gate in gates:
+            gate.note_route()
+        with assigned(_routed, _Routed(gates, route, scope)):
+            return await handle(route, scope, receive, send)
+
+    kind.handle = reporting
+
+
+_HOOKS: Final = (
+    ("flask.signals", "request_started", _follow_flask),
+    ("starlette.routing", "Route", _follow_routes),
+    ("fastapi.routing", "APIRoute", _follow_routes),
+)
