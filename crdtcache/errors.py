@@ -179,6 +179,8 @@ class NoAnswer(CrdtCacheError, TimeoutError):
     The replica was silent or still being filled, or the store, disk or node that has the evicted value was silent.
     Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
+    A scan such as `cache_clear` raises it if it could not list all keys. It has then deleted only some.
+
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)
     True

@@ -32,6 +32,15 @@ class Timeouts:
     tags_s: float = 10.0
     """How long a write with tags waits for a silent replica; the same as the default of `fetch`."""
 
+    missing_start_s: float = 3.0
+    """How long a node with peers may be in use before it warns that it was never started."""
+
+    scan_join_s: float = 60.0
+    """How long `cache_clear` and other scans wait for a new node to get all keys. It outlasts `Tuning.join_ms`."""
+
+    scan_outage_s: float = 20.0
+    """How long they wait for a replica that is silent or being replaced, as an adapter does."""
+
     first_election_s: float = 10.0
     """How long a lock or a confirmed `add` that has started its node waits until that is ready, as an adapter does."""
 

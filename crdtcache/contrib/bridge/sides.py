@@ -133,7 +133,7 @@ class NodeSide:
 
     def names(self) -> list[str]:
         """The names of all entries, including evicted ones."""
-        keys = self.internals.known_keys(self.prefix)
+        keys = self.internals.scans.run(lambda: self.internals.known_keys(self.prefix))
         return [key.removeprefix(self.prefix) for key in keys if isinstance(key, str) and key.startswith(self.prefix)]
 
     def has(self, name: str) -> bool:

@@ -26,6 +26,7 @@ def sizes(space: Keyspace) -> Counter[int]:
 
 def names(space: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
     """The key names in the selected database. `each` wraps the iteration, so a script's time limit can abort it."""
+    space.refuse_partial_list()
     return _each_name(space, each(_candidates(space)))
 
 
@@ -41,6 +42,7 @@ def any_name(space: Keyspace) -> bytes | None:
 
 def scan(space: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]:
     """About `count` names of the selected database from `cursor` on, and the next cursor. 0 begins and ends."""
+    space.refuse_partial_list()
     cursor, keys = space.cluster.scan(cursor, count, _PREFIXES.get(space.database, ""))
     return cursor, [name for name in _names(space, keys) if space.remote.exists or name in space]
 
@@ -67,5 +69,6 @@ def apart_from_others(space: Keyspace) -> list[Key] | None:
     known = space.cluster.known_keys()
     if known is None:
         raise CommandError("ERR the replica that this node follows does not answer, so nothing was deleted")
+    space.refuse_partial_list()
     own = [key for key in known if not database_of(key)]
     return own if len(own) < len(known) else None

@@ -1,4 +1,4 @@
-"""A node that has peers but was never started says so at its first wait."""
+"""A node that has peers but was never started says so at its first wait, or after some seconds of use."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from crdtcache import Node
+from crdtcache.cache import missing_start
 from crdtcache.node import assembly_of
-from crdtcache.runtime import lifecycle
 from tests.waiting import aeventually
 
 WAITS = {
@@ -26,8 +26,31 @@ def test_it_is_said_once_and_not_again_at_exit(wait, caplog):
     node["a"] = 1
     assert "never started" not in caplog.text
     wait(node), wait(node)
+    assembly_of(node).lifecycle.warn_of_unsent()
     assert caplog.text.count("never started") == 1
-    assert assembly_of(node).lifecycle not in lifecycle._with_peers
+
+
+USES = {
+    "hit": lambda node: node["a"],
+    "miss": lambda node: node.get("b"),
+    "in": lambda node: "a" in node,
+    "set": lambda node: node.set("a", 2),
+    "cached": lambda node: node.cached(key="a")(lambda: 1)(),
+}
+
+
+@pytest.mark.parametrize("use", USES.values(), ids=USES)
+def test_a_use_after_some_seconds_says_it(use, caplog, monkeypatch):
+    monkeypatch.setattr(missing_start, "now", lambda: 0.0)
+    node = Node(["127.0.0.1:1"])
+    for _ in range(100):
+        node["a"] = 1
+    use(node)
+    assert "never started" not in caplog.text
+    monkeypatch.setattr(missing_start, "now", lambda: 3.0)
+    for _ in range(2):
+        use(node)
+        assert caplog.text.count("never started") == 1
 
 
 def test_a_wait_without_an_end_says_it_too(caplog):

@@ -33,6 +33,7 @@ pytestmark = needs_extension
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
     monkeypatch.setattr(fast_path, "PATIENCE", 0)
+    monkeypatch.setattr(State, "expect_start", lambda _: None)  # some nodes have peers, and are never started
 
 
 def frames(call):

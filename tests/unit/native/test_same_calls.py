@@ -74,6 +74,7 @@ class Twin:
         if not native:
             self.node._fast_path = None
         self.state = assembly_of(self.node).state
+        self.state.warn_of_missing_start()  # until then, a node with peers takes no shortcut
         self.map = self.state.replica.map
         self.events, self.spilled, self.runs = [], [], 0
         self.functions = [

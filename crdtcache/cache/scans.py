@@ -1,0 +1,92 @@
+"""Lets a call that selects keys from a list, such as `cache_clear`, cover all keys of the cluster, or raise.
+
+A node that has just started knows few keys, and a follower without its replica only those that it has cached.
+
+Decision: a scan that gives up still runs on the keys that are known, because its caller has changed the database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final, TypeVar
+
+from crdtcache.cache.cluster_view import Readiness
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state import State
+from crdtcache.errors import NoAnswer
+from crdtcache.process.steps import Poll, StepsTo, block
+from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.process.wait import now
+
+T = TypeVar("T")
+
+_JOINING: Final = (Readiness.BOOTSTRAPPING, Readiness.ALONE)
+_ATTEMPTS: Final = 2  # a follower may learn only by its request that the replica has ended
+
+
+class Scans:
+    """The scans of one node. They share their time limit, so a long outage does not delay each of them."""
+
+    def __init__(self, state: State, reader: Reader, start: Callable[[], object]) -> None:
+        self._state = state
+        self._reader = reader
+        self._start = start
+        # When scans have first and last found that this node lacks keys.
+        self._first_s = self._last_s = -inf
+
+    def is_local(self) -> bool:
+        """Whether a scan would wait for no other process."""
+        return not self._state.remote.exists and self._has_all_keys()
+
+    def run(self, scan: Callable[[], T]) -> T:
+        """Call `scan` once this node knows all keys. It may be repeated. Raises `NoAnswer` if it has missed some."""
+        state = self._state
+        state.use()
+        if state.disabled or self._is_private():
+            state.use_after_close.note()
+            return scan()
+        if state.missing_start.is_owed and state.can_wait():
+            self._start()
+        can_wait = state.can_wait() and not state.missing_start.is_owed
+        for _ in range(_ATTEMPTS):
+            has_all_keys = block(self.wait()) if can_wait else self._has_all_keys()
+            partial_lists = self._reader.partial_lists
+            result = scan()
+            if not has_all_keys:
+                break
+            if self._reader.partial_lists == partial_lists and state.cluster.readiness() not in _JOINING:
+                return result
+        raise NoAnswer(f"a scan has covered only the keys that this process knows, because {self._reason()}")
+
+    def wait(self) -> StepsTo[bool]:
+        """Wait until this node knows all keys. Returns False if the time runs out."""
+        if not self._has_all_keys():
+            if now() - self._last_s > TIMEOUTS.scan_outage_s:
+                self._first_s = now()
+            self._last_s = now()
+            yield Poll(self._state.waiters, lambda: self._has_all_keys() or self._is_over(), TIMEOUTS.scan_join_s)
+            if not self._has_all_keys():
+                return False
+        self._last_s = -inf
+        return True
+
+    def _is_private(self) -> bool:
+        return self._state.driver is None and not self._state.missing_start.is_owed
+
+    def _has_all_keys(self) -> bool:
+        return self._is_private() or self._state.cluster.readiness() is Readiness.READY
+
+    def _is_over(self) -> bool:
+        self._last_s = now()
+        is_joining = self._state.cluster.readiness() in _JOINING
+        limit_s = TIMEOUTS.scan_join_s if is_joining else TIMEOUTS.scan_outage_s
+        return now() - self._first_s >= limit_s
+
+    def _reason(self) -> str:
+        readiness = self._state.cluster.readiness()
+        if readiness is Readiness.ALONE:
+            return "it reaches no ready member; check peers= and secret="
+        if readiness is Readiness.BOOTSTRAPPING:
+            return "it is still being filled; call wait_ready(None) or await aready(None), or give a job follow=True"
+        return "its replica is silent or behind; repeat the call"

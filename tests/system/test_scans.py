@@ -1,0 +1,95 @@
+"""A scan covers all keys of the cluster, or raises, also in a process that has just started."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+import trio
+
+from crdtcache import NoAnswer, Node
+from crdtcache.process.timeouts import TIMEOUTS
+from tests.waiting import eventually
+
+
+def prices(node):
+    return node.cached(ttl="1h", key="price:{shop}:{item}")(lambda shop, item=0: item)
+
+
+@pytest.fixture
+def service():
+    with Node(listen="127.0.0.1:0") as node:
+        node.update({f"price:eu:{item}": item for item in range(2_000)})
+        yield node
+
+
+def clear(job):
+    prices(job.start()).cache_clear()
+
+
+def clear_without_start(job):
+    prices(job).cache_clear()
+
+
+async def clear_in_loop(job):
+    async with job:
+        prices(job).cache_clear()
+
+
+async def invalidate_in_loop(job):
+    @job.invalidates(prices(job))
+    async def change(shop):
+        pass
+
+    async with job:
+        await change("eu")
+
+
+JOBS = {
+    "cache_clear": clear,
+    "no start": clear_without_start,
+    "asyncio": lambda job: asyncio.run(clear_in_loop(job)),
+    "invalidates in asyncio": lambda job: asyncio.run(invalidate_in_loop(job)),
+    "invalidates in trio": lambda job: trio.run(invalidate_in_loop, job),
+}
+
+
+@pytest.mark.parametrize("follow", [False, True])
+@pytest.mark.parametrize("run", JOBS.values(), ids=JOBS)
+def test_a_job_deletes_every_result(service, run, follow):
+    job = Node([service.status()["address"]], listen=None, follow=follow)
+    try:
+        run(job)
+    finally:
+        job.close()
+    eventually(lambda: len(service) == 0)
+
+
+def test_a_job_deletes_the_results_on_its_disk(tmp_path):
+    with Node(listen=None, path=tmp_path) as former:
+        former.update({f"price:eu:{item}": item for item in range(5_000)})
+    with Node(listen=None, path=tmp_path) as job:
+        prices(job).cache_clear()
+        assert job.wait_ready(60)
+        assert len(job) == 0
+
+
+def test_a_scan_that_would_block_its_own_network_raises_at_once():
+    with pytest.raises(NoAnswer, match="only the keys"):
+        trio.run(clear_in_loop, Node(list, listen=None, close_timeout=0.01, insecure=True))
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "scan_join_s", 0.1)
+    monkeypatch.setattr(TIMEOUTS, "scan_outage_s", 0.1)
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("follow", [False, True])
+def test_without_a_member_it_deletes_what_it_knows_and_raises(follow):
+    with Node(list, listen=None, follow=follow, close_timeout=0.01, insecure=True) as job:
+        job["price:eu:1"] = 1
+        with pytest.raises(NoAnswer, match="only the keys"):
+            prices(job).cache_clear()
+        assert "price:eu:1" not in job
