@@ -17,6 +17,7 @@ from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
 
 from crdtcache import ConfigError
+from crdtcache.config.names import warn_unless_bare
 from crdtcache.contrib.django_settings import own_aliases
 from crdtcache.contrib.first_use import FirstUse, failed_start_logged, is_first_request
 
@@ -33,6 +34,7 @@ def namespace_of(options: Mapping[str, Any]) -> str:
             f'NAMESPACE={name!r} in CACHES: a name such as "sessions", with 1 to {_MOST_CHARACTERS} characters and no '
             "colon"
         )
+    warn_unless_bare("NAMESPACE", name)
     return name
 
 

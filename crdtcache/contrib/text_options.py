@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -39,18 +38,14 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
 
 # Running nodes and stored data depend on the exact text of these options, so quotes and comments stay in it.
 _SECRETS: Final = ("secret", "pickle_key")
-_NAMES: Final = ("cluster", "region", "zone", "name")
+_NAMES: Final = ("cluster", "region", "zone", "name")  # `config.names` decides on these
 
 
 @lru_cache  # Django makes a backend for each thread, and one warning is enough
 def _without_quotes(name: str, typed: str) -> str:
     """`typed` without the quotes around it and the comment after it, which an ini file passes on."""
     text = bare(typed)
-    if text == typed or name in _SECRETS:
-        return typed
-    if name in _NAMES:
-        warning = "the option %s=%r is taken with its quotes, spaces or comment; if you mean %s, write only that"
-        logging.getLogger("crdtcache").warning(warning, name, typed, text)
+    if text == typed or name in _SECRETS or name in _NAMES:
         return typed
     if name == "path" and is_literal_folder(typed, name):
         return typed

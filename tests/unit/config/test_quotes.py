@@ -6,7 +6,9 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.config import settings
+from crdtcache.config.env_and_url import from_url
 from crdtcache.config.host_defaults import beyond_limit, memory_limit
+from crdtcache.contrib.text_options import from_text
 
 TWO = ["10.0.0.1", "[::1]:99"]
 
@@ -150,3 +152,19 @@ def test_max_bytes_above_the_limit_is_one_warning_and_a_condition(monkeypatch, c
 def test_a_capital_m_means_minutes_with_a_warning(setting, typed, meant):
     with pytest.warns(UserWarning, match="minutes, not months"):
         assert setting("TTL", typed) == meant
+
+
+@pytest.mark.parametrize("name", ["region", "zone", "name"])
+@pytest.mark.parametrize("typed", ['"eu"', "eu  # the main site", "eu ; Paris", "'eu' ; it's Paris"])
+def test_a_name_loses_its_quotes_and_comment_in_each_kind_of_text(setting, name, typed):
+    assert setting(name.upper(), typed) == "eu"
+    assert from_url(f"crdtcache:///shop?{name}={typed}")[name] == "eu"
+    assert from_text({name: typed}) == {name: "eu"}
+
+
+@pytest.mark.parametrize("name", ["cluster", "region"])
+def test_a_name_that_keeps_them_is_logged_once(name, caplog):
+    for _ in range(2):
+        assert Node(**{name: "shop ; live"}).status()[name].startswith("shop ; live")
+    [warning] = caplog.messages
+    assert "if you mean 'shop'" in warning
