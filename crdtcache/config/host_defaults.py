@@ -20,6 +20,10 @@ from typing import Final
 
 _log = logging.getLogger("crdtcache")
 
+# The memory of a full replica, in multiples of `max_bytes`: alone, and with shared memory for its workers.
+_OWN_FACTOR: Final = 1.3
+_SHARED_FACTOR: Final = 2.3
+
 _found = re.fullmatch(r"gw(\d+)", os.environ.get("PYTEST_XDIST_WORKER", ""))
 WORKER: Final = int(_found[1]) + 1 if _found is not None else 0
 """0 outside of pytest-xdist, 1 in its first worker, and so on."""
@@ -48,13 +52,15 @@ def memory_limit(root: Path = Path("/")) -> int | None:
 
 
 @cache
-def beyond_limit(max_bytes: int | None, limit: int | None) -> str:
-    """The warning that `max_bytes` exceeds the container's memory `limit`, or "". It is logged once in a process."""
-    if max_bytes is None or limit is None or max_bytes <= limit:
+def beyond_limit(max_bytes: int | None, limit: int | None, *, is_shared: bool) -> str:
+    """The warning that a full cache exceeds the container's memory `limit`, or "". It is logged once in a process."""
+    factor = _SHARED_FACTOR if is_shared else _OWN_FACTOR
+    if max_bytes is None or limit is None or factor * max_bytes <= limit:
         return ""
     text = (
-        f"max_bytes={max_bytes} is above the memory limit of this container, {limit} bytes: the system would kill the "
-        "process before the cache evicts; lower max_bytes=, which each worker process may use"
+        f"a full cache takes {factor} times max_bytes={max_bytes}, which is above the memory limit of this container, "
+        f"{limit} bytes: the system would kill a process before the cache evicts; raise that limit, or lower "
+        f"max_bytes= to {limit / factor / 2e6:.0f}MB, which leaves half for the application"
     )
     _log.warning("%s", text)
     return text

@@ -156,7 +156,7 @@ class Settings:
             )
         if given.follow and not given.peers:
             raise ConfigError("follow=True needs peers=, the nodes to follow")
-        beyond_limit(given.max_bytes, memory_limit())  # warns if `max_bytes` exceeds the container's memory
+        given._memory_warning()
         tuning = given.tuning
         if given.sweep_interval is not None:
             tuning = replace(tuning, sweep_ms=milliseconds(given.sweep_interval, "sweep_interval"))
@@ -193,8 +193,12 @@ class Settings:
 
     @property
     def conditions(self) -> list[str]:
-        """The warnings about the settings for `status()`: that `max_bytes` exceeds the container's memory limit."""
-        return list(filter(None, [beyond_limit(self.max_bytes, memory_limit())]))
+        """The warnings about the settings for `status()`: that a full cache exceeds the container's memory limit."""
+        return list(filter(None, [self._memory_warning()]))
+
+    def _memory_warning(self) -> str:
+        is_shared = bool(self.one_copy_per_host) and not self.follow
+        return beyond_limit(self.max_bytes, memory_limit(), is_shared=is_shared)
 
     def shown(self) -> dict[str, Any]:
         """The settings as JSON types, for `status()`: functions by name, the secret masked."""

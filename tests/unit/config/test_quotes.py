@@ -138,13 +138,14 @@ def test_the_memory_limit_of_a_container(tmp_path, cgroup, files, limit):
     assert memory_limit(tmp_path) == limit
 
 
-def test_max_bytes_above_the_limit_is_one_warning_and_a_condition(monkeypatch, caplog):
-    monkeypatch.setattr(settings, "memory_limit", lambda: 128 << 20)
+@pytest.mark.parametrize(("sharing", "fits", "factor"), [(False, 412, 1.3), ("process", 233, 2.3)])
+def test_a_full_cache_above_the_limit_is_one_warning_and_a_condition(monkeypatch, caplog, sharing, fits, factor):
+    monkeypatch.setattr(settings, "memory_limit", lambda: 512 << 20)
     beyond_limit.cache_clear()
-    assert Node(max_bytes="128Mi").status()["conditions"] == []
+    assert Node(max_bytes=f"{fits}MB", one_copy_per_host=sharing).status()["conditions"] == []
     for _ in range(2):
-        [condition] = Node().status()["conditions"]
-    assert condition.startswith("max_bytes=256000000 is above the memory limit of this container, 134217728 bytes")
+        [condition] = Node(max_bytes=f"{fits + 1}MB", one_copy_per_host=sharing).status()["conditions"]
+    assert f"{factor} times max_bytes={fits + 1}000000, which is above the memory limit of this container" in condition
     assert caplog.messages == [condition]
 
 
