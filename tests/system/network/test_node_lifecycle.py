@@ -315,7 +315,7 @@ def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(
         eventually(lambda: node.wait_ready(0) if is_ready else node._lifecycle.driver._listener.found)
         node["a"] = 1
     assert "unsent writes" not in caplog.text
-    assert "1 entries are lost" in caplog.text
+    assert "1 entry is lost" in caplog.text
 
 
 def test_what_keeps_it_from_being_ready_is_said_at_once():
