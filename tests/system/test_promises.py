@@ -78,7 +78,7 @@ def test_3_the_value_that_all_see_is_the_newest_that_has_left_its_node():
 
 
 def test_4_without_any_network_every_call_works_and_waits_for_nothing():
-    with Node(["127.0.0.1:1"], listen="127.0.0.1:0") as alone:
+    with Node(["127.0.0.2:1"], listen="127.0.0.1:0") as alone:
 
         @alone.cached
         def square(n):

@@ -236,7 +236,7 @@ def test_ready_alone():
     with make() as alone:
         assert alone.wait_ready(0) is True
         assert alone.wait_ready(0.05, min_peers=1) is False
-    with make(["127.0.0.1:1"]) as lonely:
+    with make(["127.0.0.2:1"]) as lonely:
         assert lonely.wait_ready("50ms") is False
         assert lonely.wait_ready(0, min_peers=0) is True
         lonely["a"] = 1
@@ -275,7 +275,7 @@ def test_a_service_of_one_replica_is_ready_and_says_so_and_the_next_one_joins():
             first.close()
             first.start()  # the port that was its own may be the other's now, or not yet
             eventually(lambda: any(peer.connected for peer in first.peers))
-    with make([own, "127.0.0.1:1"], listen=own) as lonely:
+    with make([own, "127.0.0.2:1"], listen=own) as lonely:
         eventually(lambda: len(lonely._assembly.roles.replica.links.directory.book.seeds()) == 1)
         assert lonely.wait_ready(0.1) is False
 
@@ -416,14 +416,14 @@ def test_a_node_that_was_ready_stays_so_when_the_last_peer_leaves():
     assert second.wait_ready(0) is False
     with second:
         assert second.wait_ready(0) is False  # what it missed meanwhile nobody knows
-    with make(["127.0.0.1:1"]) as lonely:
+    with make(["127.0.0.2:1"]) as lonely:
         assert lonely.wait_ready(0, min_peers=0) is True
         assert lonely.wait_ready(0) is lonely.status()["ready"] is False
 
 
 def test_the_last_machine_of_a_service_can_be_restarted(monkeypatch):
     secret, other = "k3-Vq8_example_secret_of_the_tests", "another-Vq8_example_secret_of_tests"
-    with make(["127.0.0.1:1"]) as alone, monkeypatch.context() as patch:
+    with make(["127.0.0.2:1"]) as alone, monkeypatch.context() as patch:
         assert alone.status()["ready"] is False
         patch.setattr(readiness, "IN_VAIN_MS", 300)
         eventually(lambda: alone.status()["ready"])
