@@ -126,3 +126,9 @@ def parse_peers(source: str | Iterable[str]) -> list[Address]:
             raise ConfigError(f"peers: {text!r} is a place to listen, not one to call")
         seeds.append(seed)
     return list(dict.fromkeys(seeds))
+
+
+def unusual_port(seeds: Iterable[Address]) -> int | None:
+    """The port of the first seed, if none of them has the default port."""
+    ports = [seed.port for seed in seeds]
+    return ports[0] if ports and DEFAULT_PORT not in ports else None

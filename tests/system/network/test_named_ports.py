@@ -1,0 +1,24 @@
+"""Ports that a new user names in `peers=`."""
+
+from __future__ import annotations
+
+from crdtcache import Node
+from crdtcache.network import tcp_sockets
+from tests.ports import free_port
+
+
+def test_the_first_of_three_local_nodes_is_ready():
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    with Node(peers, listen=peers[0]) as first:
+        assert first.wait_ready(20), "a seed on another host is given up only after 30 s"
+
+
+def test_a_node_opens_the_port_at_which_its_peers_name_its_machine(monkeypatch):
+    monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", free_port())
+    monkeypatch.setattr(tcp_sockets, "is_own_host", lambda _: True)  # so that the test can stay on loopback
+    peers = [f"127.0.0.1:{free_port()}"]
+    with Node(peers) as named, Node(peers, listen=None) as other:
+        named["key"] = 1
+        assert other.wait_ready(60, min_peers=1)
+        assert named.wait_replicated(timeout=60)
+        assert other["key"] == 1
