@@ -128,3 +128,24 @@ def test_a_command_succeeds_on_the_last_host_with_one_worker(host):
         eventually(lambda: web("cache.get('flag')") == 1)
         subprocess.run([sys.executable, "-m", "crdtcache", "del", "flag"], env={"TMPDIR": host}, check=True)
         assert web("cache.get('flag')") is None
+
+
+def test_a_wrong_secret_fails_the_start_of_the_unit(host):
+    with (
+        Node(listen="127.0.0.1:0", secret=os.urandom(24).hex()) as peer,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+    ):
+        manager.bind(str(host / "notify"))
+        variables = {
+            "TMPDIR": str(host),
+            "NOTIFY_SOCKET": str(host / "notify"),
+            "CRDTCACHE_PEERS": peer.status()["address"],
+            "CRDTCACHE_LISTEN": "127.0.0.1:0",
+            "CRDTCACHE_SECRET": os.urandom(24).hex(),
+            "CRDTCACHE_ONE_COPY_PER_HOST": "process",
+        }
+        ended = subprocess.run([sys.executable, "-m", "crdtcache", "serve"], env=variables, timeout=90, check=False)
+        assert ended.returncode == 2
+        told = manager.recv(4_096, socket.MSG_DONTWAIT)
+    assert told.startswith(b"STATUS=")
+    assert b"secret" in told
