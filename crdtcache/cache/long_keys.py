@@ -24,11 +24,13 @@ from typing import Final, cast
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.values.size_precheck import least_size
 from crdtcache.values.subclasses import plain_key
 
 # A key that is too long is replaced by this many of its first bytes, followed by a hash of the whole key.
 _BEGINNING: Final = 200
 _DIGEST_BYTES: Final = 16
+_MOST_BYTES: Final = 64 << 20  # hashing a key takes up to eight times its size in memory
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""
 SHORT_TEXT: Final = re.compile(r"\.\.\.[0-9a-f]{32}$")
@@ -56,8 +58,11 @@ def may_be_short(key: Key) -> bool:
 def short_key(key: Key, limit: int, seed: int) -> Key:
     """`key` itself if it has at most `limit` bytes, else the short key that stands for it.
 
-    `seed`: 64 bits that all nodes of the cluster share. Raises `KeyTypeError`, the caller's fault, for other types.
+    `seed`: 64 bits that all nodes of the cluster share. Raises `KeyTypeError`, the caller's fault, for other types,
+    and for a key that is larger than a value may be by default.
     """
+    if least_size(key, _MOST_BYTES, lambda _: None) > _MOST_BYTES:
+        raise KeyTypeError(f"a key of more than {_MOST_BYTES >> 20} MiB; use a hash of it")
     try:
         if _fits(key, limit):
             return key

@@ -19,13 +19,21 @@ from crdtcache.values.format import HALVES, PLAIN, RICH, encode_small, encode_tr
 from crdtcache.values.libraries.arrays import content_in_pieces, is_raw_array, with_content
 from crdtcache.values.object_graphs import writing
 from crdtcache.values.registry import WRITERS
+from crdtcache.values.size_precheck import least_size
 
 #: An argument above this many bytes is not encoded whole. That saves memory, but it must be walked twice.
 LARGE = 8_000_000
 #: The most bytes or characters of a piece. MessagePack gives anything longer a head with a length of 32 bits.
 _PIECE: Final = 1 << 18
+_MOST_BYTES: Final = (1 << 32) - 1  # that such a head can announce
+#: An argument with this many large parts is measured first. Parts that hold each other twice have no end in practice.
+_MANY_PARTS: Final = 8
 _BYTES_HEAD: Final = b"\xc6"
 _TEXT_HEAD: Final = b"\xdb"
+
+
+class _TooLarge(EncodeError):
+    """The argument has no key, and encoding it whole would fill the memory."""
 
 
 class LargeArgument:
@@ -34,6 +42,7 @@ class LargeArgument:
     def __init__(self, argument: object) -> None:
         self._argument = argument
         self._format = PLAIN
+        self._large_parts = 0
         self.size = 1 + sum(map(len, self._of_large(argument)))
 
     def pieces(self) -> Iterator[bytes]:
@@ -42,6 +51,9 @@ class LargeArgument:
         yield from self._of_large(self._argument)
 
     def _of_large(self, part: Any, *, keeps_order: bool = False) -> Iterator[bytes]:
+        self._large_parts += 1
+        if self._large_parts == _MANY_PARTS:
+            self._check_size()
         kind = type(part)
         if kind is str or kind is bytes:
             yield from _of_scalar(part, HALVES)
@@ -58,6 +70,15 @@ class LargeArgument:
             yield from self._of_array(part)
         else:
             yield from self._of_object(part)
+
+    def _check_size(self) -> None:
+        def instead(part: Any) -> object:
+            is_array = type(part) not in WRITERS and is_raw_array(part)
+            return None if is_array else substitute(part)[0]  # an array would be copied
+
+        with writing(None):
+            if least_size(self._argument, _MOST_BYTES, instead) > _MOST_BYTES:
+                raise _TooLarge("it takes more than 4 GB, since a part counts each time that it appears")
 
     def _of_array(self, array: Any) -> Iterator[bytes]:
         self._format = RICH
@@ -115,6 +136,8 @@ def encoded_argument(argument: object) -> Any:
         return stored
     try:
         large = LargeArgument(argument)
+    except _TooLarge:
+        raise
     except (TypeError, RecursionError):  # the whole encoding names the part that is at fault
         return encode_tree(argument)
     return large if large.size > _PIECE else encode_tree(argument)

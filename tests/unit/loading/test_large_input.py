@@ -101,3 +101,18 @@ def test_a_result_above_the_limit_is_not_encoded_whole(kind):
     for _ in range(3):  # later misses take the short path
         assert peak_of(export) < 10_000_000
     assert export() is result
+
+
+@pytest.mark.parametrize("twice", [lambda part: [part, part], lambda part: Upload("", {1: part, 2: part})])
+def test_parts_that_hold_each_other_twice_are_refused(twice, monkeypatch):
+    monkeypatch.setattr(argument_bytes, "LARGE", 300_000)
+    argument = [1]
+    for _ in range(40):
+        argument = twice(argument)
+    with pytest.raises(TypeError, match="more than 4 GB"):
+        Node().cached(ttl=60)(lambda rows: 1)(argument)
+
+
+def test_a_huge_key_is_refused_before_it_is_copied():
+    with pytest.raises(TypeError, match="more than 64 MiB"):
+        Node().set(("x" * 1_000_000,) * 300, 1)
