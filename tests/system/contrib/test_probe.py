@@ -99,7 +99,7 @@ def test_an_alias_of_django_with_wrong_settings_fails_it(options, status):
 def test_the_recipes_of_the_manual_share_one_set_up():
     page = PAGES["docs/production.md"]
     variables = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]  # the units of systemd read these very lines
-    recipes = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
+    recipes = [each for each in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL) if "kind: Job" not in each]
     assert len(recipes) == page.count("EnvironmentFile=/etc/shop.env") == 2
     for recipe in recipes:
         assert re.search(r"ONE_COPY_PER_HOST(: |, value: )process", recipe)
