@@ -129,6 +129,9 @@ class Tuning:
     probe_timeout_ms: int = 200
     # As probe_timeout_ms, for a member of another region. Raising it has the same effect.
     probe_timeout_remote_ms: int = 1_000
+    # The least mean delay of a host that counts as slow, if most of its region is four times as quick. Raising it lets
+    # writers wait for slower hosts, whose lookups then stay local.
+    slow_ms: int = 20
     # The members that are asked about a silent one. Raising it avoids false suspicions, and costs messages.
     helpers: int = 3
     # The least time that a suspect gets to prove that it is alive, scaled by log10 of the number of members. Raising it

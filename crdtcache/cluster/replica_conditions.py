@@ -82,6 +82,12 @@ def search_of(replica: Replica, now_ns: int) -> list[Condition]:
     return [Condition("joining", "", text)]
 
 
+def slow_hosts_of(replica: Replica) -> list[Condition]:
+    """A condition for each replica of this region that has left the in-sync set. The caller holds the lock."""
+    text = "is much slower than the rest of its region: writers skip it, and its lookups wait until it has caught up"
+    return [Condition("slow-host", name, f"{name} {text}") for name in replica.slow_hosts.names()]
+
+
 def unreachable_regions(own: str, peers: list[Peer]) -> list[str]:
     """The other regions that have members, all of which are down."""
     alive = {peer.region for peer in peers if _is_heard(peer)}

@@ -56,6 +56,7 @@ class ReadYourWritesASGI:
             await send(message)
 
         with writes:
+            await writes.acatch_up()
             try:
                 await self._app(scope, receive, send_later)
             except Exception:
@@ -80,6 +81,7 @@ class ReadYourWritesWSGI:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
         with Writes(self._node, self._wait_s) as writes:
+            writes.catch_up()
             try:
                 body = self._app(environ, start_response)
             finally:

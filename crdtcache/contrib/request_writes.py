@@ -13,6 +13,8 @@ from crdtcache.cache.cluster_view import Reach
 from crdtcache.context_variables import assign
 from crdtcache.contrib.first_use import adapted_nodes
 from crdtcache.contrib.internals import Internals
+from crdtcache.contrib.outages import USUAL
+from crdtcache.process.steps import await_
 
 _current: Final[ContextVar[Writes | None]] = ContextVar("writes of the request", default=None)
 
@@ -41,6 +43,18 @@ class Writes:
         self.takes_waits = False
         assign(_current, self._outer)
 
+    def catch_up(self) -> None:
+        """On a slow host, wait for the writes of earlier requests, so that even a plain `get` shows them."""
+        for node in self._seen:
+            Internals(node).lookups.catch_up_here(USUAL)
+
+    async def acatch_up(self) -> None:
+        """As `catch_up`, in an event loop."""
+        for node in self._seen:
+            lookups = Internals(node).lookups
+            if lookups.is_out():
+                await await_(lookups.catch_up(USUAL))
+
     def take_over(self, node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
         """Whether the end of the request will wait for `node`. If so, at least for `wait_s`, and for `to`."""
         if not (self.takes_waits and any(each is node for each in self._nodes())):
@@ -60,7 +74,7 @@ class Writes:
         """As `wait`, in an event loop."""
         self.takes_waits = False
         for node in self._writers():
-            await node.areplicated(to=self._to, timeout=self._wait_s, skip_stalled=True)
+            await Internals(node).waiting.await_region(self._wait_s, self._to)
 
     def _writers(self) -> list[Node[Any, Any]]:
         before, nodes = self._seen, [node for node in self._nodes() if node is not None]

@@ -51,9 +51,10 @@ def test_a_barrier_without_other_followers_is_passed_at_once(world, process):
 def test_a_follower_of_the_former_replica_is_awaited_for_its_lease(world):
     barriers, former = world.upstream("a").barriers, Identity(9, "f9", "default", "", 0)
     barriers.expect([former], world.reading("a"))
-    assert barriers.silent(world.reading("a")) == [former]
+    barrier = barriers.begin(world.reading("a"))
+    assert barriers.lagging(barrier, world.reading("a")) == [former]
     world.now_ms += FAST.silent_ms
-    assert barriers.silent(world.reading("a")) == []
+    assert barriers.lagging(barrier, world.reading("a")) == []
 
 
 def test_a_call_does_not_wait_for_writes_that_were_dropped():

@@ -36,6 +36,8 @@ class SourceLag(NamedTuple):
     lag_ms: int
     #: When the load began, in Unix ms.
     began_ms: int
+    #: Whether the source may also lack the changes that are known here, so that the value must expire early.
+    shortens: bool = True
 
     def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
         """Move a load's `as_of` back by the source's lag, but not before the latest known change of `key`."""
@@ -51,6 +53,6 @@ class SourceLag(NamedTuple):
         """
         changed = max(map(changes.latest, keys))
         trusted_ms = stamp_ms(changed) + self.lag_ms
-        if not self.lag_ms or self.began_ms >= trusted_ms:
+        if not (self.lag_ms and self.shortens) or self.began_ms >= trusted_ms:
             return expires_at
         return min(expires_at or trusted_ms, trusted_ms)

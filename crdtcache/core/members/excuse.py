@@ -1,27 +1,154 @@
-"""R5: a replica with a long bootstrap is excused from the acks of its region, and catches up before it is ready.
+"""W8: a replica leaves the in-sync set of its region, whose waits then skip it, and catches up before it serves.
 
-    joiner -> member   PROGRESS(EXCUSED)            waits for the region's acks skip the joiner
-    joiner -> member   PROGRESS(SEARCHING) PROBE    it has been bootstrapped; they await it again
-    member -> joiner   CONTEXT HEARD                the rows name every write that was confirmed without it
+    replica -> member   "excused"               waits for the region may skip the replica
+    replica -> member   "excused" PROBE         a catch-up, as Raft's read index
+    member -> replica   CONTEXT HEARD           the rows name every write that was confirmed without it
+    replica -> member   "not excused" PROBE     the last catch-up; the members await it again
 
-Decision: the joiner excuses itself. Refused: that writers skip every member that is not ready. A writer learns of
-readiness one delay late, and a joiner of an earlier release would not ask for what it has missed.
+A joiner says so by PROGRESS (R5), and a slow host by LAG (`spread.slow_hosts`).
+
+Decision: the replica excuses itself, so it knows that it is out before anybody skips it, whatever the clocks say.
+Refused: a lease that writers let run out. Each replica would renew it constantly, and stop serving when it is cut off.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.members.control_link import ControlLink, JoinStage
 from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import Probe, Progress
+from crdtcache.core.wire.messages import Progress
+
+_MOST_CATCH_UPS = 128  # so many may be under way; further callers share the next one
+
+
+@dataclass(slots=True)
+class CatchUp:
+    """Once it `is_done`, the replica has all writes that were confirmed without it before it began."""
+
+    probes: dict[int, int] | None = None  # by link, the number of its PROBE; None until they are sent
+    has_come: Callable[[Reading], bool] | None = None  # whether the writes that the answers named are here
+    done_ns: int = NEVER
+
+    @property
+    def is_done(self) -> bool:
+        """Needs no lock."""
+        return self.done_ns != NEVER
 
 
 class Excuse:
-    """The excuse of one joiner in `region`. The two functions are those of `Joining`."""
+    """The excuse of one replica in `region`.
+
+    `tell` sends the member on a link whether the excuse `stands`, which an excused replica gets answered with rows.
+    `missing` notes the writes that are missing now, and returns a function that says whether they have come.
+    """
+
+    def __init__(
+        self,
+        members: Members,
+        links: Mapping[int, ControlLink],
+        region: str,
+        tell: Callable[[int, Reading], None],
+        missing: Callable[[], Callable[[Reading], bool]],
+    ) -> None:
+        self._members = members
+        self._links = links
+        self._region = region
+        self._tell = tell
+        self._missing = missing
+        self.reset()
+
+    def reset(self) -> None:
+        """Begin anew, when no member has the excuse any more."""
+        self.stands = False
+        self._told: dict[int, int] = {}  # the links on which the excuse was sent, each with its member's origin
+        self._unaware: dict[int, int] = {}  # by member, until when it may not have noticed the loss of such a link
+        self._catch_ups: list[CatchUp] = []  # the unfinished ones, the oldest first
+        self._last: CatchUp | None = None  # the one that began when the excuse was withdrawn
+        self._give_up_ns = NEVER  # from then on, the withdrawal waits for no more answers
+
+    def near(self) -> list[ControlLink]:
+        """The links to the ready members of the region."""
+        near = (link for link in self._links.values() if link.hello.region == self._region)
+        return [link for link in near if link.is_ready and not link.hello.partial]
+
+    def is_known_on(self, link: int) -> bool:
+        """Whether the excuse stands, and was sent on this link."""
+        return self.stands and link in self._told
+
+    def offer(self, reading: Reading) -> None:
+        """Send the excuse to the members that do not have it."""
+        for link in self.near():
+            if link.number not in self._told:
+                self.stands = True
+                self._told[link.number] = link.hello.origin
+                self._tell(link.number, reading)
+
+    def withdraw(self, reading: Reading) -> bool:
+        """End the excuse until `reset`. Returns whether all writes that were confirmed meanwhile are here."""
+        if self.stands:
+            self.stands = False
+            self._last = self.catch_up()
+            self._give_up_ns = reading.mono_ns + IN_VAIN_MS * MS
+        self.advance(reading, overlaps=True)
+        return self._last is None or self._last.is_done
+
+    def catch_up(self) -> CatchUp:
+        """A catch-up that has not begun yet. `advance` carries it out."""
+        if not self._catch_ups or self._catch_ups[-1].probes is not None:
+            self._catch_ups.append(CatchUp())
+        return self._catch_ups[-1]
+
+    def advance(self, reading: Reading, *, overlaps: bool = False) -> None:
+        """Go on with the catch-ups. Without `overlaps`, none begins while another is under way."""
+        self._note_lost_links(reading.mono_ns)
+        if self._unaware and reading.mono_ns < self._give_up_ns:
+            return
+        while self._catch_ups and self._has_ended(self._catch_ups[0], reading):
+            self._catch_ups.pop(0).done_ns = reading.mono_ns
+        waiting = [each for each in self._catch_ups if each.probes is None]
+        under_way = len(self._catch_ups) - len(waiting)
+        if waiting and under_way < (_MOST_CATCH_UPS if overlaps else 1):
+            probes = {link.number: self._ask(link, reading) for link in self.near()}
+            for each in waiting:
+                each.probes = probes
+
+    def _ask(self, link: ControlLink, reading: Reading) -> int:
+        if self.stands:
+            self._told[link.number] = link.hello.origin
+        self._tell(link.number, reading)
+        return link.probe()
+
+    def _has_ended(self, catch_up: CatchUp, reading: Reading) -> bool:
+        if catch_up.probes is None:
+            return False
+        if catch_up.has_come is None:
+            asked = ((self._links.get(number), probe) for number, probe in catch_up.probes.items())
+            is_answered = all(link is None or link.answers >= probe for link, probe in asked)
+            if not is_answered and reading.mono_ns < self._give_up_ns:
+                return False
+            catch_up.has_come = self._missing()
+        return catch_up.has_come(reading)
+
+    def _note_lost_links(self, now_ns: int) -> None:
+        """A member that still sees a lost link goes on skipping this replica. Ask the others when it has noticed."""
+        for number in [number for number in self._told if number not in self._links]:
+            self._unaware[self._told.pop(number)] = now_ns + self._members.tuning.silent_ms * MS
+            for each in self._catch_ups:
+                each.probes = each.has_come = None
+        for origin, until_ns in list(self._unaware.items()):
+            member = self._members.known.get(origin)
+            has_noticed = member is None or member.link is not None or member.claim.standing == Standing.LEFT
+            if has_noticed or now_ns >= until_ns:
+                del self._unaware[origin]
+
+
+class JoinerExcuse:
+    """R5: excuses a replica during a long bootstrap. The two functions are those of `Joining`."""
 
     def __init__(
         self,
@@ -31,19 +158,16 @@ class Excuse:
         send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
-        self._members, self._links, self._region = members, links, region
-        self._send_after_rows, self._missing = send_after_rows, missing
+        self._excuse = Excuse(members, links, region, self._tell, missing)
+        self._tuning = members.tuning
+        self._send_after_rows = send_after_rows
         self.reset()
 
     def reset(self) -> None:
         """Begin anew, for another bootstrap."""
+        self._excuse.reset()
         self._offer_ns = NEVER  # when the bootstrap has lasted long enough for an excuse
-        self._is_barred = self._was_sent = False
-        self._told: dict[int, int] = {}  # the links on which the excuse was sent, each with its member's origin
-        self._probed: dict[int, None] = {}
-        self._probe_ns = 0  # no PROBE is sent before this time
-        self._give_up_ns = NEVER
-        self._has_come: Callable[[Reading], bool] | None = None
+        self._is_barred = False
 
     def bar(self) -> None:
         """Let the region await this replica from now on, because it serves readers although it is not ready."""
@@ -51,50 +175,16 @@ class Excuse:
 
     def advance(self, reading: Reading, *, is_bootstrapped: bool) -> bool:
         """Send or withdraw the excuse. Returns whether the replica has all writes that were confirmed without it."""
-        if self._has_come is None:
-            self._note_lost_links(reading.mono_ns)
-            self._is_barred |= is_bootstrapped
-            if not self._is_barred:
-                self._offer(reading)
-                return False
-            if not self._was_sent:
-                return True
-            if not self._is_answered(reading):
-                return False
-            self._has_come = self._missing()
-        return self._has_come(reading)
-
-    def _near(self) -> list[ControlLink]:
-        links = self._links.values()
-        return [
-            link for link in links if link.hello.region == self._region and link.is_ready and not link.hello.partial
-        ]
-
-    def _offer(self, reading: Reading) -> None:
+        self._is_barred |= is_bootstrapped
+        if self._is_barred:
+            return self._excuse.withdraw(reading)
         # Most bootstraps end within a moment. They need no excuse, and so no further round trip.
-        self._offer_ns = min(self._offer_ns, reading.mono_ns + self._members.tuning.graft_delay_ms * MS)
-        for link in self._near() if reading.mono_ns >= self._offer_ns else ():
-            if link.number not in self._told:
-                self._told[link.number], self._was_sent = link.hello.origin, True
-                self._send_after_rows(link.number, encode(Progress(JoinStage.EXCUSED)), reading)
+        self._offer_ns = min(self._offer_ns, reading.mono_ns + self._tuning.graft_delay_ms * MS)
+        if reading.mono_ns >= self._offer_ns:
+            self._excuse.offer(reading)
+        self._excuse.advance(reading)
+        return False
 
-    def _note_lost_links(self, now_ns: int) -> None:
-        """A member that still sees a lost link goes on skipping this replica. Ask the others when it has noticed."""
-        for number in [number for number in self._told if number not in self._links]:
-            member = self._members.known.get(self._told.pop(number))
-            if member is not None and member.link is None and member.claim.standing != Standing.LEFT:
-                self._probe_ns = now_ns + self._members.tuning.silent_ms * MS
-            self._probed.clear()
-
-    def _is_answered(self, reading: Reading) -> bool:
-        """Withdraw the excuse. Returns whether all members of the region have sent their rows since."""
-        self._give_up_ns = min(self._give_up_ns, reading.mono_ns + IN_VAIN_MS * MS)
-        near = self._near()
-        for link in near if reading.mono_ns >= self._probe_ns else ():
-            if link.number not in self._probed:
-                self._probed[link.number] = None
-                link.probes += 1
-                link.send(encode(Progress(JoinStage.SEARCHING)))
-                self._send_after_rows(link.number, encode(Probe(link.hello.origin)), reading)
-        is_answered = reading.mono_ns >= self._probe_ns and not any(link.probes for link in near)
-        return is_answered or reading.mono_ns >= self._give_up_ns
+    def _tell(self, link: int, reading: Reading) -> None:
+        stage = JoinStage.EXCUSED if self._excuse.stands else JoinStage.SEARCHING
+        self._send_after_rows(link, encode(Progress(stage)), reading)

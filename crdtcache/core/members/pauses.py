@@ -49,7 +49,7 @@ class Pauses:
         self._ran_ns = NEVER
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # when the last pause began and ended
-        self._probed: dict[int, None] = {}  # the links that were probed since that pause
+        self._probed: dict[int, int] = {}  # by link, the number of the PROBE that was sent after that pause
         self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
 
     def is_behind(self, now_ns: int) -> bool:
@@ -99,8 +99,8 @@ class Pauses:
     def _has_caught_up(self, reading: Reading) -> bool:
         for link in self._links.values():
             if link.number not in self._probed and self._has_come is None:
-                self._probed[link.number] = None
                 link.probes += 1
+                self._probed[link.number] = link.probes
                 self._send_after_rows(link.number, encode(Probe(link.hello.origin)), reading)
         if self._has_come is None and self._is_answered(reading.mono_ns):
             self._has_come = self._missing()
@@ -111,7 +111,7 @@ class Pauses:
         """P2: whether enough peers have answered since the pause."""
         tuning = self._members.tuning
         end_ns = self._resumed_ns + (tuning.silent_ms + tuning.dial_timeout_ms) * MS
-        answered = [link for link in self._links.values() if not link.probes]
+        answered = [link for link in self._links.values() if link.answers >= self._probed[link.number]]
         ready = [link for link in answered if link.is_ready]
         if now_ns >= end_ns or any(link.start_ns > self._paused_ns for link in ready):
             return True

@@ -1,1 +1,1 @@
-"""How writes spread: routes between members and regions, gaps and their pulls, flow control, and acks."""
+"""How writes spread: routes between members and regions, gaps and their pulls, flow control, acks, and slow hosts."""

@@ -1,4 +1,4 @@
-"""The writes that peers have named and that are not here yet. Readiness (R1, P2) waits for them."""
+"""The writes that peers have named and that are not here yet. Readiness (R1, P2) and catch-ups (W8) await them."""
 
 from __future__ import annotations
 
@@ -51,6 +51,18 @@ class AwaitedWrites:
             unnamed = filterfalse(link.rows.__contains__, unnamed)
         for origin in unnamed:
             del named[origin]
+        return self._arrival_of(named)
+
+    def missing_nearby(self) -> Callable[[Reading], bool]:
+        """As `missing`, for the writes that members of this region have. It awaits no backlog of another region."""
+        near = [link for link in self._links.values() if link.hello.region == self._state.region]
+        named = {}
+        for origin, target in self._state.gaps.targets().items():
+            nearby = max((link.rows.get(origin, 0) for link in near), default=0)
+            named[origin] = min(target, nearby)
+        return self._arrival_of(named)
+
+    def _arrival_of(self, named: dict[int, int]) -> Callable[[Reading], bool]:
         # Not a closure, because the simulator pickles replicas.
         return partial(self._has_come, named, max([self._map.clock.last, *named.values()]))
 

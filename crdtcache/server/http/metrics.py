@@ -107,6 +107,8 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     kinds = [condition.label for condition in conditions_in(status)]
     counts: list[tuple[dict[str, str], float]] = [({"kind": kind}, kinds.count(kind)) for kind in KINDS]
     yield Metric("crdtcache_condition", "gauge", "Current problems, by kind", counts)
+    slow = [({"host": each.subject}, 1.0) for each in conditions_in(status) if each.kind == "slow-host"]
+    yield Metric("crdtcache_slow_host", "gauge", "1 for each replica of this region that writers skip as slow", slow)
     yield one(
         "clock_correction_seconds", "gauge", "Added to the local clock", status["clock"]["corrected_by_ms"] / 1_000
     )

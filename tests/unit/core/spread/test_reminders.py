@@ -113,7 +113,7 @@ def test_members_that_are_gone_are_not_visited_until_they_return(monkeypatch: py
         replica.members.believe(member, member.claim._replace(standing=Standing.DOWN))
     assert [each.name for each in replica.report.up()] == ["r0n1"]
     with monkeypatch.context() as patch:
-        patch.setattr(Members, "has_ended", lambda *_: pytest.fail("a member without a link was visited"))
+        patch.setattr(Members, "is_gone", lambda *_: pytest.fail("a member without a link was visited"))
         replica.report.up()
     replica.members.believe(member, member.claim._replace(incarnation=1, standing=Standing.ALIVE))
     assert [each.name for each in replica.report.up()] == ["r0n1", "killed99"]

@@ -1,0 +1,53 @@
+"""W9: how long the members of its region take to answer a replica, as that replica measures it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from crdtcache.core.clock import MS
+from crdtcache.core.members.control_link import ControlLink
+
+_MOST_OPEN = 256  # a link with so many unanswered probes gets no further one
+
+
+@dataclass(slots=True)
+class _Samples:
+    link: ControlLink
+    open: deque[tuple[int, int]] = field(default_factory=deque)  # the number and the time of each unanswered probe
+    delays_ns: list[int] = field(default_factory=list)
+
+    def take_mean_ms(self, now_ns: int) -> int:
+        delays_ns = self.delays_ns or [now_ns - due_ns for _, due_ns in self.open]
+        self.delays_ns = []
+        return sum(delays_ns) // max(1, len(delays_ns)) // MS
+
+
+class DelayMeter:
+    """Times probes. It takes the mean of each link, because a lossy or stuttering host answers most of them at once."""
+
+    def __init__(self) -> None:
+        self._samples: dict[int, _Samples] = {}
+
+    def probe(self, links: Iterable[ControlLink], due_ns: int) -> None:
+        """Probe `links`, and forget all others. The time counts from `due_ns`, so it includes an own stall."""
+        self._samples = {link.number: self._samples.get(link.number) or _Samples(link) for link in links}
+        for samples in self._samples.values():
+            if len(samples.open) < _MOST_OPEN:
+                samples.open.append((samples.link.probe(), due_ns))
+
+    def note_answers(self, now_ns: int) -> None:
+        """Call it after each frame."""
+        for samples in self._samples.values():
+            while samples.open and samples.open[0][0] <= samples.link.answers:
+                samples.delays_ns.append(now_ns - samples.open.popleft()[1])
+
+    def take_delay_ms(self, now_ns: int) -> int:
+        """The delay that most links have had since the last call."""
+        return reached_by_most([samples.take_mean_ms(now_ns) for samples in self._samples.values()])
+
+
+def reached_by_most(delays: list[int]) -> int:
+    """The greatest number that more than half of `delays` reach; 0 if there are none."""
+    return sorted(delays)[(len(delays) - 1) // 2] if delays else 0

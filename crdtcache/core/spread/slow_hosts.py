@@ -1,0 +1,249 @@
+"""W9 and W10: a replica that is much slower than most of its region leaves the in-sync set (`members.excuse`).
+
+    writer -> replica    LATE            a wait has lacked only the acks of a minority
+    replica -> members   PROBE ...       it measures its delay, until that is normal
+    replica -> members   LAG             its delay, its excuse, and the keys for which it wants to bid
+
+Nothing runs until a wait is late.
+
+Decision: the writer only raises the suspicion, because it cannot tell a slow member from one bad link, or from its own
+loss of packets. Refused: a fixed limit, as in Kafka. On a busy machine all replicas would exceed it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from typing import Final, NamedTuple, Protocol
+from zlib import crc32
+
+from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.entry import Key, key_bytes
+from crdtcache.core.link_state import Link
+from crdtcache.core.members.excuse import CatchUp, Excuse
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.awaited_writes import AwaitedWrites
+from crdtcache.core.spread.delay_meter import DelayMeter, reached_by_most
+from crdtcache.core.wire.messages import Lag, Late, MemberRow
+
+_MUCH_SLOWER: Final = 4  # a slow replica takes this many times as long as most of its region
+_PERIOD_NS: Final = 2_000 * MS  # a replica judges its delay after each such period
+_SLOW_PERIODS: Final = 2  # it leaves after so many in a row, so a single pause is not enough
+_QUICK_PERIODS: Final = 3  # it returns after so many in a row with less than half of the limit
+_PROBE_NS: Final = 50 * MS  # the mean interval between its probes on a link
+_PROBED_LINKS: Final = 4  # with more links the interval grows, so that the traffic does not
+_MOST_BIDS: Final = 4_096
+
+
+class Readers(Protocol):
+    """The followers of a replica, which must know that it is out before any member does."""
+
+    def can_catch_up(self) -> bool:
+        """Whether all run a release that catches up before its reads."""
+
+    def announce_out(self, reading: Reading) -> None:
+        """Tell all that the replica is out."""
+
+    def know_it_is_out(self, reading: Reading) -> bool:
+        """Whether all have confirmed the last announcement."""
+
+
+class Contest(NamedTuple):
+    """What an election is about. `former` is the origin of the entry that its bid has replaced, or 0."""
+
+    key: Key
+    former: int
+
+
+class _Bid(NamedTuple):
+    """The catch-ups that have announced bids for one key. The announcement lasts until `silent_ms` after the latest."""
+
+    first: CatchUp
+    latest: CatchUp
+
+
+class _Stage(Enum):
+    IN = auto()
+    LEAVING = auto()  # the followers are being told
+    OUT = auto()
+    RETURNING = auto()
+
+
+class SlowHosts:
+    """Takes this replica out of the in-sync set while it is slow, and knows which other members are out."""
+
+    def __init__(self, state: ReplicaState, awaited: AwaitedWrites, send_rows: Callable[[Link, Reading], None]) -> None:
+        self.readers: Readers | None = None
+        self._state = state
+        self._send_rows = send_rows
+        self._excuse = Excuse(state.members, state.links, state.region, self._tell, awaited.missing_nearby)
+        self.reset()
+
+    def reset(self) -> None:
+        """Be in the set and under no suspicion."""
+        #: Whether a read that relies on the waits of others needs a `catch_up` first. Needs no lock.
+        self.is_out = False
+        self.due_ns = NEVER  # when the next probes are due; NEVER while nothing is measured
+        self._stage = _Stage.IN
+        self._excuse.reset()
+        self._meter = DelayMeter()
+        self._judge_ns = NEVER
+        self._delay_ms = 0
+        self._usual_ms = 0  # the round trip of most members, according to the last LATE
+        self._streak = 0  # the periods in a row that have spoken for leaving, or for returning
+        self._bids: dict[int, _Bid] = {}  # by the hash of the key
+
+    # ---- the other members ----------------------------------------------------------------------------------------
+
+    def suspect(self, awaited: Sequence[MemberRow], waited_ms: float, now_ns: int) -> None:
+        """Tell the `awaited` members of this region that they are late, if most others were much quicker."""
+        near = self._excuse.near()
+        origins = {member.origin for member in awaited}
+        late = [self._state.links[link.number] for link in near if link.hello.origin in origins]
+        usual_ms = reached_by_most([self._state.members.known[link.hello.origin].round_trip_ms for link in near])
+        is_minority = 2 * len(late) <= len(near)
+        if not is_minority or waited_ms < self._limit_ms(usual_ms):
+            return
+        for link in late:
+            if now_ns >= link.next_late_ns:
+                link.next_late_ns = now_ns + _PERIOD_NS // 2
+                self._state.send(link, Late(usual_ms))
+
+    def may_skip(self, contest: Contest | None, member: int) -> bool:
+        """Whether `member` is out. For a `contest`, it must also be unable to win or to hold that key (W10)."""
+        link = self._state.link_to(member)
+        if link is None or not link.peer.lag.is_excused:
+            return False
+        if contest is None:
+            return True
+        lag = link.peer.lag
+        has_its_bids = self._state.map.context.reach(member) >= lag.last
+        return has_its_bids and member != contest.former and _hash(contest.key) not in lag.bids
+
+    def names(self) -> list[str]:
+        """The replicas of this region that are out, which may include this one."""
+        others = [link.hello.name for link in self._excuse.near() if link.peer.lag.is_excused]
+        return [self._state.members.name, *others] if self.is_out else others
+
+    def take(self, link: Link, message: Late | Lag, reading: Reading) -> None:
+        """Process a message of a member of this region."""
+        if isinstance(message, Lag):
+            link.peer.lag = message
+            if message.wants_rows:
+                self._send_rows(link, reading)
+            return
+        self._usual_ms = message.usual_ms
+        if self.due_ns == NEVER:
+            self.due_ns = reading.mono_ns
+            self._judge_ns = reading.mono_ns + _PERIOD_NS
+
+    # ---- this replica's readers -----------------------------------------------------------------------------------
+
+    def catch_up(self, reading: Reading, bid: Key | None = None) -> CatchUp:
+        """Begin to fetch the writes that were confirmed so far. Afterwards this replica `may_bid` for the key `bid`."""
+        catch_up = self._excuse.catch_up()
+        if bid is not None and len(self._bids) < _MOST_BIDS:
+            name = _hash(bid)
+            earlier = self._bids.get(name)
+            self._bids[name] = _Bid(earlier.first if earlier else catch_up, catch_up)
+        self._excuse.advance(reading)
+        return catch_up
+
+    def may_bid(self, key: Key) -> bool:
+        """W10: whether all members await this replica in the elections for `key`, and their winners are known here."""
+        if not self.is_out:
+            return True
+        bid = self._bids.get(_hash(key))
+        return bid is not None and bid.first.is_done
+
+    # ---- leaving and returning ------------------------------------------------------------------------------------
+
+    def advance(self, reading: Reading) -> None:
+        """Call it at `due_ns`, and after each frame unless that is NEVER."""
+        now_ns = reading.mono_ns
+        self._meter.note_answers(now_ns)
+        is_due = now_ns >= self.due_ns
+        if is_due:
+            if now_ns >= self._judge_ns:
+                self._judge(reading)
+            self._probe(now_ns)
+            self._offer(reading)
+        if self._stage is not _Stage.RETURNING:
+            self._excuse.advance(reading, overlaps=is_due)
+        elif self._excuse.withdraw(reading):
+            self.reset()
+            self._tell_all()
+
+    def _probe(self, now_ns: int) -> None:
+        near = self._excuse.near()
+        self._meter.probe(near, self.due_ns)
+        self._state.ready.update((link.number, None) for link in near)
+        interval_ns = _PROBE_NS * max(1, len(near) / _PROBED_LINKS)
+        # The jitter keeps the probes out of step with a host that is throttled at a fixed period.
+        self.due_ns = now_ns + int(interval_ns * self._state.rng.uniform(0.5, 1.5))
+
+    def _offer(self, reading: Reading) -> None:
+        if self.is_out and not self._can_readers_catch_up():
+            self._stage = _Stage.RETURNING
+        if self._stage is _Stage.LEAVING and (self.readers is None or self.readers.know_it_is_out(reading)):
+            self._stage = _Stage.OUT
+        if self._stage is _Stage.OUT:
+            self._excuse.offer(reading)
+
+    def _can_readers_catch_up(self) -> bool:
+        return self.readers is None or self.readers.can_catch_up()
+
+    def _judge(self, reading: Reading) -> None:
+        """End a period: compare the own delay with that of the others, and tell it to them."""
+        now_ns = reading.mono_ns
+        self._judge_ns = now_ns + _PERIOD_NS
+        self._delay_ms = self._meter.take_delay_ms(now_ns)
+        if self.is_out:
+            self._consider_returning()
+        else:
+            self._consider_leaving(reading)
+        since_ns = now_ns - self._state.tuning.silent_ms * MS
+        self._bids = {name: bid for name, bid in self._bids.items() if bid.latest.done_ns > since_ns}
+        self._tell_all()
+
+    def _consider_leaving(self, reading: Reading) -> None:
+        self._streak = self._streak + 1 if self._is_slow(self._delay_ms) else 0
+        if self._streak >= _SLOW_PERIODS and self._can_readers_catch_up():
+            self._streak = 0
+            self._stage = _Stage.LEAVING
+            self.is_out = True
+            if self.readers is not None:
+                self.readers.announce_out(reading)
+        elif 2 * self._delay_ms < self._limit_ms(self._usual_ms):
+            self._stage = _Stage.RETURNING  # there is no excuse to withdraw, so this just ends the measuring
+
+    def _consider_returning(self) -> None:
+        self._streak = 0 if self._is_slow(2 * self._delay_ms) else self._streak + 1
+        if self._streak >= _QUICK_PERIODS:
+            self._stage = _Stage.RETURNING
+
+    def _is_slow(self, delay_ms: int) -> bool:
+        """Whether most of the region is much quicker than that. So only a minority can be slow."""
+        delays_ms = sorted([delay_ms, *(link.peer.lag.delay_ms for link in self._excuse.near())])
+        of_majority_ms = delays_ms[len(delays_ms) // 2]
+        return delay_ms >= self._limit_ms(max(of_majority_ms, self._usual_ms))
+
+    def _limit_ms(self, usual_ms: int) -> int:
+        return max(self._state.tuning.slow_ms, _MUCH_SLOWER * usual_ms)
+
+    def _tell_all(self) -> None:
+        for link in self._excuse.near():
+            is_excused = self._excuse.is_known_on(link.number)
+            self._state.send(self._state.links[link.number], self._lag(is_excused=is_excused, wants_rows=False))
+
+    def _tell(self, link: int, _reading: Reading) -> None:
+        self._state.send(self._state.links[link], self._lag(is_excused=self._excuse.stands, wants_rows=True))
+
+    def _lag(self, *, is_excused: bool, wants_rows: bool) -> Lag:
+        lwwmap = self._state.map
+        return Lag(self._delay_ms, is_excused, wants_rows, lwwmap.context.last.get(lwwmap.origin, 0), tuple(self._bids))
+
+
+def _hash(key: Key) -> int:
+    """A collision only makes an election wait longer."""
+    return crc32(key_bytes(key))

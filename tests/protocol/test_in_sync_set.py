@@ -1,0 +1,105 @@
+"""W9 and W10: what must hold before a member skips a slow replica."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtcache.core.spread.slow_hosts import Contest
+from crdtcache.tuning import Tuning
+from tests.protocol.following import cluster
+
+
+@pytest.fixture
+def world():
+    """c has just been told that it is late."""
+    world = cluster("abc", tuning=Tuning())
+    slow = world["a"].members.known[world["c"].origin].row
+    world["a"].slow_hosts.suspect([slow], 100, world.reading("a").mono_ns)
+    return world
+
+
+def run_slowly(world, ms):
+    """The timers are late, which only c measures."""
+    world.run(ms, 200)
+
+
+def is_skipped(world, contest=None):
+    return world["a"].slow_hosts.may_skip(contest, world["c"].origin)
+
+
+def old_follower(world, monkeypatch):
+    """Its ATTACH is that of release 0.8.0."""
+    process = world.follower()
+    attachment = process.attachment
+    connected = attachment.connected
+
+    def connected_as_before(reading):
+        connected(reading)
+        attachment._requests[0] = attachment._requests[0][:9]
+
+    monkeypatch.setattr(attachment, "connected", connected_as_before)
+    process.attach("c")
+    return process
+
+
+def test_a_false_suspicion_leaves_nothing_running(world):
+    world.run(2_200, 5)
+    assert not is_skipped(world)
+    frames = world["c"].report.stats()["frames_sent"]
+    world.run(1_000)
+    assert world["c"].report.stats()["frames_sent"] - frames < 10
+
+
+def test_a_replica_is_skipped_only_when_all_its_followers_know(world):
+    process = world.follower("c")
+    run_slowly(world, 3_600)
+    process.frozen = True
+    run_slowly(world, 1_600)
+    assert world["c"].slow_hosts.is_out
+    assert not is_skipped(world)
+    process.frozen = False
+    run_slowly(world, 400)
+    assert is_skipped(world)
+    assert process.attachment.is_out
+    assert world.follower("c").attachment.is_out
+
+
+def test_a_follower_of_an_earlier_release_is_served_only_inside_the_set(world, monkeypatch):
+    run_slowly(world, 5_000)
+    assert is_skipped(world)
+    process = old_follower(world, monkeypatch)
+    assert not process.attachment.welcomed
+    run_slowly(world, 400)
+    assert process.attachment.welcomed
+    assert not is_skipped(world)
+
+
+def test_a_follower_of_an_earlier_release_keeps_its_replica_in_the_set(world, monkeypatch):
+    old_follower(world, monkeypatch)
+    run_slowly(world, 7_000)
+    assert not is_skipped(world)
+
+
+def test_a_slow_replica_catches_up_beside_a_member_of_an_earlier_release(world):
+    world.add("old", released="0.8.0")
+    world.link_all()
+    run_slowly(world, 5_000)
+    assert is_skipped(world)
+    catch_up = world["c"].slow_hosts.catch_up(world.reading("c"))
+    world.carry()
+    assert catch_up.is_done
+
+
+def test_an_election_awaits_a_slow_replica_that_wants_or_has_held_the_key(world):
+    run_slowly(world, 5_000)
+    slow = world["c"].slow_hosts
+    slow.catch_up(world.reading("c"), "lock")
+    assert not slow.may_bid("lock")
+    world.carry()
+    assert slow.may_bid("lock")
+    assert not is_skipped(world, Contest("lock", 0))
+    assert is_skipped(world, Contest("other", 0))
+    assert not is_skipped(world, Contest("other", former=world["c"].origin))
+    run_slowly(world, 6_000)
+    assert not slow.may_bid("lock")
+    assert is_skipped(world, Contest("lock", 0))
