@@ -86,6 +86,12 @@ BUGS = {
         _STALE,
         suited.restarts_behind_a_cut,
     ),
+    "slow-host-does-not-catch-up": Bug(
+        "crdtcache.core.members.excuse.CatchUp.is_done",
+        True,
+        ("a user stays logged in", "a log-out is final", "the next request sees a save", "the later write wins"),
+        suited.has_a_late_host,
+    ),
     "choked-link-unnoticed": Bug(
         "crdtcache.core.spread.arrivals.Arrival._follow",
         _trust_any_link,

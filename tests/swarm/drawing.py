@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import filling, scenes
+from tests.swarm import filling, scenes, slow_host
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
 from tests.swarm.workloads import WORKLOADS, permissions, sessions
@@ -42,18 +42,26 @@ def draw(seed: int) -> Plan:
     random = Random(seed)
     set_up = _with_options(random, _production(random) if seed % 3 == 0 else _any_set_up(random))
     faults = list(_faults(Random(f"{seed} faults"), set_up))
+    slowness = Random(f"{seed} slow host")
+    requests = []
+    has_slow_host = seed % 3 != 0 and slowness.random() < slow_host.SHARE
+    if has_slow_host:
+        set_up = slow_host.with_a_majority(set_up)
+        faults = list(_with_a_slow_host(slowness, set_up))
+        requests += slow_host.requests(Clients(slowness, set_up, faults), faults[0].place)
     chosen = random.sample(WORKLOADS, random.randint(3, 6))
     aims = random.choice([0, 0, 0, 1] if set_up.fills and not set_up.disk else [0, 1, 2, 3])
-    if any(fault.lasts > max(_LENGTHS) for fault in faults):  # the manual promises most for these two then
+    if has_slow_host:
+        aims = 0
+    elif any(fault.lasts > max(_LENGTHS) for fault in faults):  # the manual promises most for these two then
         chosen = [sessions, permissions, chosen[0]]
         aims = 0
     if set_up.fills:
         chosen += [sessions, filling]
-    requests = []
     for source in dict.fromkeys(chosen):
         requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
     steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]
-    if random.random() < _share_with_a_finale(set_up, faults):
+    if not has_slow_host and random.random() < _share_with_a_finale(set_up, faults):
         finale = _finale(Random(f"{seed} finale"), set_up)
         steps += _after_a_last_write(Clients(Random(f"{seed} last write"), set_up, faults), finale)
         faults.append(finale)
@@ -115,6 +123,13 @@ def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
     if (set_up.disk or set_up.one_copy_per_host == "process") and random.random() < 0.25:
         return _kill_in_a_cut(random, set_up, host)
     return _mixed(random, set_up, host)
+
+
+def _with_a_slow_host(random: Random, set_up: SetUp) -> Iterator[Fault]:
+    """Another fault may strike while that host is out of the in-sync set."""
+    yield slow_host.fault(random, set_up)
+    if random.random() < 0.25:
+        yield _fault(random, set_up, random.choice(list(_KINDS)), random.choice(set_up.hosts), random.uniform(4, 9))
 
 
 def _kill_in_a_cut(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:

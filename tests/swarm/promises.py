@@ -213,6 +213,8 @@ def _with_catching_up(trouble: Trouble, troubles: list[Trouble], set_up: SetUp) 
 
 
 def _lag(trouble: Trouble) -> float:
+    if trouble.kind == "stutter":
+        return trouble.by
     lasts = trouble.ended - trouble.began
     return {"delay": 4 * trouble.by, "stall": lasts, "pause": lasts, "cut": lasts + _RESEND_S}.get(trouble.kind, inf)
 

@@ -58,6 +58,11 @@ def restarts_behind_a_cut(plan: Plan) -> bool:
     return _in_a_long(plan, "cut") and _kinds(plan) == ["deploy", "cut"]
 
 
+def has_a_late_host(plan: Plan) -> bool:
+    roams = any(isinstance(step, Request) and "roamer" in step.key for step in plan.steps)
+    return roams and _kinds(plan) == ["delay"]
+
+
 def chokes(plan: Plan) -> bool:
     return _in_a_long(plan, "choke")
 

@@ -100,7 +100,9 @@ def change(service, key, loader):
     revision = service.world.update(key)
     if loader == "function":
         service.price.invalidate(key, 0)
-    cache.delete(key)  # its wait covers both
+        service.node.wait_replicated(to=service.world.set_up.wait_for, timeout=1, skip_stalled=True)
+    else:
+        cache.delete(key)
     return revision
 
 
