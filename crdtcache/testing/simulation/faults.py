@@ -21,8 +21,8 @@ from crdtcache.testing.virtual.system import System
 FAULTS: Final = ("cut", "delay", "crash", "kill", "pause", "skew", "deploy")
 """The kinds that `chaos` draws by default."""
 
-_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power", "loss", "stutter")
-OF_LINKS: Final = ("cut", "delay", "flap", "choke", "loss")
+_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power", "loss", "stutter", "reject")
+OF_LINKS: Final = ("cut", "reject", "delay", "flap", "choke", "loss")
 _OF_ONE_PROCESS: Final = ("kill", "stall")
 _RESTARTS: Final = ("crash", "power", "deploy")
 _WITH_AMOUNT: Final = ("delay", "skew", "flap", "loss", "stutter")
@@ -127,6 +127,8 @@ class Faults:
         match fault.kind:
             case "cut":
                 on_each(network.cut, network.heal)
+            case "reject":
+                on_each(network.reject, network.admit)
             case "choke":
                 on_each(network.choke, network.unchoke)
             case "power":

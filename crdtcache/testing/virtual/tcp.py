@@ -192,7 +192,8 @@ class _Port:
 
     def unreachable(self, address: str, reason: str) -> None:  # noqa: ARG002
         assert self.dialling is not None
-        self.dialling.deliver(bytes([errno.ETIMEDOUT]), is_last=True)
+        error = errno.ECONNREFUSED if reason == "refused" else errno.ETIMEDOUT
+        self.dialling.deliver(bytes([error]), is_last=True)
 
     def arrived(self, connection: TcpConnection, frame: bytes, sent: int) -> None:  # noqa: ARG002
         if connection not in self._wires:  # the frame has overtaken the SYN-ACK, as when a delay has just ended
