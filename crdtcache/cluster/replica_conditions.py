@@ -35,7 +35,8 @@ def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
     peers = replica.report.peers(now_ns)
     if not any(peer.connected for peer in peers):
         return []
-    contacts = replica.links.directory.book.addresses
+    book = replica.links.directory.book
+    contacts = book.addresses
     own = {host_of(replica.profile.advertise), *(host_of(address) for address, at in contacts.items() if at.own)}
     alive = [peer for peer in peers if _is_heard(peer)]
     heard_hosts, heard_origins = {host_of(peer.address) for peer in alive}, {peer.origin for peer in alive}
@@ -48,6 +49,7 @@ def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
         failing = [
             address for address, at in contacts.items() if _fails(at, since_ns) and at.origin not in heard_origins
         ]
+        failing = [address for address in failing if not book.comes_or_goes(address, now_ns)]
         return [address for address in failing if is_elsewhere(address) and host_of(address) not in heard_hosts]
 
     lost = [peer.address for peer in peers if peer.standing == "down" and is_elsewhere(peer.address)]

@@ -12,13 +12,11 @@ from crdtcache.core.clock import MS, Reading
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.member_list import Member, Standing
 from crdtcache.core.members.readiness import Joining
-from crdtcache.core.members.redial import host_of, is_localhost
+from crdtcache.core.members.redial import host_of, is_localhost, machine_of
 from crdtcache.core.replica_state import ReplicaState
-from crdtcache.core.spread.arrivals import Arrival, last_heard_ms, unix_ms
+from crdtcache.core.spread.arrivals import Arrival, unix_ms
 from crdtcache.core.wire.messages import Doubts
 
-# A name with several addresses may list that of an ended pod for so long: DNS caches it, and lookups become rarer.
-_STALE_LOOKUP_MS: Final = 120_000
 _SEEDS: Final = "the hosts in peers="
 #: Stands for the unknown members while a replica is not ready, although all its seeds answer. That is no fault.
 UNJOINED: Final = "the cluster that this node is joining"
@@ -45,6 +43,7 @@ class Partitions:
         self._joining = joining
         self._arrivals: dict[int, Arrival] = {}  # of the members whose writes are awaited, by origin
         self._behind_since_ms: dict[int, int] = {}  # for those that are behind: up to when their writes had arrived
+        self._judged: dict[int, None] = {}  # the members that have ended by a verdict, which may be wrong
         self._seeds: list[str] = []  # the seeds that were unreachable at the last review, if the replica was ready
         self._cut_seeds: dict[str, None] = {}  # the seeds at which a process may have run unseen
         self._told_ms = 0  # the `all_until_ms` that the linked members were sent
@@ -65,6 +64,8 @@ class Partitions:
 
     def met(self, link: Link, reading: Reading) -> None:
         """Send the periods to a newly linked member, before it can get any value from here."""
+        if link.is_ready and machine_of(link.hello.advertise) != machine_of(self._joining.own_address()):
+            self._book.has_joined = True
         if self._arrivals or self._cut_seeds or self._doubted.periods:
             self.review(reading)  # it may be the successor of a member whose writes are missing
         if self._doubted.periods:
@@ -109,69 +110,51 @@ class Partitions:
 
     def _review_members(self, reading: Reading) -> None:
         awaited = {}
+        judged: dict[int, None] = {}
         for origin, member in self._members.known.items():
-            if not self._may_write(member):
+            if member.claim.standing == Standing.LEFT:
                 continue
-            arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
-            before_ms = unix_ms(arrival.upto_ns, reading)
-            arrival.update(self._state, member, reading, is_ready=self._joining.ready)
-            if arrival.is_behind:
-                if self._is_given_up(member, reading) or self._is_replaced(member):
-                    continue
-                self._behind_since_ms.setdefault(origin, before_ms)
-            elif origin in self._behind_since_ms:
-                start_ms = max(0, self._behind_since_ms.pop(origin) - self._tuning.max_drift_ms)
-                self._doubted.add([(start_ms, reading.wall_ms)])
-            awaited[origin] = arrival
-        for origin, arrival in self._arrivals.items():
-            if origin not in awaited and self._may_have_lost_writes(origin, arrival, reading):
-                self._give_up(reading)
+            if not self._members.has_ended(member):
+                awaited[origin] = self._follow(member, reading)
+            elif self._members.may_return(member):
+                judged[origin] = None
+        newly_ended = [origin for origin in judged if origin not in self._judged]
+        newly_ended += [origin for origin in self._arrivals if origin not in awaited]
+        if any(self._may_have_lost_writes(origin, reading) for origin in newly_ended):
+            self._give_up(reading)
         self._behind_since_ms = {origin: ms for origin, ms in self._behind_since_ms.items() if origin in awaited}
         self._arrivals = awaited
+        self._judged = judged
 
-    def _may_write(self, member: Member) -> bool:
-        if member.link is not None:
-            return member.claim.standing != Standing.LEFT
-        return self._members.may_return(member)
+    def _follow(self, member: Member, reading: Reading) -> Arrival:
+        """B1, B2: how far the writes of `member` are here. If they have just caught up, doubt the time until now."""
+        origin = member.row.origin
+        arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
+        before_ms = unix_ms(arrival.upto_ns, reading)
+        arrival.update(self._state, member, reading, is_ready=self._joining.ready)
+        if arrival.is_behind or origin in self._judged:
+            self._behind_since_ms.setdefault(origin, before_ms)
+        if not arrival.is_behind and origin in self._behind_since_ms:
+            start_ms = max(0, self._behind_since_ms.pop(origin) - self._tuning.max_drift_ms)
+            self._doubted.add([(start_ms, reading.wall_ms)])
+        return arrival
 
     def _first_arrival(self, member: Member, reading: Reading) -> Arrival:
+        if member.row.origin in self._judged:  # it was cut off after all
+            return Arrival(member.lost_ns or member.down_ns, is_behind=True)
         if member.link is None and member.claim.standing != Standing.ALIVE:
             return Arrival(member.down_ns)
         return Arrival(reading.mono_ns, is_behind=bool(self._seeds))  # it may have run behind one of these
 
-    def _may_have_lost_writes(self, origin: int, arrival: Arrival, reading: Reading) -> bool:
+    def _may_have_lost_writes(self, origin: int, reading: Reading) -> bool:
         """Whether a member that is no longer awaited may have made writes that never came."""
         member = self._members.known.get(origin)
         if member is None:
             return True
         if member.claim.standing == Standing.LEFT:
-            return arrival.is_overdue  # else it has left in order, after handing over its writes
+            return self._arrivals[origin].is_overdue  # else it has left in order, after handing over its writes
         # A joiner hears of members that the others have given up already.
         return bool(member.up_ns) or unix_ms(member.down_ns, reading) > self._doubted.all_until_ms
-
-    def _is_given_up(self, member: Member, reading: Reading) -> bool:
-        """Whether `member` has been away for `gc_hold_ms`, while others of its region are up. It has probably died."""
-        if self._members.is_in_use(member, reading.mono_ns - self._tuning.gc_hold_ms * MS):
-            return False
-        return any(other.row.region == member.row.region for other in self._members.up())
-
-    def _is_replaced(self, member: Member) -> bool:
-        """Whether a later process has the address of `member`, or runs on its host, where its port is closed."""
-        row = member.row
-        if member.link is not None or not row.advertise:
-            return False
-        rows = [other.row for other in self._members.known.values()]
-        others = [(each.generation, each.advertise) for each in rows if each.region == row.region]
-        if self._state.region == row.region:
-            others.append((self._state.detector.own.generation, self._joining.own_address()))
-        is_closed = self._state.directory.is_vacant(member)
-        last_ms = last_heard_ms(self._state, member)
-        for started_ms, address in others:
-            if address == row.advertise and started_ms > row.generation:
-                return True
-            if is_closed and started_ms > last_ms and host_of(address) == host_of(row.advertise):
-                return True
-        return False
 
     # ---- seeds ----------------------------------------------------------------------------------------------------
 
@@ -191,7 +174,7 @@ class Partitions:
 
     def _may_hide_member(self, address: str, now_ns: int) -> bool:
         seed = self._book.addresses[address]
-        if address in self._book.gone:
+        if address in self._book.gone or self._book.comes_or_goes(address, now_ns):
             return False
         if seed.origin:
             has_ended = seed.origin not in self._arrivals and self._members.is_gone(seed.origin)
@@ -200,7 +183,7 @@ class Partitions:
             return is_silent and self._still_counts(seed.first_failure_ns, now_ns)
         if not self._state.links:
             return True
-        is_unused_port = seed.vacant and is_localhost(address)
+        is_unused_port = seed.vacant and (is_localhost(address) or self._book.most_have_answered())
         return bool(seed.failures) and not is_unused_port and self._still_counts(seed.seed_since_ns, now_ns)
 
     def _is_silent(self, address: str, for_ms: int, now_ns: int) -> bool:
@@ -208,8 +191,7 @@ class Partitions:
         seed = self._book.addresses[address]
         if seed.silent_ns is None or not seed.failures:
             return False
-        least_ms = _STALE_LOOKUP_MS if address in self._book.pooled else for_ms
-        return now_ns - seed.silent_ns >= least_ms * MS
+        return now_ns - seed.silent_ns >= for_ms * MS
 
     def _is_cut(self, address: str, now_ns: int) -> bool:
         return self._is_silent(address, self._tuning.silent_ms, now_ns)

@@ -244,7 +244,7 @@ class Rounds:
         older = bisect_right(stamps, low)
         kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
         has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
-        trim = self._spared.span_to_trim(stamps, len(stamps) * room / ghosts, low, spills=self._state.spills())
+        trim = self._spared.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._spared_share(reading))
         # While members come and go, no key is new. Otherwise a brief absence ends before the first trim.
         if trim and (has_new_keys or ghosts > shares.SPARED * room):
             self._write(_ROUND, _SPAN.pack(*trim), reading)
@@ -286,6 +286,12 @@ class Rounds:
             return self._own_low
         return latest
 
+    def _spared_share(self, reading: Reading) -> float:
+        """How much of the room for ghosts the keys of absent members may take."""
+        if not self._state.spills() or any(member.is_of_earlier_release for member in self._members(reading)):
+            return shares.SPARED
+        return shares.SPARED_BESIDE_DISKS
+
     def _may_have_unknown_members(self, reading: Reading) -> bool:
         """Whether no member is known yet, although some may use the entries that came from a disk."""
         state = self._state
@@ -296,15 +302,9 @@ class Rounds:
         return reading.wall_ms - stamp_ms(self._map.horizon.born) < state.tuning.min_dead_age_ms  # they may yet call
 
     def _members(self, reading: Reading) -> list[Member]:
-        """The members whose keys a round must not forget without their answer.
-
-        These are the members in use. A replica without any link may itself be cut off, so it counts every member that
-        may ever return.
-        """
+        """The members whose keys a round must not forget without their answer."""
         members = self._state.members
-        if self._state.links:
-            return full_members(members.in_use(reading.mono_ns))
-        return full_members(filter(members.may_return, members.known.values()))
+        return full_members(filterfalse(members.has_ended, members.held(reading.mono_ns)))
 
     def _absent_since(self, member: Member, reading: Reading) -> int:
         """The stamp since which a member cannot be heard, or does not answer; 0 if it is there."""

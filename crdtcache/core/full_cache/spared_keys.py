@@ -12,8 +12,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final
 
-from crdtcache.core import shares
-
 _LEAST_TRIM: Final = 1 / 16  # a smaller part of the room is not worth a round
 _LEFT_BY_TRIM: Final = 7 / 8  # a trim frees no more than it takes to get down to this part of the room
 
@@ -24,12 +22,11 @@ class SparedKeys:
     def __init__(self) -> None:
         self._trimmed = 0  # the ghosts up to this stamp have just survived a trim, so present members use them
 
-    def span_to_trim(self, stamps: list[int], room: float, departure: int, *, spills: bool) -> tuple[int, int] | None:
-        """The span of the next trim, or None if the keys up to `departure` fit their share.
+    def span_to_trim(self, stamps: list[int], room: float, departure: int, share: float) -> tuple[int, int] | None:
+        """The span of the next trim, or None if the keys up to `departure` fit their `share` of the room.
 
         `stamps` are those of a sample of the ghosts, in ascending order, and `room` is how many of them fit.
         """
-        share = shares.SPARED_BESIDE_DISKS if spills else shares.SPARED
         at_each_end = max(1, round(room * share / 2))
         start = max(at_each_end, bisect_right(stamps, self._trimmed))
         excess = bisect_right(stamps, departure) - at_each_end - start

@@ -92,10 +92,9 @@ class Absences:
         now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach
         awaited = self.members(now)
         alone = all(member.link is None for member in awaited)
-        # A replica without any link may itself be the one that is cut off. So it waits for every member that may
-        # return, however long that member has been away.
-        if alone:
-            awaited += filter(members.may_return, members.known.values())
+        # M5: a death would spread after the heal, and end the sessions that the majority has extended meanwhile.
+        hold_ns = now - tuning.gc_hold_ms * MS
+        awaited += [each for each in members.known.values() if each.down_ns <= hold_ns and members.outnumbers(each)]
         # Each replica hears of the members' frontiers at different moments. So delay the cutoff by the time within
         # which these reports usually arrive. All replicas then turn an expired entry into a tombstone at the same time,
         # and their digests stay equal.

@@ -35,6 +35,7 @@ class Accounted(NamedTuple):
     since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
     hosts: int = 0  # how many hosts were up when the replica was last ready (R3); 0 if it never was
     doubted: tuple[tuple[int, int], ...] = ()  # the periods that `partition_ttl` does not trust (B2, B3)
+    origin: int = 0  # the process that saved it, which has ended once another one has its folder (M4)
 
 
 class Checkpoint(NamedTuple):
@@ -58,7 +59,7 @@ def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = 
     context = lwwmap.context
     known = context.prune_mark, context.rows(), context.dots()
     accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since, hosts)
-    return Checkpoint(changed, accounted._replace(doubted=doubted))
+    return Checkpoint(changed, accounted._replace(doubted=doubted, origin=lwwmap.origin))
 
 
 def restore(lwwmap: LWWMap, entries: EntryColumns, mark: tuple[int, int], stamp: int, now: Reading) -> None:

@@ -82,6 +82,7 @@ class Directory:
         if member.link != link:
             member.up_ns = now_ns
         member.row, member.link, member.max_bytes = row, link, hello.max_bytes
+        member.is_of_earlier_release = not hello.takes_verdicts
         self.members.believe(member, max(member.claim, Claim(row.generation, 0, Standing.ALIVE)))
         self.members.note_generation(row)
         # The handshake gives a first measurement of the peer's clock. If we dialled, its error is at most the duration

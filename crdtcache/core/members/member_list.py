@@ -35,9 +35,9 @@ class Standing(IntEnum):
 class Claim(NamedTuple):
     """A statement about one process. The greater tuple replaces the smaller one, as with versions of an entry.
 
-        alive --not heard--> suspect --still not heard--> down        left: it said so itself
-          ^                     |                          |
-          '----- it refutes, with a higher incarnation ----'
+        alive --not heard--> suspect --still not heard--> down --evidence--> ended        left: it said so itself
+          ^                     |                          |                  |
+          '----- it refutes, with a higher incarnation ----'------------------'
 
     Decision: the time that a suspect has depends on the number of members that suspect it (Lifeguard). It falls from
     six times the least time to the least time, with three more accusers. So one slow process suspects many members and
@@ -50,6 +50,7 @@ class Claim(NamedTuple):
     # A counter that only the member itself raises, so that its "alive" beats a claim that it is suspect or down.
     incarnation: int
     standing: int
+    ended: bool = False  # it is down, and there is evidence that it is not merely cut off (M4)
 
     @property
     def gone(self) -> bool:
@@ -121,6 +122,13 @@ class Member:
     # Whether this replica has itself found the member silent, and no peer that it asked hears the member. Only such a
     # first-hand suspicion shortens the countdown to "down".
     witness: bool = False
+    # Its release is 0.8.0 or earlier. Nothing marks its sessions, so key GC could take them for any other keys.
+    is_of_earlier_release: bool = False
+    has_hung_up: bool = False  # its last link ended before it had fallen silent
+    # While it is down: the origins of the members that have seen its link end, and find its port closed (M4).
+    closed_for: dict[int, None] = field(default_factory=dict)
+    is_given_up: bool = False  # it has been silent for so long that it counts as ended here, without evidence (M4)
+    may_be_majority: bool = False  # as many hosts were lost with it as are still linked here (M5)
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
@@ -156,6 +164,9 @@ class Members:
     def believe(self, member: Member, claim: Claim) -> None:
         """Replace the claim about a member."""
         member.claim = claim
+        member.closed_for = {}
+        if claim.standing == Standing.ALIVE or member.link is not None:
+            member.is_given_up = member.may_be_majority = False
         self._recent[member.row.origin] = member
 
     def up(self) -> list[Member]:
@@ -199,6 +210,12 @@ class Members:
         member = self.known.get(origin)
         return member is None or (member.link is None and (member.claim.gone or self.succeeded(member)))
 
+    def has_ended(self, member: Member) -> bool:
+        """M4: whether `member` has left, or is judged to have ended. Any other absent member is behind a partition."""
+        if member.link is not None:
+            return False
+        return member.claim.ended or member.is_given_up or not self.may_return(member)
+
     def is_absent(self, member: Member) -> bool:
         """Whether `member` has no link here, and there is no sign that it runs."""
         if member.link is not None:
@@ -215,6 +232,15 @@ class Members:
         """Members that are connected, or gone for less than `gc_hold_ms`, and have neither left nor been succeeded."""
         since = now_ns - self.tuning.gc_hold_ms * MS
         return [member for member in self.known.values() if self.is_in_use(member, since)]
+
+    def held(self, now_ns: int) -> list[Member]:
+        """M5: the members in use, and those from which this replica may be cut off, however long they are away."""
+        since = now_ns - self.tuning.gc_hold_ms * MS
+        return [member for member in self.known.values() if self.is_in_use(member, since) or self.outnumbers(member)]
+
+    def outnumbers(self, member: Member) -> bool:
+        """M5: whether `member` may run on the other side of a cut, and that side is not the smaller one."""
+        return member.may_be_majority and not member.claim.ended and self.may_return(member)
 
     def former(self, hello: Hello) -> list[Member]:
         """The latest ended process whose name the peer has taken, if its generation is not below the peer's; else [].

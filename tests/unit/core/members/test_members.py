@@ -452,8 +452,8 @@ def test_a_node_that_leaves_is_not_waited_for_and_is_back_when_it_starts_again()
     assert len(world["a"].members.in_use(world.reading("a").mono_ns)) == 1
 
 
-def test_a_killed_member_is_missing_for_an_hour_at_most_and_no_longer_than_until_its_name_is_back() -> None:
-    world = World("abc", tuning=replace(FAST, gc_hold_ms=HOUR_MS))
+def test_a_killed_member_is_missing_for_the_hold_and_no_longer_than_until_its_name_is_back() -> None:
+    world = World("abc", tuning=replace(FAST, gc_hold_ms=1_000))
     world.link_all()
     world.run(200)
     world.cut("a", "b")
@@ -461,14 +461,13 @@ def test_a_killed_member_is_missing_for_an_hour_at_most_and_no_longer_than_until
     world.now_ms += 10
     world.add("c")
     world.link("a", "c")
-    world.run(100)
 
     def standings(later_ms: int) -> list[tuple[str, bool]]:
-        peers = world["a"].report.peers(world.reading("a").mono_ns + later_ms * MS)
-        return sorted((peer.name, peer.standing == "left") for peer in peers)
+        world.run(later_ms)
+        return sorted((peer.name, peer.standing == "left") for peer in world["a"].report.peers())
 
-    assert standings(0) == [("b", False), ("c", False), ("c", True)]
-    assert standings(HOUR_MS) == [("b", True), ("c", False), ("c", True)]
+    assert standings(100) == [("b", False), ("c", False), ("c", True)]
+    assert standings(1_200) == [("b", True), ("c", False), ("c", True)]
 
 
 @pytest.mark.thorough

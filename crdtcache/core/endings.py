@@ -1,0 +1,146 @@
+"""M4, M5: decides which absent members have ended, and which of them may be the rest of the cluster.
+
+A verdict from evidence is a claim, so it reaches all members and joiners, and a member that still runs refutes it.
+`Members.has_ended` gives the answer.
+
+Decision: a verdict ends the waits that cost hits, and none that protect data. Tombstones and expired entries stay for a
+member as long as without it (`Members.held`). Refused: to declare that the member has left. A firewall or a name server
+can forge the evidence, and a deleted value would then come back.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from typing import Final
+
+from crdtcache.core.clock import MS
+from crdtcache.core.members.member_list import Member
+from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.redial import host_of, machine_of
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.arrivals import last_heard_ms
+from crdtcache.core.wire.messages import MemberRow
+
+_TOGETHER: Final = 20  # members that are lost within this multiple of `silent_ms` may be behind one cut
+
+
+class Endings:
+    """Weighs the evidence about absent members. It wakes no process: call `advance` with the other timers."""
+
+    def __init__(self, state: ReplicaState, joining: Joining) -> None:
+        self._state = state
+        self._members = state.members
+        self._joining = joining
+        #: The origin of the process whose host lock this one has taken over.
+        self.former_lock_holder = 0
+        #: The origin of the process that last saved the folder of this one. The folder may be a copy.
+        self.former_folder_owner = 0
+        self._due_ns = 0
+        self._met = 0  # how many members had been met at the last review
+
+    def advance(self, now_ns: int) -> None:
+        """Review the absent members once in each `keepalive_ms`, and whenever there is a new member."""
+        if now_ns < self._due_ns and self._met == self._members.met:
+            return
+        self._due_ns = now_ns + self._state.tuning.keepalive_ms * MS
+        self._met = self._members.met
+        holder = self._members.known.get(self.former_lock_holder)
+        if holder is not None and holder.link is None:
+            self.former_lock_holder = 0
+            self._state.detector.declare_ended(holder, now_ns)
+        if missing := list(filter(self._is_missing, self._members.known.values())):
+            self._count_sides(missing)
+            self._judge(missing, now_ns)
+
+    def _is_missing(self, member: Member) -> bool:
+        return self._members.is_absent(member) and self._members.may_return(member) and not member.claim.ended
+
+    def _own_row(self) -> MemberRow:
+        state = self._state
+        generation = state.detector.own.generation
+        address = self._joining.own_address()
+        return MemberRow(state.map.origin, generation, self._members.name, state.region, "", address, 0)
+
+    def _count_sides(self, missing: list[Member]) -> None:
+        """M5: compare the hosts that were lost together with each member to those that are still linked."""
+        linked = [member.row for member in self._members.up() if member.link is not None]
+        here = set(map(_machine, [self._own_row(), *linked]))
+        latest_ns = {_machine(each.row): each.down_ns for each in sorted(missing, key=lambda each: each.down_ns)}
+        losses_ns = sorted(at_ns for machine, at_ns in latest_ns.items() if machine not in here)
+        span_ns = _TOGETHER * self._state.tuning.silent_ms * MS
+        for member in missing:
+            lost = bisect_right(losses_ns, member.down_ns + span_ns) - bisect_left(losses_ns, member.down_ns - span_ns)
+            member.may_be_majority = lost >= len(here) or not linked
+
+    def _judge(self, missing: list[Member], now_ns: int) -> None:
+        own = self._own_row()
+        by_host: defaultdict[tuple[str, str], list[MemberRow]] = defaultdict(list)
+        for row in own, *(member.row for member in self._members.known.values()):
+            by_host[row.region, host_of(row.advertise)].append(row)
+        present = [member.row for member in self._members.up() if not self._members.is_absent(member)]
+        for member in missing:
+            neighbours = by_host[member.row.region, host_of(member.row.advertise)]
+            self._testify(member)
+            if self._has_successor(member, neighbours) or self._seems_killed(member):
+                self._state.detector.declare_ended(member, now_ns)
+            elif not member.is_given_up:
+                member.is_given_up = self._has_timed_out(member, present, now_ns)
+
+    def _has_successor(self, member: Member, neighbours: list[MemberRow]) -> bool:
+        """Whether a later process has the folder or address of `member`, or runs on its host beside its closed port."""
+        row = member.row
+        if row.origin == self.former_folder_owner and not member.up_ns:
+            return True
+        if not row.advertise:
+            return False
+        if any(each.advertise == row.advertise and each.generation > row.generation for each in neighbours):
+            return True
+        last_ms = last_heard_ms(self._state, member)
+        return self._state.directory.is_vacant(member) and any(each.generation > last_ms for each in neighbours)
+
+    def _testify(self, member: Member) -> None:
+        """Tell the region if this replica has seen the link of `member` end, and finds its port closed."""
+        is_near = member.row.region == self._state.region
+        if is_near and member.claim.gone and member.has_hung_up and self._state.directory.is_vacant(member):
+            self._state.detector.testify(member)
+
+    def _seems_killed(self, member: Member) -> bool:
+        """The evidence that can be wrong. It counts only for a member whose sessions would survive that."""
+        return not member.is_of_earlier_release and (self._is_seen_closed(member) or self._is_unlisted(member))
+
+    def _is_seen_closed(self, member: Member) -> bool:
+        """Whether most hosts of its region have testified. Behind a rejecting firewall, a minority sees the same."""
+        if self._members.origin not in member.closed_for or member.may_be_majority:
+            return False
+        voters = [self._own_row(), *(each.row for each in self._members.known.values() if self._votes(each, member))]
+        if not all(self._members.worth(row.origin) for row in voters[1:]):
+            return True  # in so large a region, only a few members had a link to it (W4)
+        witnesses = {_machine(row) for row in voters if row.origin in member.closed_for}
+        hosts = set(map(_machine, voters)) - {_machine(member.row)}
+        return 2 * len(witnesses) > len(hosts | witnesses)
+
+    def _votes(self, voter: Member, member: Member) -> bool:
+        if voter is member or voter.row.region != member.row.region or self._members.has_ended(voter):
+            return False
+        return voter.row.generation <= last_heard_ms(self._state, member)  # a later one has seen no link end
+
+    def _is_unlisted(self, member: Member) -> bool:
+        """Whether `member` is down and `peers=` has dropped it. A name server in a minority may drop all others."""
+        if not member.claim.gone or (member.may_be_majority and not member.has_hung_up):
+            return False
+        return self._state.directory.book.is_dropped(member.row.advertise)
+
+    def _has_timed_out(self, member: Member, present: list[MemberRow], now_ns: int) -> bool:
+        """Whether `member` has been silent for `gc_hold_ms`, while others of its region are heard."""
+        if now_ns - member.down_ns < self._state.tuning.gc_hold_ms * MS:
+            return False
+        hosts = {_machine(row) for row in present if row.region == member.row.region}
+        if member.may_be_majority:
+            hosts.discard(_machine(self._own_row()))  # a host that is cut off still hears its own workers
+        return bool(hosts)
+
+
+def _machine(row: MemberRow) -> tuple[str, str]:
+    """The workers of a host count once. Two regions may use the same private addresses."""
+    return row.region, machine_of(row.advertise) or row.name
