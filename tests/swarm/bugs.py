@@ -92,6 +92,12 @@ BUGS = {
         ("a user stays logged in", "a log-out is final", "the next request sees a save", "the later write wins"),
         suited.has_a_late_host,
     ),
+    "minority-believes-closed-ports": Bug(
+        "crdtcache.core.endings.Endings._is_seen_closed",
+        lambda _, member: bool(member.closed_for),
+        _STALE,
+        suited.rejects,
+    ),
     "choked-link-unnoticed": Bug(
         "crdtcache.core.spread.arrivals.Arrival._follow",
         _trust_any_link,

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import filling, scenes, slow_host
+from tests.swarm import false_evidence, filling, scenes, slow_host
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
 from tests.swarm.workloads import WORKLOADS, permissions, sessions
@@ -49,6 +49,11 @@ def draw(seed: int) -> Plan:
         set_up = slow_host.with_a_majority(set_up)
         faults = list(_with_a_slow_host(slowness, set_up))
         requests += slow_host.requests(Clients(slowness, set_up, faults), faults[0].place)
+    firewall = Random(f"{seed} firewall")
+    has_firewall = not has_slow_host and set_up.n > 2 and firewall.random() < false_evidence.SHARE
+    if has_firewall:
+        faults = [false_evidence.fault(firewall.choice(set_up.hosts))]
+        requests += false_evidence.requests(Clients(firewall, set_up, faults), faults[0])
     chosen = random.sample(WORKLOADS, random.randint(3, 6))
     aims = random.choice([0, 0, 0, 1] if set_up.fills and not set_up.disk else [0, 1, 2, 3])
     if has_slow_host:
@@ -61,7 +66,7 @@ def draw(seed: int) -> Plan:
     for source in dict.fromkeys(chosen):
         requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
     steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]
-    if not has_slow_host and random.random() < _share_with_a_finale(set_up, faults):
+    if not (has_slow_host or has_firewall) and random.random() < _share_with_a_finale(set_up, faults):
         finale = _finale(Random(f"{seed} finale"), set_up)
         steps += _after_a_last_write(Clients(Random(f"{seed} last write"), set_up, faults), finale)
         faults.append(finale)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 PARTITION_TTL = 1
 
-OF_LINKS = ("cut", "delay", "flap", "choke", "loss")
+OF_LINKS = ("cut", "delay", "flap", "choke", "loss", "reject")
 KILLS = ("crash", "power", "kill")
 RESTARTS = (*KILLS, "deploy")
 

@@ -63,6 +63,12 @@ def has_a_late_host(plan: Plan) -> bool:
     return roams and _kinds(plan) == ["delay"]
 
 
+def rejects(plan: Plan) -> bool:
+    set_up = plan.set_up
+    is_small = (set_up.n, len(set_up.regions), set_up.one_copy_per_host) == (3, 1, False)
+    return is_small and _kinds(plan) == ["reject"]
+
+
 def chokes(plan: Plan) -> bool:
     return _in_a_long(plan, "choke")
 

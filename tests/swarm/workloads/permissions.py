@@ -10,6 +10,7 @@ from tests.swarm.plan import PARTITION_TTL
 from tests.swarm.workloads.loads import reuses
 
 _BOUND_S = PARTITION_TTL + 3.5
+_DOWN_S = 5  # no member is declared down sooner
 
 
 def requests(clients):
@@ -48,4 +49,15 @@ def _is_due(read, revoke, promises):
         return True
     if promises.in_outage(revoke):  # it is only queued, in a process that is no member
         return False
-    return read.began > revoke.ended + doubt + _BOUND_S
+    return read.began > revoke.ended + doubt + _BOUND_S and not _is_taken_for_ended(read, revoke, promises)
+
+
+def _is_taken_for_ended(read, revoke, promises):
+    """Whether a majority has loaded the value after a firewall had given it false evidence about the revoking host."""
+    if promises.set_up.n < 3:
+        return False
+    rejects = [each for each in promises.troubles(read.began, read.ended) if each.kind == "reject"]
+    return any(
+        each.strikes(revoke.host) and not each.strikes(read.host) and read.result[1] > each.began + _DOWN_S
+        for each in rejects
+    )
