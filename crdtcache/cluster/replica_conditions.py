@@ -129,6 +129,12 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
             "locks and confirmed adds can be evicted, and pin=True raises"
         )
         found.append(Condition("pins", "", text))
+    if "sessions" in lately:
+        text = (
+            f"sessions exceed their share of the memory ({budget.sessions} entries, {budget.session_bytes} bytes): "
+            "idle ones are evicted, and end early unless a disk has room for them"
+        )
+        found.append(Condition("sessions", "", text))
     if "late followers" in lately:
         text = "writes of a follower came too late and were dropped, because a later delete may be forgotten"
         found.append(Condition("late-follower", "", text))

@@ -98,7 +98,7 @@ class Batches:
         has_excess = sizes[DEAD] > shares.TOMBSTONES * most or sizes[COUNT] > shares.COUNTERS * most
         has_expired = lwwmap.expired_entries.overdue or (alone and lwwmap.tombstones.ttl_expired)
         others_go_first = has_expired or has_excess
-        needs_python = (alone and spills) or lwwmap.protected  # for each eviction
+        needs_python = alone and spills  # for each eviction
         return Permit(
             origin=lwwmap.origin,
             last=lwwmap.clock.last,

@@ -14,13 +14,25 @@ OVERRUN: Final = 5 / 4
 """Writes go on while a key GC round runs. So a condition reports only a cache that is this far above `max_bytes`."""
 
 VALUES: Final = 1 / 4
-"""Values without a pin may always take this much of `max_bytes`, however large the index is (E3)."""
+"""Values other than pins and sessions may always take this much of `max_bytes`, however large the index is (E3)."""
 
 OWN_PINS: Final = 1 / 2
 """A node writes pins until they take this much of a limit (V4)."""
 
 PINS: Final = 3 / 4
 """Beyond this, pins are evicted. The room above `OWN_PINS` is for those that other nodes write meanwhile."""
+
+SESSIONS: Final = 1 / 2
+"""No other value displaces a session while sessions take at most this much of the room that pins leave values (V6)."""
+
+LEAST_SESSIONS: Final = 1 / 4
+"""Sessions may always take this much of `max_bytes`. The keys of their tags can take as much again."""
+
+EXPIRED_SESSIONS: Final = 1 / 8
+"""This much of `max_bytes` is kept for sessions that have expired here, and that an absent member may extend (D2)."""
+
+SESSION_TURNOVER: Final = 1 / 4
+"""Each time that this share of the sessions has been evicted, the next read of each is told to all replicas."""
 
 TOMBSTONES: Final = 1 / 8
 """Beyond this, the oldest tombstones are dropped early."""

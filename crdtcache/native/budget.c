@@ -1,4 +1,4 @@
-/* The memory that a table takes, and its limits: `crdtcache.core.table.budget`. */
+/* The memory that a table takes, and its limits: `crdtcache.core.table.budget`, with `crdtcache.core.shares`. */
 #include "parts.h"
 
 int64_t weight(PyObject *object)
@@ -29,7 +29,7 @@ int64_t budget_count(Table *table, uint64_t state, int64_t weights, int sign)
 
 static int64_t evictable(const Table *table)
 {
-    return table->group_size[YOUNG] + table->group_size[OLD] + table->group_size[UNUSED];
+    return table->group_size[YOUNG] + table->group_size[OLD] + table->group_size[UNUSED] + budget_sessions(table);
 }
 
 static int64_t in_groups(const Table *table) { return evictable(table) + table->group_size[PINS]; }
@@ -46,9 +46,18 @@ bool budget_evicts_pins(const Table *table)
     return pins > 0 && (4 * (pins - 1) >= 3 * table->maxsize || 4 * table->pin_bytes > 3 * table->max_bytes);
 }
 
+bool budget_evicts_sessions(const Table *table)
+{
+    if (table->bytes <= table->max_bytes)
+        return 2 * budget_sessions(table) > Py_MAX(0, table->maxsize - table->group_size[PINS]);
+    return 2 * table->session_bytes > budget_value_bytes(table) - table->pin_bytes
+           && 4 * table->session_bytes > table->max_bytes;
+}
+
 bool budget_evicts(const Table *table)
 {
-    int64_t most = table->max_bytes, values = budget_value_bytes(table) - table->pin_bytes;
+    int64_t most = table->max_bytes;
+    int64_t values = budget_value_bytes(table) - table->pin_bytes - Py_MIN(table->session_bytes, most / 4);
     return in_groups(table) > table->maxsize
            || (table->bytes > most && ((evictable(table) > 0 && 4 * values > most) || budget_evicts_pins(table)));
 }
@@ -72,6 +81,13 @@ static PyObject *get_value_bytes(PyObject *self, void *unused)
 static PyObject *get_pins(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->group_size[PINS]); }
 
 static PyObject *get_pin_bytes(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->pin_bytes); }
+
+static PyObject *get_sessions(PyObject *self, void *unused) { return PyLong_FromLongLong(budget_sessions(TABLE_OF(self))); }
+
+static PyObject *get_session_bytes(PyObject *self, void *unused)
+{
+    return PyLong_FromLongLong(TABLE_OF(self)->session_bytes);
+}
 
 static PyObject *get_sizes(PyObject *self, void *unused)
 {
@@ -114,7 +130,8 @@ PyTypeObject BudgetType = {
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
     .tp_getset = (PyGetSetDef[]){{"bytes", get_bytes}, {"overhead", get_overhead}, {"live", get_live},
                                  {"value_bytes", get_value_bytes}, {"sizes", get_sizes}, {"pins", get_pins},
-                                 {"pin_bytes", get_pin_bytes}, {NULL}},
+                                 {"pin_bytes", get_pin_bytes}, {"sessions", get_sessions},
+                                 {"session_bytes", get_session_bytes}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"over", over, METH_NOARGS}, {"evicts", evicts, METH_NOARGS},
                                   {"reserve", reserve, METH_O}, {"_set_limits", set_limits, METH_VARARGS}, {NULL}},
 };

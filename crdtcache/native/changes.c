@@ -101,6 +101,8 @@ int table_put(Table *table, PyObject *key, Record *current, const Entry *entry, 
         table->unused_bytes += of_new - of_old;
     else if (record->group == PINS)
         table->pin_bytes += of_new - of_old;
+    else if (is_of_sessions(record->group))
+        table->session_bytes += of_new - of_old;
     write_fields(record, entry);
     expiry_set(table, record, entry->expires, is_scheduled);
     if (entry->state == LIVE) {

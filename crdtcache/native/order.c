@@ -2,7 +2,7 @@
  *
  * A shown record is in one of three groups. With SIEVE it is also in one of two queues, ahead of the hand or behind it.
  * A hidden record is in no queue, so its `BY_HAND` links hold the generation in which its value was evicted, or 0.
- * Pinned records are in a fourth group and in no queue. Neither policy sees them.
+ * Pins and sessions are in groups of their own, and in no queue. Neither policy sees them.
  */
 #include "parts.h"
 
@@ -13,6 +13,14 @@
 
 static Record *first_of(const Table *table, List list) { return list.first ? record_at(table, list.first) : NULL; }
 
+/* Account for the bytes of pins and sessions, before a record moves to `group`. */
+static void count_apart(Table *table, const Record *record, Group group)
+{
+    int64_t size = table->index_bytes[LIVE] + weight(record->key) + weight(record_value(record));
+    table->pin_bytes += ((group == PINS) - (record->group == PINS)) * size;
+    table->session_bytes += (is_of_sessions(group) - is_of_sessions(record->group)) * size;
+}
+
 /* Make a record the last of `group`, or its first. */
 static void move_to_group(Table *table, Record *record, Group group, bool at_front)
 {
@@ -22,9 +30,8 @@ static void move_to_group(Table *table, Record *record, Group group, bool at_fro
     }
     if ((group == UNUSED) != (record->group == UNUSED))
         table->unused_bytes += (group == UNUSED ? 1 : -1) * weight(record_value(record));
-    if ((group == PINS) != (record->group == PINS))
-        table->pin_bytes += (group == PINS ? 1 : -1)
-                            * (table->index_bytes[LIVE] + weight(record->key) + weight(record_value(record)));
+    if (is_apart(group) || is_apart(record->group))
+        count_apart(table, record, group);
     record->group = group;
     if (group != HIDDEN) {
         List *list = &table->groups[group];
@@ -80,8 +87,11 @@ void order_grew(Table *table, int64_t count, int64_t size)
 
 void order_promote(Table *table, Record *record)
 {
-    if (record->group == PINS)
+    if (is_apart(record->group)) {
+        if (record->group != PINS)
+            move_to_group(table, record, USED_SESSIONS, false);
         return;
+    }
     note_use(table, record);
     if (++table->new_values % AGING == 0 && budget_is_filled(table, 7))
         age(table);
@@ -122,22 +132,28 @@ static void turn_hand(Table *table)
     table->ahead = !table->ahead;
 }
 
-/* Put a pinned record among the pins, and take any other out of them. Returns whether it is pinned. */
-static bool sort_pin(Table *table, Record *record)
+/* Put a record among the pins or the sessions if it is one. Returns false if it is left to the policy.
+ * A new version of a session stays among the sessions, because its mark follows it. */
+static bool set_apart(Table *table, Record *record)
 {
-    if (record_is_pinned(record)) {
+    Group group = HIDDEN;
+    if (record_is_pinned(record))
+        group = PINS;
+    else if (is_of_sessions(record->group))
+        group = USED_SESSIONS;
+    else if (record_is_session(record) && table->tree != NULL)
+        group = NEW_SESSIONS;
+    if (group != HIDDEN)
         order_hide(table, record, false);
-        move_to_group(table, record, PINS, false);
-    } else if (record->group == PINS) {
-        move_to_group(table, record, HIDDEN, false);
-    }
-    return record->group == PINS;
+    if (group != HIDDEN || record->group == PINS)
+        move_to_group(table, record, group, false);
+    return group != HIDDEN;
 }
 
 /* Show a record that was just written. The write of another node is no use: a value in use keeps its place. */
 void order_enter(Table *table, Record *record, bool used)
 {
-    if (sort_pin(table, record))
+    if (set_apart(table, record))
         return;
     if (table->is_sieve && record->group == HIDDEN) {
         used = used && EVICTED_IN(record) && table->generation - EVICTED_IN(record) <= 1;
@@ -153,7 +169,7 @@ void order_enter(Table *table, Record *record, bool used)
 /* Show a record as one that was just used. */
 void order_show(Table *table, Record *record)
 {
-    if (sort_pin(table, record))
+    if (set_apart(table, record))
         return;
     if (table->is_sieve && record->group == HIDDEN)
         join_queue(table, record, table->ahead);
@@ -169,7 +185,7 @@ bool order_hide(Table *table, Record *record, bool evicted)
             table->generation++;
             table->noted = 1;
         }
-        if (was_shown && record->group != PINS)
+        if (was_shown && !is_apart(record->group))
             leave_queue(table, record);
         EVICTED_IN(record) = evicted ? table->generation : 0;
         if (!table->queue_size[table->ahead])
@@ -198,14 +214,16 @@ void order_hide_all(Table *table)
     memset(table->group_size, 0, sizeof table->group_size);
     memset(table->queues, 0, sizeof table->queues);
     memset(table->queue_size, 0, sizeof table->queue_size);
-    table->unused_bytes = table->pin_bytes = table->noted = 0;
+    table->unused_bytes = table->pin_bytes = table->session_bytes = table->noted = 0;
     table->generation += 2; /* so no eviction is recent */
 }
 
 /* A shown value came from another table, and is to be evicted before all that came earlier. */
 void order_inherit(Table *table, Record *record, bool used)
 {
-    if (!table->is_sieve || record->group == PINS) {
+    if (record->group == NEW_SESSIONS) {
+        move_to_group(table, record, NEW_SESSIONS, true);
+    } else if (!table->is_sieve || is_apart(record->group)) {
         if (record->group == UNUSED)
             move_to_group(table, record, used ? OLD : UNUSED, true);
     } else if (used) {
@@ -249,7 +267,7 @@ static Record *oldest_by_hand(Table *table)
 static bool has_many_unused(const Table *table)
 {
     int64_t count = table->group_size[UNUSED];
-    int64_t values = budget_value_bytes(table) - table->pin_bytes;
+    int64_t values = budget_value_bytes(table) - table->pin_bytes - table->session_bytes;
     if (table->bytes > table->max_bytes)
         return count > 1 && 4 * (table->unused_bytes + table->index_bytes[LIVE] * count) > values;
     return count > 1 && 3 * count > table->group_size[YOUNG] + table->group_size[OLD];
@@ -258,8 +276,14 @@ static bool has_many_unused(const Table *table)
 Record *order_oldest(Table *table)
 {
     int64_t young = table->group_size[YOUNG], old = table->group_size[OLD];
-    if (budget_evicts_pins(table) || young + old + table->group_size[UNUSED] == 0)
+    bool has_others = young + old + table->group_size[UNUSED] > 0;
+    bool has_sessions = budget_sessions(table) > 0;
+    if (budget_evicts_pins(table) || !(has_others || has_sessions))
         return first_of(table, table->groups[PINS]);
+    if (has_sessions && (!has_others || budget_evicts_sessions(table))) {
+        bool are_most_used = table->group_size[USED_SESSIONS] > table->group_size[NEW_SESSIONS];
+        return first_of(table, table->groups[are_most_used ? USED_SESSIONS : NEW_SESSIONS]);
+    }
     if (young + old == 0 || has_many_unused(table))
         return first_of(table, table->groups[UNUSED]);
     if (table->is_sieve)

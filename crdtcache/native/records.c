@@ -243,7 +243,7 @@ static void move_record(Table *table, const Record *from, Record *to)
     relink(table, &table->arrivals, BY_ARRIVAL, to);
     if (to->group != HIDDEN)
         relink(table, &table->groups[to->group], BY_USE, to);
-    if (to->group != HIDDEN && to->group != PINS && table->is_sieve)
+    if (to->group != HIDDEN && !is_apart(to->group) && table->is_sieve)
         relink(table, &table->queues[to->side], BY_HAND, to);
     if (to->ring != NO_RING)
         relink(table, expiry_list(table, to), BY_EXPIRY, to);

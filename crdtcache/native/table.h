@@ -32,8 +32,15 @@ typedef struct { Number earlier, later; } Links;
 typedef struct { Number first, last; } List;
 
 typedef enum { BY_USE, BY_EXPIRY, BY_ARRIVAL, BY_DIGEST, BY_HAND } Order; /* only SIEVE has the last one */
-typedef enum { HIDDEN, YOUNG, OLD, UNUSED, PINS, GROUPS } Group;          /* see `crdtcache.core.table.lru`, `.pins` */
 typedef enum { NO_RING, NEAR_RING, FAR_RING, RINGS } RingName;            /* see `crdtcache.core.table.expiry_wheel` */
+
+/* See `crdtcache.core.table.lru`, `.sessions` and `.pins`. */
+typedef enum { HIDDEN, YOUNG, OLD, UNUSED, USED_SESSIONS, NEW_SESSIONS, PINS, GROUPS } Group;
+
+static inline bool is_of_sessions(Group group) { return group == USED_SESSIONS || group == NEW_SESSIONS; }
+
+/* Whether no policy of eviction sees this group. */
+static inline bool is_apart(Group group) { return group >= USED_SESSIONS; }
 
 /* What few entries have. */
 typedef struct {
@@ -84,7 +91,7 @@ typedef struct {
     /* order.c */
     bool is_sieve, is_exact;
     List groups[GROUPS];
-    int64_t group_size[GROUPS], unused_bytes, pin_bytes, new_values;
+    int64_t group_size[GROUPS], unused_bytes, pin_bytes, session_bytes, new_values;
     long long promotions; /* see `Table.promotions` */
     List queues[2];
     int64_t queue_size[2], noted;
@@ -144,6 +151,15 @@ static inline PyObject *record_value(const Record *record)
 /* `crdtcache.core.entry.is_pinned`, for a live record. */
 static inline bool record_is_pinned(const Record *record) { return record->state == LIVE && record->stamp % 64 == 32; }
 
+/* `crdtcache.core.entry.is_session`, for a live record. */
+static inline bool record_is_session(const Record *record)
+{
+    if (!record->has_annex || record->state != LIVE)
+        return false;
+    uint64_t touch = record->annex->touch;
+    return touch != record->stamp && (touch & 4 || touch % 64 == 8);
+}
+
 void record_read(const Record *record, Entry *entry);
 
 /* Count a use of a record that is not `HIDDEN`: what `young[key]` does for a young one, and `promote` for others. */
@@ -159,6 +175,12 @@ int table_forget(Table *table, Record *record);
 bool budget_over(const Table *table);        /* `Budget.over` */
 bool budget_evicts(const Table *table);      /* `Budget.evicts` */
 bool budget_evicts_pins(const Table *table); /* `Budget.evicts_pins` */
+bool budget_evicts_sessions(const Table *table);
+
+static inline int64_t budget_sessions(const Table *table)
+{
+    return table->group_size[USED_SESSIONS] + table->group_size[NEW_SESSIONS];
+}
 
 /* `Table.oldest`; NULL if no value is shown. It may reorder values, as in Python. */
 Record *order_oldest(Table *table);

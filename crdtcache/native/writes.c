@@ -124,6 +124,14 @@ static bool may_be_number(PyObject *value)
     return PyLong_CheckExact(value);
 }
 
+/* A quick test for a tag or a guard, whose key a session may need (`eviction.needs_no_ghost`). */
+static bool may_be_tag(const Record *record)
+{
+    PyObject *key = record->key;
+    bool is_internal = PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) > 0 && PyUnicode_READ_CHAR(key, 0) == '_';
+    return is_internal || record->stamp % 64 == 24; /* `clock.GUARDING` */
+}
+
 /* Evict the oldest value if the permit covers it. A ghost is left without a value, so Python evicts all numbers. */
 static bool evict(FastPath *fast, Table *table)
 {
@@ -133,6 +141,8 @@ static bool evict(FastPath *fast, Table *table)
     Record *victim = may_evict && budget_evicts(table) ? order_oldest(table) : NULL;
     if (victim == NULL || victim->state != LIVE || victim->has_annex || weight(victim->value) > permit->largest_victim
         || (!permit->forgets && may_be_number(victim->value)) || is_special(fast, victim->key))
+        return false;
+    if (permit->forgets && budget_sessions(table) > 0 && may_be_tag(victim))
         return false;
     bool is_covered = permit->oldest_victim <= victim->stamp && victim->stamp <= permit->newest_victim;
     if (victim->origin == permit->origin ? !is_covered : permit->forgets)

@@ -12,22 +12,13 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from typing import Final
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned
+from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log_file import Database
 from crdtcache.storage.commits import Commits
-from crdtcache.storage.disk_format import (
-    Change,
-    batches,
-    encode_accounted,
-    encode_changes,
-    encode_horizon,
-    encode_used,
-    ghost_of,
-    portions,
-)
+from crdtcache.storage.disk_format import Change, encode_accounted, encode_changes, encode_horizon, ghost_of, portions
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.log_compaction import Compaction, order_of_use
 from crdtcache.storage.value_keeper import ValueKeeper
@@ -158,7 +149,6 @@ class LogWriter:
             self._parts.append(checkpoint.entries)
             parts = list(self._parts)
             horizon = persistence.horizon(self._clock.reading())
-            used = persistence.uses()
             waiting = self._evicted.waiting()
             self._number = self._commits.take()
         self._context = encode_accounted(checkpoint.accounted)
@@ -169,8 +159,6 @@ class LogWriter:
         del self._parts[1 : len(parts)]
         self._keeper.write_evicted(before=changes)
         yield from self._rows(piece | changes if piece else changes, waiting)
-        for keys in batches(used, self._replica.tuning.step_entries):
-            yield encode_used(keys, ())
         yield from map(encode_horizon, horizon)
 
     def _commit(self, rows: Iterable[bytes], outdated_below: int = 0, *, anew: bool = False) -> bool:
@@ -201,12 +189,15 @@ class LogWriter:
         return map(encode_changes, portions(_with_values(changes, waiting), step))
 
     def _row_without_values(self, changes: list[Change]) -> bytes:
-        """Write the values of `changes` to the value log, and return the row that has their ghosts."""
+        """Write the values of `changes` to the value log, and return the row that has their ghosts.
+
+        Pins and sessions stay in the row, so that a restart brings all of them back to memory.
+        """
         values = self._keeper.values
         apart = {
             key: entry
             for key, entry in changes
-            if entry is not None and entry[STATE] == LIVE and not is_pinned(entry)
+            if entry is not None and entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry))
             if wire_size(entry[VALUE]) > _INLINE_BYTES or values.has(key, entry)
         }
         self._keeper.write(apart)

@@ -1,4 +1,4 @@
-"""Which values a full cache must still find (docs/guarantees.md, docs/memory.md)."""
+"""Which values other than sessions a full cache must still find (docs/guarantees.md, docs/memory.md)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from tests.swarm.promises import SAVED_S, SPREAD_S, Promises
 
 _REPORT_S = 1.2  # a worker reports its hits once a second
 _DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
-_PROTECTED_S = 120  # for so long, other replicas do not evict a session (V6)
 _SPARE_PAGES = 80  # so many fit beside all keys of the workloads
 
 
@@ -22,7 +21,7 @@ class Keeping:
         set_up = self._set_up = promises.set_up
         self._has_disk = set_up.disk and (set_up.one_copy_per_host or set_up.workers == 1)  # each replica has one
         self._traffic = named(calls, "crawl", "browse")
-        self._misses = [call for call in named(calls, "get", "visit") if call.result is None]
+        self._misses = [call for call in named(calls, "get") if call.result is None]
 
     def is_full(self, read: Call) -> bool:
         pages = sum(call.args[1] for call in self._traffic if call.began <= read.ended)
@@ -36,9 +35,9 @@ class Keeping:
             return False
         uses = [use for use in self._uses(write, hits) if use.ended <= read.began and self._is_reported(use, read)]
         for host in self._asked_by(read):
-            if self._is_on_disk(host, write, read) or self._is_protected(host, write, hits, read):
+            if self._is_on_disk(host, write, read):
                 return True
-            if any(self._counts_on(host, use) and self._stays(host, use, read) for use in reversed(uses)):
+            if any(use.host == host and self._stays(host, write, use, read) for use in reversed(uses)):
                 return True
         return False
 
@@ -63,7 +62,7 @@ class Keeping:
         """The hosts from which `read` gets an evicted value (docs/regions.md)."""
         promises = self._promises
         span = read.began, read.ended
-        is_hasty = read.name == "get" and read.entry_point not in ("node", "async")
+        is_hasty = read.entry_point not in ("node", "async")
         if promises.in_outage(read) or (is_hasty and promises.lag(*span)):
             return []
         if promises.of_hosts(*span):  # the way to any other may lead through the trouble
@@ -86,24 +85,6 @@ class Keeping:
             reported += _REPORT_S + self._promises.lag(use.began, read.began)
         return reported <= read.began and not self._promises.of_process(use, use.began, reported)
 
-    def _counts_on(self, host: str, use: Call) -> bool:
-        """The use of a session counts on every replica (docs/sessions.md)."""
-        if host == use.host:
-            return True
-        return use.name == "visit" and not self._promises.of_hosts(use.began, use.ended + _REPORT_S + SPREAD_S)
-
-    def _is_protected(self, host: str, write: Call, hits: list[Call], read: Call) -> bool:
-        """Whether `host` keeps a session that only other hosts have used, however many pages it uses itself."""
-        promises = self._promises
-        if read.name != "visit" or not hits or any(use.host == host for use in (write, *hits)):
-            return False
-        if self._pages(write, hits[0])[write.host] > _SPARE_PAGES:
-            return False
-        shared = hits[0].ended + _REPORT_S + SPREAD_S
-        if promises.troubles(write.began, shared) or not shared < read.began < write.began + _PROTECTED_S:
-            return False
-        return not any(each.strikes(host) for each in promises.of_hosts(shared, read.ended))
-
     def _pages(self, use: Call, read: Call) -> Counter[str]:
         """How many pages each host has used between these calls."""
         pages = Counter()
@@ -112,12 +93,15 @@ class Keeping:
                 pages[call.host] += call.args[1]
         return pages
 
-    def _stays(self, host: str, use: Call, read: Call) -> bool:
+    def _stays(self, host: str, write: Call, use: Call, read: Call) -> bool:
         """Whether the value stays in the memory of `host`, or of those that it hands the value to."""
         pages = self._pages(use, read)
         restarts = [each for each in self._promises.of_hosts(use.began, read.ended) if each.kind in RESTARTS]
         if any(each.kind == "deploy" for each in restarts) and pages:  # the heirs get those pages too
             return False
+        is_killed = any(each.kind in KILLS and each.strikes(host) for each in restarts)
+        if is_killed and self._set_up.max_bytes and self._pages(write, read)[host] > _SPARE_PAGES:
+            return False  # only the latest writes return to memory, and key GC forgets the others (docs/guarantees.md)
         if all(self._is_restored(each, use, read) for each in restarts if each.strikes(host)):
             return pages[host] <= _SPARE_PAGES
         if any(each.kind in KILLS for each in restarts) or self._promises.of_hosts(read.began, read.ended):

@@ -145,19 +145,11 @@ def test_a_holder_in_another_region_is_no_excuse():
     assert broken(calls, regions=("eu", "us")) == ["a lock has one holder"]
 
 
-def test_a_session_in_use_outlives_its_host_in_a_full_cache():
-    calls = [LOG_IN, call(2, 2, "crawl", 200), call(20, 2, "visit")]
-    crash = Trouble("crash", "eu-1", 9, 10)
-    assert not broken(calls, crash, maxsize=200)
-    assert broken([*calls, call(5, 1, "visit", result=0)], crash, maxsize=200) == ["a user stays logged in"]
-
-
-@pytest.mark.parametrize("troubles", [[], [Trouble("crash", "eu-1", 9, 10)]], ids=["evicted", "crashed"])
-@pytest.mark.parametrize(("at", "is_excused"), [(20, False), (130, True)])
-def test_key_gc_is_no_excuse_for_the_loss_of_a_protected_session(troubles, at, is_excused):
+@pytest.mark.parametrize("troubles", [[], [Trouble("crash", "eu-1", 9, 10)]], ids=["calm", "crashed"])
+@pytest.mark.parametrize("limit", [{"maxsize": 200}, {"max_bytes": 160_000}], ids=str)
+def test_a_full_cache_is_no_excuse_for_the_loss_of_an_idle_session(troubles, limit):
     crawls = [call(6, host, "crawl", 500) for host in (1, 2, 3)]
-    calls = [LOG_IN, call(2, 1, "visit", result=0), *crawls, call(at, 2, "visit")]
-    assert broken(calls, *troubles, max_bytes=160_000) == ([] if is_excused else ["a user stays logged in"])
+    assert broken([LOG_IN, *crawls, call(600, 2, "visit")], *troubles, **limit) == ["a user stays logged in"]
 
 
 @pytest.mark.parametrize(
@@ -194,6 +186,21 @@ def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
     calls = [PUT, call(2, 1, "crawl", 200), call(20, 2, "get", "one")]
     crash = Trouble("power", "all", 9, 10, loses_disk=loses_disk)
     assert bool(broken(calls, crash, maxsize=200, disk=True)) != loses_disk
+
+
+@pytest.mark.parametrize(
+    ("pages", "kind", "limit", "is_excused"),
+    [
+        (81, "power", {"max_bytes": 160_000}, True),
+        (80, "power", {"max_bytes": 160_000}, False),
+        (81, "deploy", {"max_bytes": 160_000}, False),
+        (81, "power", {"maxsize": 200}, False),
+    ],
+)
+def test_after_a_kill_key_gc_may_forget_an_old_value_although_it_was_read_lately(pages, kind, limit, is_excused):
+    crawls = [call(2, 1, "crawl", pages), call(2, 2, "crawl", 200)]
+    calls = [PUT, *crawls, call(5, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
+    assert bool(broken(calls, Trouble(kind, "all", 9, 10), disk=True, **limit)) != is_excused
 
 
 def test_a_cancelled_delete_takes_effect():

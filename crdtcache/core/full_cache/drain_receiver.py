@@ -69,8 +69,11 @@ class Selection:
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
-        self._count = _Room(max(0, maxsize - budget.live), int(shares.DRAINED * (maxsize - budget.pins)))
-        for_values = max(max_bytes - budget.bytes + budget.value_bytes - budget.pin_bytes, shares.VALUES * max_bytes)
+        self._count = _Room(
+            max(0, maxsize - budget.live), int(shares.DRAINED * (maxsize - budget.pins - budget.sessions))
+        )
+        displaceable = budget.value_bytes - budget.pin_bytes - budget.session_bytes
+        for_values = max(max_bytes - budget.bytes + displaceable, shares.VALUES * max_bytes)
         self._bytes = _Room(max(0, max_bytes - budget.bytes), int(shares.DRAINED * for_values))
 
     def learn(self, run: Run) -> None:

@@ -21,7 +21,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import filterfalse, islice
+from itertools import chain, filterfalse, islice
 from typing import Final
 
 from crdtcache.core import shares
@@ -423,7 +423,8 @@ class Rounds:
         """
         tuning = self._map.tuning
         if current.keys is None:
-            current.keys = self._map.table.snapshot(by_use=True, latest_first=True)
+            shown = self._map.table.snapshot(by_use=True, latest_first=True)
+            current.keys = chain(shown, list(self._map.expired_entries.sessions))
         some = current.checking
         some.extend(islice(current.keys, 2 * tuning.step_entries - len(some)))
         if some:

@@ -1,6 +1,9 @@
 """F2: a value in memory keeps the keys of its evicted tags, without which it would be a miss.
 
-A lookup uses a value together with its tags. A touch or a shared use (V6) keeps only the value in memory.
+A lookup uses a value together with its tags. But an idle session (V6) stays in memory while its tags are evicted.
+
+Decision: tags are not marked as sessions. They would take two thirds of that share, and keep it long after their
+sessions have ended. An evicted tag works as well, and does not count towards `maxsize`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Version
+from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Version, is_session
 from crdtcache.core.events import Change
 
 _MOST_LACKING: Final = 65_536
@@ -40,6 +40,7 @@ class Journal:
         self.lacking: dict[Key, None] = {}
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # keys from `lacking` whose values no member had
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
+        self.evicted_sessions = 0
         # The latest writes that lost to a concurrent one: key, winning version, losing version.
         self.conflicts: list[tuple[Key, Version, Version]] = []
         # For each kind of loss, such as a refused pin, when it last happened in Unix ms. `status()` reports recent
@@ -54,6 +55,8 @@ class Journal:
     def is_saved(self, key: Key, entry: Entry | None, old: Entry | None) -> bool:
         """Whether replacing `old` by `entry` only moves a value that the disk has, out of memory or back."""
         if self.is_on_disk is None or entry is None or old is None or entry[:STATE] != old[:STATE]:
+            return False
+        if is_session(entry):  # a restart must bring back the sessions that were in memory
             return False
         return {entry[STATE], old[STATE]} == {LIVE, GHOST} and self.is_on_disk(key, entry)
 
@@ -78,6 +81,11 @@ class Journal:
         self.evicted += len(keys)
         if self.on_evicted is not None:
             self.on_evicted(keys)
+
+    def note_evicted_session(self, now_ms: int) -> None:
+        """Count that a session is evicted, because sessions exceed their share of the cache (V6)."""
+        self.evicted_sessions += 1
+        self.last_loss_ms["sessions"] = now_ms
 
     def note_missing_value(self, key: Key, most: int = 0) -> None:
         """Queue `key` for a later fetch, because its write came without its value. `most` raises the queue's limit."""

@@ -11,8 +11,9 @@ from typing import Final
 
 from crdtcache.core import shares
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
+from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key, is_session
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.tag_lifetime import is_shared
 from crdtcache.core.table.budget import weight
 
 #: How often a fetch is repeated because its value may have been evicted again before the caller got it.
@@ -30,19 +31,18 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
     while count and table.budget.evicts():
         count -= 1
         key = table.oldest()
-        if lwwmap.protected and lwwmap.protected.spares(key, reading.mono_ns):
-            table.promote(key)
-            continue
         entry = table.entries[key]
         unsent = entry[ORIGIN] == lwwmap.origin and sent < entry[STAMP]
+        if is_session(entry):
+            lwwmap.journal.note_evicted_session(reading.wall_ms)
         # Skip a value that no other node has yet, by making it the most recently used one. Do so for only a few,
         # because many would push the hot values out of a small cache.
-        if spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
+        elif spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
             spared += 1
             table.promote(key)
             continue
         on_disk = spill is not None and not (alone and has_many_ghosts(lwwmap)) and spill(key, entry)
-        if alone and only_here(lwwmap, entry) and not on_disk:
+        if alone and not on_disk and needs_no_ghost(lwwmap, key, entry):
             drop(lwwmap, key, entry, reading)
         else:
             lwwmap.evict(key, reading)
@@ -71,11 +71,19 @@ def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
         if (
             entry is not None
             and entry[STATE] == GHOST
-            and only_here(lwwmap, entry)
+            and needs_no_ghost(lwwmap, key, entry)
             and key not in lwwmap.counters.registers
         ):
             drop(lwwmap, key, entry, reading)
     return count - len(lwwmap.table.entries)
+
+
+def needs_no_ghost(lwwmap: LWWMap, key: Key, entry: Entry) -> bool:
+    """Whether a replica that has never met a peer may forget `key` with its value.
+
+    An idle session outlasts its tags in memory, and needs their versions. Key GC finds those that none needs (F2).
+    """
+    return only_here(lwwmap, entry) and not (lwwmap.table.budget.sessions and is_shared(key, entry))
 
 
 def only_here(lwwmap: LWWMap, entry: Entry) -> bool:

@@ -25,6 +25,7 @@ from crdtcache.core.entry import (
     Key,
     cleared,
     expired_entry,
+    is_session,
 )
 from crdtcache.core.map import eviction
 from crdtcache.core.map.internal_keys import named
@@ -59,7 +60,11 @@ def hide_due(lwwmap: LWWMap, reading: Reading, count: int) -> tuple[list[Key], b
     hidden: list[Key] = []
     due = table.due(reading.wall_ms, count)
     for key in due:
-        reported, overdue[key] = overdue.get(key), entries[key][TOUCH]
+        entry = entries[key]
+        reported = overdue.get(key)
+        overdue[key] = entry[TOUCH]
+        if is_session(entry):
+            expired_entries.spare_session(key, entry, table.budget)
         expired_entries.recent[key] = None
         expired_entries.recent.move_to_end(key)
         whole = named(key)
@@ -96,7 +101,7 @@ def drop_unshared(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> None
         if not eviction.only_here(lwwmap, entry):
             return
         eviction.drop(lwwmap, key, entry, reading)
-        lwwmap.expired_entries.overdue.pop(key, None)
+        lwwmap.expired_entries.settle(key)
         lwwmap.expired_entries.recent.pop(key, None)
 
 
@@ -110,7 +115,7 @@ def _settle_recent(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, coun
     for _ in range(min(count, len(recent))):
         key = next(iter(recent))
         if key in overdue and _settles(lwwmap, key, reading, cutoff):
-            del overdue[key]
+            lwwmap.expired_entries.settle(key)
         elif key in overdue and lwwmap.table.entries[key][EXPIRES] > usual_ms:
             return False
         del recent[key]
@@ -124,7 +129,7 @@ def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, cou
         if number == _MOST_WAITING + 8 * settled:
             return False
         if _settles(lwwmap, key, reading, cutoff):
-            del overdue[key]
+            lwwmap.expired_entries.settle(key)
             settled += 1
         else:
             overdue.move_to_end(key)
@@ -143,6 +148,8 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
     while lwwmap.table.budget.crowded() and count and lwwmap.expired_entries.valued:
         count -= 1
         key = lwwmap.expired_entries.valued.pop()
+        if key in lwwmap.expired_entries.sessions:
+            continue
         waits = key in lwwmap.expired_entries.overdue and key not in lwwmap.counters.registers
         entry = lwwmap.table.entries.get(key) if waits else None
         if entry is not None and entry[STATE] == LIVE and 0 < entry[EXPIRES] <= reading.wall_ms:
@@ -165,6 +172,7 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
         if not lwwmap.table.budget.crowded() or waiting == _MOST_WAITING:
             return
         key, reported = lwwmap.expired_entries.overdue.popitem(last=False)
+        lwwmap.expired_entries.sessions.remove(key)
         if _settles(lwwmap, key, reading, None):
             continue  # written anew or touched meanwhile: the new value must not be dropped
         entry = lwwmap.table.entries[key]

@@ -7,8 +7,11 @@ from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 from typing import NamedTuple
 
+from crdtcache.core import shares
 from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, EXPIRES, STAMP, STATE, TOUCH, Entry, Key
+from crdtcache.core.table.budget import Budget
+from crdtcache.core.table.pins import SizedGroup
 from crdtcache.tuning import Tuning
 
 
@@ -48,6 +51,9 @@ class ExpiredEntries:
         self.recent: OrderedDict[Key, None] = OrderedDict()
         # The overdue keys that may still have a value, which can be freed if memory is full.
         self.valued: list[Key] = []
+        # The overdue sessions that keep their values, which name their tags. A member that is cut off may be extending
+        # them, so key GC must forget neither (F2).
+        self.sessions = SizedGroup()
         self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
         self._begun_ns: int | None = None  # when the first member was met or the disk was read; see `doubted_until_ms`
 
@@ -60,6 +66,19 @@ class ExpiredEntries:
         self.restored |= not met
         if not self._met:
             self._begun_ns, self._met = now_ns, met
+
+    def spare_session(self, key: Key, entry: Entry, budget: Budget) -> None:
+        """Keep the value of a session that has just expired. Beyond their share, the earliest of these give way."""
+        self.sessions.put(key, entry, budget.size_of(key, entry))
+        while self.sessions and self.sessions.bytes > shares.EXPIRED_SESSIONS * (budget.max_bytes or 0):
+            earliest = next(iter(self.sessions))
+            self.sessions.remove(earliest)
+            self.valued.append(earliest)
+
+    def settle(self, key: Key) -> None:
+        """The entry of `key` waits no longer: it has died, or has a new expiry."""
+        self.overdue.pop(key, None)
+        self.sessions.remove(key)
 
     def may_die(self, entry: Entry, reading: Reading, cutoff_ms: int | None) -> bool:
         """Whether `entry` may become a tombstone: it has expired, and not after `cutoff_ms`. Never if that is None."""

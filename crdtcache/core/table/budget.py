@@ -9,7 +9,8 @@ from typing import Final, cast
 
 from crdtcache.core import shares
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
-from crdtcache.core.table.pins import Pins
+from crdtcache.core.table.pins import SizedGroup
+from crdtcache.core.table.sessions import SessionGroups
 
 INDEX_BYTES: Final = 250
 """The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
@@ -87,6 +88,16 @@ class Budget(ABC):
     def pin_bytes(self) -> int:
         """The share of `value_bytes` that the pinned values take."""
 
+    @property
+    @abstractmethod
+    def sessions(self) -> int:
+        """The number of live values that are sessions."""
+
+    @property
+    @abstractmethod
+    def session_bytes(self) -> int:
+        """The share of `value_bytes` that the sessions take."""
+
     @abstractmethod
     def reserve(self, size: int) -> None:
         """Count `size` more bytes of a helper structure, such as the prefix index. A negative size releases bytes."""
@@ -99,8 +110,8 @@ class Budget(ABC):
     def evicts(self) -> bool:
         """Whether a value must be evicted to meet the limits.
 
-        Values without a pin may always take a quarter of `max_bytes`, even if the total then exceeds it. Otherwise a
-        large index would leave no room for any value (E3).
+        Values may always take a quarter of `max_bytes` beside `kept_bytes`, even if the total then exceeds it.
+        Otherwise a large index would leave no room for any value (E3).
         """
 
     def size_of(self, key: Key, entry: Entry) -> int:
@@ -122,6 +133,19 @@ class Budget(ABC):
             return True
         return self.max_bytes is not None and self.pin_bytes > shares.PINS * self.max_bytes
 
+    def evicts_sessions(self) -> bool:
+        """Whether sessions exceed their share of the limit that is reached, and so are evicted before other values."""
+        if self.max_bytes is not None and self.bytes > self.max_bytes:
+            share = shares.SESSIONS * (self.value_bytes - self.pin_bytes)
+            return self.session_bytes > max(share, shares.LEAST_SESSIONS * self.max_bytes)
+        return self.maxsize is not None and self.sessions > shares.SESSIONS * max(0, self.maxsize - self.pins)
+
+    def kept_bytes(self) -> int:
+        """The bytes of the values that give way to nothing: pins, and sessions up to their least share."""
+        if not (sessions := self.session_bytes):
+            return self.pin_bytes
+        return self.pin_bytes + min(sessions, int(shares.LEAST_SESSIONS * (self.max_bytes or 0)))
+
     def has_room(self, coming: int) -> bool:
         """Whether one more value would fit, besides `coming` others that are on their way."""
         if self.maxsize is not None and self.live + coming >= self.maxsize:
@@ -135,7 +159,7 @@ class Budget(ABC):
         size = weight(value) - weight(None)
         if self.max_bytes is None or self.bytes + size <= self.max_bytes:
             return True
-        return self.value_bytes - self.pin_bytes + size <= shares.VALUES * self.max_bytes
+        return self.value_bytes - self.kept_bytes() + size <= shares.VALUES * self.max_bytes
 
     def is_filled(self, share: float = shares.FULL) -> bool:
         """Whether at least `share` of either limit is in use."""
@@ -150,10 +174,21 @@ class Budget(ABC):
 class PythonBudget(Budget):
     """The budget of the Python table. `groups` are the values that can be evicted; the eviction policy sets them."""
 
-    def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int, sums: Sized, pins: Pins) -> None:
+    def __init__(
+        self,
+        maxsize: int | None,
+        max_bytes: int | None,
+        index_bytes: int,
+        sums: Sized,
+        pins: SizedGroup,
+        sessions: SessionGroups,
+    ) -> None:
         super().__init__(maxsize, max_bytes, index_bytes)
         self.groups: tuple[Sized, Sized, Sized] = ((), (), ())
-        self._sums, self._pins = sums, pins
+        self._sums = sums
+        self._pins = pins
+        self._new_sessions = sessions.new
+        self._used_sessions = sessions.used
         self.reset()
 
     def reset(self) -> None:
@@ -189,7 +224,7 @@ class PythonBudget(Budget):
     @property
     def live(self) -> int:
         young, old, unused = self.groups
-        return len(young) + len(old) + len(unused) + len(self._pins) + len(self._sums)
+        return len(young) + len(old) + len(unused) + self.sessions + len(self._pins) + len(self._sums)
 
     @property
     def pins(self) -> int:
@@ -200,21 +235,30 @@ class PythonBudget(Budget):
         return self._pins.bytes
 
     @property
+    def sessions(self) -> int:
+        return len(self._new_sessions) + len(self._used_sessions)
+
+    @property
+    def session_bytes(self) -> int:
+        return self._new_sessions.bytes + self._used_sessions.bytes
+
+    @property
     def value_bytes(self) -> int:
         return self.bytes - self.overhead - sum(self.sizes.values())
 
     def over(self) -> bool:
         young, old, unused = self.groups
-        if self.maxsize is not None and len(young) + len(old) + len(unused) + len(self._pins) > self.maxsize:
+        apart = len(self._pins) + len(self._new_sessions) + len(self._used_sessions)
+        if self.maxsize is not None and len(young) + len(old) + len(unused) + apart > self.maxsize:
             return True
         return self.max_bytes is not None and self.bytes > self.max_bytes
 
     def evicts(self) -> bool:
         young, old, unused = self.groups
-        live = len(young) + len(old) + len(unused)
+        live = len(young) + len(old) + len(unused) + len(self._new_sessions) + len(self._used_sessions)
         if self.maxsize is not None and live + len(self._pins) > self.maxsize:
             return True
         most = self.max_bytes
         if most is None or self.bytes <= most:
             return False
-        return (live > 0 and self.value_bytes - self._pins.bytes > shares.VALUES * most) or self.evicts_pins()
+        return (live > 0 and self.value_bytes - self.kept_bytes() > shares.VALUES * most) or self.evicts_pins()

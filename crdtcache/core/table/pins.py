@@ -20,27 +20,28 @@ from collections import OrderedDict
 from crdtcache.core.entry import Entry, Key
 
 
-class Pins(OrderedDict[Key, Entry]):
-    """The pinned values of a Python table, in the order of their last change. No eviction policy sees them."""
+class SizedGroup(OrderedDict[Key, Entry]):
+    """Values of a Python table that no eviction policy sees, such as its pins, in the order of their last change."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.bytes = 0  # the accounted memory of all pins, with their keys and index
-        self._sizes: dict[Key, int] = {}
+        self.bytes = 0  # the accounted memory of these values, with their keys and index
+        self.sizes: dict[Key, int] = {}
 
     def put(self, key: Key, entry: Entry, size: int) -> None:
-        """Store a pinned `entry` of `size` bytes as the most recently changed one."""
-        self.bytes += size - self._sizes.get(key, 0)
-        self._sizes[key], self[key] = size, entry
+        """Store an `entry` of `size` bytes as the most recently changed one."""
+        self.bytes += size - self.sizes.get(key, 0)
+        self.sizes[key] = size
+        self[key] = entry
         self.move_to_end(key)
 
     def remove(self, key: Key) -> bool:
-        """Remove the pin of `key`, and release its bytes. Returns whether it was pinned."""
-        self.bytes -= self._sizes.pop(key, 0)
+        """Remove `key`, and release its bytes. Returns whether it was here."""
+        self.bytes -= self.sizes.pop(key, 0)
         return self.pop(key, None) is not None
 
     def clear(self) -> None:
-        """Remove all pins, and reset their byte count."""
+        """Remove all values, and reset their byte count."""
         super().clear()
-        self._sizes.clear()
+        self.sizes.clear()
         self.bytes = 0

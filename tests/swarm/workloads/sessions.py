@@ -1,9 +1,11 @@
-"""A user stays logged in, the next request sees a save, and a log-out is final (docs/sessions.md)."""
+"""A user stays logged in, the next request sees a save, and a log-out is final (docs/sessions.md).
+
+The sessions of a run fit their share, so a full cache is no excuse for the loss of one.
+"""
 
 from __future__ import annotations
 
 from tests.swarm.history import Check, answered, named
-from tests.swarm.keeping import Keeping
 from tests.swarm.promises import SPREAD_S
 
 NEED_A_COOKIE = ("visit", "save", "log_out")
@@ -41,7 +43,6 @@ def _of_a_shopper(clients, user):
 
 
 def checks(calls, promises):
-    keeping = Keeping(calls, promises)
     for log_in in answered(calls, "log_in"):
         related = [call for call in calls if call.key == log_in.key or _clears(call, log_in, promises)]
         for visit in answered(related, "visit"):
@@ -53,7 +54,7 @@ def checks(calls, promises):
             for log_out in named(own, "log_out"):
                 if promises.must_see(visit, log_out) and _is_final(log_out, writes, promises):
                     yield Check("a log-out is final", visit.result is None, (log_out, visit))
-            if _is_live(visit, log_in, own, promises) and _is_kept(visit, writes, own, promises, keeping):
+            if _is_live(visit, log_in, own, promises):
                 yield Check("a user stays logged in", visit.result is not None, (log_in, visit))
 
 
@@ -96,14 +97,3 @@ def _is_live(visit, log_in, own, promises):
         if hit.result is not None and hit.ended + SPREAD_S < expiry and promises.is_calm(hit.began, visit.ended):
             expiry = hit.began + ttl
     return visit.ended < expiry - 2 * promises.clock_error(visit.ended) and promises.must_see(visit, log_in)
-
-
-def _is_kept(visit, writes, own, promises, keeping):
-    stored = {cart: write for cart, write in writes.items() if write.result is not False}
-    seen = [write for write in stored.values() if promises.must_see(visit, write)]
-    for cart, write in stored.items():
-        hits = [hit for hit in answered(own, "visit") if hit.result == cart]
-        is_replaced = any(promises.is_later(other, write) for other in seen)
-        if not is_replaced and not keeping.keeps(write, hits, visit):
-            return False
-    return True

@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import islice
 
 from crdtcache.core.clock import PIN
-from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed, as_session
 from crdtcache.core.map.clears import _belongs
 from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.table import new_table
@@ -94,6 +94,11 @@ class Twins:
         key = self.key(rng)
         if old := self.reference.entries.get(key):
             self.replace(key, (*old[:2], old[STAMP] // 2, 3, self.now + rng.choice(TTLS), *old[EXPIRES + 1 :]))
+
+    def mark_session(self, rng):
+        key = self.key(rng)
+        if old := self.reference.entries.get(key):
+            self.replace(key, as_session(old), rng.random() < 0.5)
 
     def forget(self, rng):
         self.replace(self.key(rng), None)
@@ -183,7 +188,7 @@ class Twins:
         def figures(table):
             budget = table.budget
             taken = budget.bytes, budget.overhead, budget.sizes, budget.live, budget.value_bytes
-            taken += budget.pins, budget.pin_bytes
+            taken += budget.pins, budget.pin_bytes, budget.sessions, budget.session_bytes
             limits = budget.over(), budget.evicts(), budget.crowded(), budget.has_room(1), budget.is_filled(1 / 2)
             sizes = [len(part) for part in (table.entries, table.young, table.old, table.former, table.expiring)]
             return taken, limits, sizes, table.expiring.next_ms(), self.has_digest and table.digest.root()
@@ -218,6 +223,7 @@ STEPS = {
     Twins.write: 300,
     Twins.write_other_state: 30,
     Twins.touch: 30,
+    Twins.mark_session: 60,
     Twins.forget: 40,
     Twins.add: 4,
     Twins.drop: 1,

@@ -1,13 +1,11 @@
-"""V6 and N10: a value that any process uses stays in a full cache, also through a crash."""
+"""V6 and N10: a session, or a value that any process uses, stays in a full cache, also through a crash."""
 
 from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.entry import EXPIRES
-from crdtcache.core.full_cache.shared_uses import SHARE_MS
+from crdtcache.core.entry import EXPIRES, is_session
 from crdtcache.core.map.internal_keys import TAG
-from crdtcache.core.map.protected_values import PROTECTED_MS
 from crdtcache.values.tag_envelope import wrap
 from tests.protocol.following import WorldWithFollowers
 
@@ -29,11 +27,29 @@ def pages(world, name, count):
         world.run(10)
 
 
-def share(world, name, unless_within_ms=0):
-    """Returns whether the use was logged."""
+def mark(world, name, key="session"):
+    """Returns whether that was logged."""
     before = world[name].operations.written
-    world[name].operations.share_use("session", unless_within_ms, world.reading(name))
+    world[name].operations.mark_session(key, world.reading(name))
     return world[name].operations.written != before
+
+
+def read(world, name):
+    """Returns whether the read was logged."""
+    operations = world[name].operations
+    before = operations.written
+    assert world[name].table.promote("session")
+    is_news = operations.is_session_news("session", world.wall_ms(name))
+    operations.note_session_read("session", world.reading(name))
+    assert is_news == (operations.written != before)
+    return is_news
+
+
+def log_in(world, name, keys, value=SESSION):
+    for key in keys:
+        world.put(name, key, value)
+        mark(world, name, key)
+        world.run(10)
 
 
 def has_session(world, name):
@@ -42,13 +58,13 @@ def has_session(world, name):
 
 @pytest.mark.parametrize("region", ["eu", "us"])
 @pytest.mark.parametrize("pages_before", [0, 1, 8], ids=["in one slice", "later", "after the eviction"])
-@pytest.mark.parametrize("use", ["shared", "touch", "none"])
+@pytest.mark.parametrize("use", ["mark", "touch", "none"])
 def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
     world = full_pair(region)
     world.put("a", "session", SESSION)
     pages(world, "a", pages_before)
-    if use == "shared":
-        share(world, "a")
+    if use == "mark":
+        mark(world, "a")
     elif use == "touch":
         world.touch("a", "session", 60_000)
     pages(world, "a", 10)
@@ -57,7 +73,7 @@ def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
 
 
 @pytest.mark.parametrize("ttl_ms", [5_000, 900_000])
-def test_a_use_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
+def test_a_mark_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
     world = full_pair()
     world.put("a", "session", SESSION, 60_000)
     world.run(10)
@@ -65,53 +81,58 @@ def test_a_use_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
     world.touch("b", "session", ttl_ms)
     expected = world.held("b", "session")[EXPIRES]
     world.run(20)
-    assert share(world, "a")
+    assert mark(world, "a")
     world.link("a", "b")
     world.calm()
     assert [world.held(name, "session")[EXPIRES] for name in "ab"] == [expected] * 2
+    assert all(is_session(world.held(name, "session")) for name in "ab")
 
 
-def test_a_use_does_not_undo_a_concurrent_log_out():
+def test_a_mark_does_not_undo_a_concurrent_log_out():
     world = full_pair()
     world.put("a", "session", SESSION)
     world.run(10)
     world.cut("a", "b")
     world.delete("b", "session")
     world.run(20)
-    assert share(world, "a")
+    assert mark(world, "a")
     world.link("a", "b")
     world.calm()
     assert world.everywhere("session") == [None, None]
 
 
-def test_reads_are_shared_again_only_when_the_cache_turns_over():
+def test_a_joiner_keeps_an_idle_session_and_no_read_writes():
     world = full_pair()
-    world.put("a", "session", SESSION)
-    assert share(world, "a")
-    world.run(10)
-    assert not share(world, "a", SHARE_MS)
-    assert not share(world, "b", SHARE_MS)
-    pages(world, "b", 6)
-    assert share(world, "a", SHARE_MS)
-
-
-@pytest.mark.parametrize("is_bootstrapping", [False, True])
-def test_a_read_is_shared_again_for_a_member_that_has_joined_since(is_bootstrapping):
-    world = full_pair()
-    world.put("a", "session", SESSION)
-    assert share(world, "a")
-    world.run(100)
-    world.add("c", region="eu").joining.begin(seeded=is_bootstrapping)
+    log_in(world, "a", ["session"])
+    world.add("c", region="eu").joining.begin(seeded=True)
     world.link_all()
     world.run(500)
-    assert share(world, "a", SHARE_MS)
-    world.run(10)
-    assert not share(world, "a", SHARE_MS)
-    for number in range(60):
-        world.put("c", f"own:{number}", "x")
-        world["c"].table.promote(f"own:{number}")
-        world.run(10)
-    assert has_session(world, "c")
+    for name in "abc":
+        pages(world, name, 40)
+        assert not read(world, name)
+    assert world["c"].batches.permit(evicts=True).evictions
+    world.check()
+
+
+@pytest.mark.parametrize("region", ["eu", "us"])
+@pytest.mark.parametrize("by_worker", [False, True])
+def test_a_flood_of_sessions_spares_one_that_is_only_read_elsewhere(region, by_worker):
+    world = full_pair(region)
+    log_in(world, "a", ["session"])
+    worker = world.follower("a")
+    worker.follower.ask("session", worker.now)
+    world.carry()
+    for first in range(0, 60, 15):
+        if by_worker:
+            assert worker.follower.table.promote("session")
+        else:
+            assert read(world, "a") == (first > 0)
+            assert not read(world, "a")
+        world.run(2 * world.tuning.keepalive_ms, 50)
+        log_in(world, "b", range(first, first + 15))
+    assert world.everywhere("session") == [SESSION, SESSION]
+    assert world["b"].table.budget.sessions <= 11
+    world.check()
 
 
 def only_in_a_worker():
@@ -128,13 +149,13 @@ def only_in_a_worker():
 
 def test_a_session_that_only_a_worker_has_returns_to_all_replicas():
     world, worker = only_in_a_worker()
-    worker.follower.share_use("session", SHARE_MS, worker.now)
+    worker.follower.note_session_read("session", worker.now)
     world.run(2 * world.tuning.keepalive_ms, 50)
     assert world.everywhere("session") == [SESSION, SESSION]
 
 
 @pytest.mark.parametrize(("region", "value"), [("us", SESSION), ("eu", SESSION * 20)], ids=["far", "large"])
-def test_a_shared_use_brings_a_value_that_all_members_have_just_denied(region, value):
+def test_a_mark_brings_a_value_that_all_members_have_just_denied(region, value):
     world = full_pair(region)
     world.put("a", "session", value)
     world.run(200)
@@ -144,7 +165,7 @@ def test_a_shared_use_brings_a_value_that_all_members_have_just_denied(region, v
     assert world["b"].operations.fetch_value("session", world.reading("b"))
     world.run(200)
     world["a"].relay.refill("session", copy_of_a_worker, world.reading("a"))
-    assert share(world, "a")
+    assert mark(world, "a")
     world.run(200)
     assert has_session(world, "b")
 
@@ -190,17 +211,6 @@ def test_a_value_that_is_read_right_after_its_write_and_its_eviction_is_given_ba
     assert has_session(world, "a")
 
 
-def test_the_cheap_check_skips_exactly_the_reads_that_would_write_nothing():
-    world = full_pair()
-    world.put("a", "session", SESSION)
-    outcomes = set()
-    for _ in range(15):
-        is_skipped = world["a"].operations.share_cheaply("session", SHARE_MS, world.wall_ms("a"))
-        outcomes.add((is_skipped, share(world, "a", SHARE_MS)))
-        pages(world, "b", 1)
-    assert outcomes == {(True, False), (False, True)}
-
-
 def test_a_value_that_a_worker_gives_back_is_found_by_a_member_that_has_missed_it():
     world, _worker = only_in_a_worker()
     assert world["b"].operations.fetch_value("session", world.reading("b"))
@@ -213,34 +223,14 @@ def test_a_value_that_a_worker_gives_back_is_found_by_a_member_that_has_missed_i
     assert world.get("b", "session") == SESSION
 
 
-@pytest.mark.parametrize("use", ["shared", "touch"])
-def test_a_used_value_outlasts_a_turnover_that_its_user_does_not_see(use):
-    world = full_pair("us")
-    world.put("a", "session", SESSION)
-    if use == "shared":
-        share(world, "a")
-    else:
-        world.touch("a", "session", 900_000)
-    world.run(50)
-    world.cut_off("a")
-    world.step(SHARE_MS)
-    pages(world, "b", 60)
-    assert has_session(world, "b")
-    assert not world["b"].batches.permit(evicts=True).evictions
-    world.step(PROTECTED_MS - SHARE_MS)
-    pages(world, "b", 30)
-    assert not has_session(world, "b")
-    assert world["b"].batches.permit(evicts=True).evictions
-
-
 @pytest.mark.parametrize("limit", [{"maxsize": 20}, {"max_bytes": 60_000}])
 @pytest.mark.parametrize("policy", ["lru", "sieve"])
-def test_the_uses_of_others_leave_room_for_the_own_values(limit, policy):
+def test_sessions_leave_room_for_other_values(limit, policy):
     world = WorldWithFollowers("ab", policy=policy, **limit)
     world.link_all()
     for number in range(40):
         world.put("a", number, "s" * 1_500)
-        world.touch("a", number, 900_000)
+        mark(world, "a", number)
         world.run(10)
     for number in range(40, 70):
         world.put("b", number, "p" * 1_500)
@@ -251,25 +241,12 @@ def test_the_uses_of_others_leave_room_for_the_own_values(limit, policy):
     assert sum(table.shown(number) is not None for number in range(40, 70)) >= 5
 
 
-@pytest.mark.parametrize("maxsize", [2, 3, 4])
-def test_the_uses_of_others_never_displace_the_newest_write(maxsize):
-    world = WorldWithFollowers("ab", maxsize=maxsize)
-    world.link_all()
-    for number in range(4):
-        world.put("a", number, "session")
-        world.touch("a", number, 900_000)
-        world.run(10)
-    pages(world, "a", 1)
-    world.put("b", "own", "x")
-    assert world["b"].table.shown("own")
-
-
 def test_many_small_sessions_stay_among_few_large_pages():
     world = WorldWithFollowers("ab", max_bytes=100_000)
     world.link_all()
     for number in range(50):
         world.put("a", number, "session")
-        world.touch("a", number, 900_000)
+        mark(world, "a", number)
         world.run(10)
     world.cut_off("a")
     for number in range(50, 80):
@@ -277,7 +254,7 @@ def test_many_small_sessions_stay_among_few_large_pages():
     assert all(map(world["b"].table.shown, range(50)))
 
 
-@pytest.mark.parametrize("use", ["shared", "local"])
+@pytest.mark.parametrize("use", ["mark", "local"])
 def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
     world = WorldWithFollowers("ab", max_bytes=60_000)
     world.link_all()
@@ -287,8 +264,8 @@ def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
     marks = tuple((tag, *world.held("a", tag)[:2]) for tag in needed)
     world.put("a", "session", wrap(SESSION, marks))
     world.run(200)
-    if use == "shared":
-        assert share(world, "a")
+    if use == "mark":
+        assert mark(world, "a")
         world.run(200)
         assert world["a"].operations.evict("session", world.reading("a"))
     for _ in range(300):
@@ -303,9 +280,20 @@ def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
         assert all(world.held(name, tag) for tag in needed)
 
 
-def test_a_shared_use_protects_the_value_on_the_replica_that_shares_it_too():
-    world = full_pair()
-    world.put("a", "session", SESSION)
-    assert share(world, "a")
-    pages(world, "a", 60)
-    assert has_session(world, "a")
+def test_key_gc_keeps_an_expired_session_and_its_tag_for_the_side_that_extends_it():
+    world = WorldWithFollowers("abc", max_bytes=60_000)
+    world.link_all()
+    pages(world, "a", 50)
+    world.put("a", TAG + "user", None)
+    session = wrap(SESSION, ((TAG + "user", *world.held("a", TAG + "user")[:2]),))
+    world.put("a", "session", session, 2_000)
+    mark(world, "a")
+    pages(world, "a", 80)
+    world.cut_off("c")
+    world.touch("c", "session", 900_000)
+    world.run(15_000, 100)
+    pages(world, "a", 600)
+    world.link_all()
+    world.calm()
+    assert world.everywhere("session") == [session] * 3
+    assert all(world.held(name, TAG + "user") for name in "abc")

@@ -1,0 +1,116 @@
+"""V6: marks an entry as a session, so that every replica, joiner and disk keeps it (`table.sessions`).
+
+The mark is a bit in the stamp of the entry's last touch. It spreads by a record in the log that names the stored
+version, as that of a touch does. Earlier releases store the bit and pass it on.
+
+Reads write nothing while the sessions fit their share. Beyond it, a session that is only read would soon be left on the
+replica that reads it. So such a read is logged too, once for each quarter of the sessions that is evicted.
+
+Decision: the bit is added to the touch stamp that the entry has. So a mark never beats a concurrent change of the
+expiry, and two replicas that mark an entry get the same result. Refused: a bit in the version, as for a pin. A stored
+session could then be marked only by a write, which would undo a concurrent log-out. And earlier releases would no
+longer see from its ghost that a session has tags.
+"""
+
+from __future__ import annotations
+
+from crdtcache.core import shares
+from crdtcache.core.clock import SESSION, Reading
+from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, Entry, Key, as_session, is_session, may_mark, order_of
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.map.tag_lifetime import is_shared
+from crdtcache.core.value_transfer.fetches import Fetches
+from crdtcache.core.wire.messages import ItemColumns
+
+
+class SessionMarks:
+    """Marks sessions, and applies the marks, reads and touches that other replicas have logged."""
+
+    def __init__(self, lwwmap: LWWMap, fetches: Fetches) -> None:
+        self._map = lwwmap
+        self._fetches = fetches
+        self._read: dict[Key, None] = {}  # the sessions whose reads any replica has logged lately
+        self._evicted = 0  # the count of evicted sessions when `_read` was last emptied
+
+    def mark(self, key: Key, reading: Reading) -> None:
+        """Mark the entry of `key` on all replicas, unless it is marked, pinned or a counter."""
+        entry = self._map.visible(key, reading)
+        if entry is not None and self._lacks_mark(key, entry):
+            self._map.log_unchanged(key, entry, reading, SESSION)
+            self._mark_here(key, entry, reading)
+
+    def is_news(self, key: Key) -> bool:
+        """Whether other replicas must hear that `key` was read as a session."""
+        entry = self._map.table.entries.get(key)
+        return entry is not None and (self._lacks_mark(key, entry) or self._is_at_risk(key, entry))
+
+    def note_read(self, key: Key, reading: Reading) -> None:
+        """Log a read of `key` if it is a session that other replicas may soon evict."""
+        if not self._map.journal.evicted_sessions:
+            return
+        entry = self._map.visible(key, reading)
+        if entry is not None and self._is_at_risk(key, entry):
+            self._map.log_unchanged(key, entry, reading)
+            self._remember_read(key)
+
+    def take(self, link: Link, items: ItemColumns, since: int, reading: Reading) -> None:
+        """Apply the records of a stored slice that made no new version, and are later than the stamp `since`."""
+        if link.hello.partial:  # it touches its entries under each new origin, only to send them again
+            return
+        table = self._map.table
+        since = max(since, self._map.horizon.born)  # a bootstrap has an order of its own (V3)
+        for index, (_, latest, base) in items.odd.items():
+            if base is None or latest <= base[1] or latest <= since:
+                continue
+            key = items.keys[index]
+            entry = table.entries.get(key)
+            if entry is None or order_of(entry) != base or is_shared(key, entry):  # an evicted tag still works
+                continue
+            if latest > entry[TOUCH]:
+                self._take_session(key, entry, latest, reading)
+            # Within a region, a touch comes without its value only if that is large, or evicted at the sender, too.
+            elif table.promote(key) is None and link.hello.region != self._fetches.region:
+                self._fetch(key, entry, reading)
+
+    def _take_session(self, key: Key, entry: Entry, stamp: int, reading: Reading) -> None:
+        """Apply the record with this `stamp`, which is a mark or a read."""
+        if self._lacks_mark(key, entry):  # release 0.8.0 logs the saves and reads of sessions, but marks none
+            self._mark_here(key, entry, reading)
+        elif not stamp & SESSION:
+            self._map.table.promote(key)
+            self._remember_read(key)
+        self._fetches.forget_denial(key)  # a follower may have given the value back (N10)
+        self._fetch(key, entry, reading)
+
+    def _fetch(self, key: Key, entry: Entry, reading: Reading) -> None:
+        """Fetch the value if it was evicted here, unless it is still on its way."""
+        lwwmap = self._map
+        is_coming = key in lwwmap.large.early or lwwmap.large.is_awaited(key) or not lwwmap.context.covers(*entry[:2])
+        if entry[STATE] == GHOST and not is_coming:
+            self._fetches.fetch_value(key, reading.mono_ns)
+
+    def _lacks_mark(self, key: Key, entry: Entry) -> bool:
+        return may_mark(entry) and key not in self._map.table.sums
+
+    def _mark_here(self, key: Key, entry: Entry, reading: Reading) -> None:
+        if self._map.visible(key, reading) is not None:
+            marked = as_session(entry)
+            self._map.clock.accept(marked[TOUCH])
+            self._map.replace(key, marked, entry, reading, remote=True, silent=True)
+            self._map.table.share_again(key)
+
+    def _is_at_risk(self, key: Key, entry: Entry) -> bool:
+        if not self._map.journal.evicted_sessions or entry[STATE] != LIVE or not is_session(entry):
+            return False
+        return key not in self._read or self._has_turned_over()
+
+    def _has_turned_over(self) -> bool:
+        evicted = self._map.journal.evicted_sessions - self._evicted
+        return evicted > shares.SESSION_TURNOVER * self._map.table.budget.sessions
+
+    def _remember_read(self, key: Key) -> None:
+        if self._has_turned_over() or len(self._read) > len(self._map.table.entries):
+            self._read = {}
+            self._evicted = self._map.journal.evicted_sessions
+        self._read[key] = None
