@@ -32,6 +32,7 @@ from crdtcache.values.libraries import is_mapped
 __all__ = ["follow_sessions"]
 
 _NAME: Final = "_crdtcache_transaction"
+_HAS_COMMITTED: Final = "_crdtcache_has_committed"  # whether the last transaction of a session has committed
 _by_connection: Final[weakref.WeakKeyDictionary[Any, Transaction]] = weakref.WeakKeyDictionary()
 
 
@@ -39,7 +40,7 @@ class _OfSession(Transaction):
     """The outermost transaction of a session. It does not keep alive a session that was dropped without `close`."""
 
     def __init__(self, session: Any) -> None:
-        super().__init__()
+        super().__init__(follows_commit=getattr(session, _HAS_COMMITTED, False))
         self._session = weakref.ref(session)
         self.committed = False
         self.connections: list[Any] = []
@@ -162,6 +163,7 @@ def _ended(session: Any, ended: Any) -> None:
     if transaction is None or ended.parent is not None:
         return
     setattr(session, _NAME, None)
+    setattr(session, _HAS_COMMITTED, transaction.committed)
     for connection, note in transaction.connections:
         if connection() is not None:
             event.remove(connection(), "before_cursor_execute", note)

@@ -5,6 +5,7 @@
 - A write-through deletes its key at once, and stores its value after the commit.
 - A transaction that has written reads past the cache for the keys that it changed, and its loads are not stored.
 - A transaction may read from a snapshot. So its load is not stored if the key has changed since the transaction began.
+- A transaction that only reloads rows after a commit holds nothing back. The change belongs to that commit.
 
 Decision: a transaction that has only read uses the cache as usual. With Django's `ATOMIC_REQUESTS` or a session for
 each request, all code runs inside a transaction, and a rule that kept all loads out would switch the cache off.
@@ -53,14 +54,21 @@ _FIRST_WORD: Final = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*.*?\*/)*+(\w+)", re.DOT
 _READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "RELEASE", "ROLLBACK", "PRAGMA", "VALUES"})
 _TEXT_OR_COMMENT: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE|REPLACE\s+INTO)\b", re.IGNORECASE)
+_BEFORE_PARENTHESIS: Final = re.compile(r"""\b(\w+)["`\]]?\s*\(""")
+_HARMLESS: Final = re.compile(
+    r"SELECT|FROM|JOIN|ON|WHERE|AND|OR|NOT|IN|AS|EXISTS|CAST|COALESCE|COUNT|MIN|MAX|SUM|AVG|LOWER|UPPER", re.IGNORECASE
+)
 
 
 class Transaction:
     """One transaction, and the changes of caches that wait for its end."""
 
-    def __init__(self, *, wrote: bool = False) -> None:
+    def __init__(self, *, wrote: bool = False, follows_commit: bool = False) -> None:
         #: Whether it has changed the database.
         self.wrote = wrote
+        #: Whether a change of the cache suggests a write that its statements do not show.
+        self.may_have_written = False
+        self._may_be_reload = follows_commit
         #: Whether no part of it has failed or was rolled back to a savepoint.
         self.intact = True
         self.ended = False
@@ -77,7 +85,11 @@ class Transaction:
 
     def is_dirty(self) -> bool:
         """Whether this transaction may have uncommitted writes, so that results read in it must not be cached."""
-        return self.wrote or bool(self.changes)
+        return self.wrote or self.may_have_written
+
+    def only_reloads(self) -> bool:
+        """Whether it has run only plain queries since a commit of its session, as `session.refresh` does."""
+        return self._may_be_reload and self.began_s is not None and not self.is_dirty()
 
     def is_broken(self, error: BaseException) -> bool:  # noqa: ARG002
         """Whether it cannot commit its writes any more, after a function that ran inside it has raised `error`."""
@@ -106,11 +118,17 @@ class Transaction:
             self.wrote = self.wrote or _may_write(str(statement))
         elif word not in _READING:
             self.wrote = True
+        if self._may_be_reload and (self.wrote or _calls_function(str(statement))):
+            self._may_be_reload = False
 
     def end(self, *, committed: bool) -> None:
         """Make the cache changes that waited for this end. Errors are only logged, or the commit would seem to fail."""
-        self.ended, self.was_rolled_back = True, not committed
-        changes, self.changes = self.changes, {}
+        self.ended = True
+        self.was_rolled_back = not committed
+        changes = self.changes
+        self.changes = {}
+        if not (committed or self.wrote or self.may_have_written):
+            return
         for invalidate, write in list(changes.values()):
             try:
                 (write if write is not None and committed and self.intact else invalidate)()
@@ -123,6 +141,11 @@ def _may_write(script: str) -> bool:
     starts = map(_FIRST_WORD.match, _TEXT_OR_COMMENT.sub(" ", script).split(";"))
     words = {start[1].upper() for start in starts if start}
     return _WRITING.search(script) is not None or not words <= {*_READING, "WITH"}
+
+
+def _calls_function(query: str) -> bool:
+    """Whether `query` may call a function that writes. If in doubt, the answer is True."""
+    return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(query)))
 
 
 def worker_of() -> object | None:
@@ -205,6 +228,7 @@ def at_end(
     if write is not None:
         transactions = tuple(each for each in transactions if each.is_dirty()) or transactions
     for each in transactions:
+        each.may_have_written = not each.only_reloads()
         each.changes[cache, key] = invalidate, write if len(transactions) == 1 else None
 
 

@@ -223,3 +223,46 @@ def test_an_older_release_gets_an_error_that_names_the_minimum(monkeypatch):
     monkeypatch.setattr(sa, "__version__", "1.4.9")
     with pytest.raises(ConfigError, match=r"needs SQLAlchemy 1\.4\.36 or later"):
         needed("crdtcache.contrib.sqlalchemy").follow_sessions()
+
+
+def create(session, item):
+    session.add(item)
+    session.commit()
+    session.refresh(item)
+    return item
+
+
+def test_add_commit_refresh_stores_each_row(sessions, cache):
+    save = cache.writes("item:{item.id}")(create)
+    with sessions() as session:
+        save(session, Item(id=2, price=20))
+        save(session, Item(price=30))
+        assert cache["item:3"].price == 30
+    assert [cache[key].price for key in ("item:2", "item:3")] == [20, 30]
+
+
+@pytest.mark.parametrize("writes_later", [False, True])
+def test_an_invalidation_after_a_refresh_is_repeated_only_for_a_later_write(sessions, cache, price, writes_later):
+    with sessions() as session:
+        item = cache.invalidates("list")(create)(session, Item())
+        cache.invalidate_tags("lists")
+        assert (price(session), price.peek(None)) == (7, 7)
+        cache["list"] = "loaded by another"
+        if writes_later:
+            item.price = 8
+            session.commit()
+    assert ("list" in cache) is not writes_later
+
+
+@pytest.mark.parametrize("statement", ["update item set price = 8", "select random()", 'select "random" ()'])
+def test_what_may_write_after_a_refresh_waits_for_its_own_commit(sessions, cache, price, statement):
+    @cache.writes("saved")
+    def save(session):
+        create(session, Item())
+        session.execute(sa.text(statement)).close()
+        return 8
+
+    with sessions() as session:
+        save(session)
+        price(session)
+        assert list(cache) == []
