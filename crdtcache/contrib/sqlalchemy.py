@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import re
+import sys
 import weakref
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -25,14 +26,17 @@ try:
 except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
+from crdtcache.context_variables import assigned
 from crdtcache.errors import ConfigError
-from crdtcache.loading.transactions import Transaction, finders, warn_of_sessions
+from crdtcache.loading.transactions import Transaction, entered, finders, warn_of_sessions
 from crdtcache.values.libraries import is_mapped
 
 __all__ = ["follow_sessions"]
 
 _NAME: Final = "_crdtcache_transaction"
 _HAS_COMMITTED: Final = "_crdtcache_has_committed"  # whether the last transaction of a session has committed
+# The module, class and method by which each client of tests sends a request.
+_TEST_CLIENTS: Final = (("starlette.testclient", "TestClient", "send"), ("werkzeug.test", "Client", "open"))
 _by_connection: Final[weakref.WeakKeyDictionary[Any, Transaction]] = weakref.WeakKeyDictionary()
 
 
@@ -127,7 +131,23 @@ def _in_arguments(arguments: Iterable[Any]) -> None:
 def _created(session: Any, created: Any) -> None:
     if created.parent is None:
         setattr(session, _NAME, _OfSession(session))
+        for module, name, method in _TEST_CLIENTS:
+            if (client := getattr(sys.modules.get(module), name, None)) is not None:
+                _separate_requests(client, method)
     _enter(session)
+
+
+@functools.cache
+def _separate_requests(client: type, method: str) -> None:
+    """Let the requests of a test begin outside its sessions, as those of a server do. They get the test's context."""
+    send = getattr(client, method)
+
+    @functools.wraps(send)
+    def separated(*args: Any, **kwargs: Any) -> Any:
+        with assigned(entered, tuple(each for each in entered.get() if not isinstance(each, _OfSession))):
+            return send(*args, **kwargs)
+
+    setattr(client, method, separated)
 
 
 def _connected(session: Any, _transaction: Any, connection: Any) -> None:

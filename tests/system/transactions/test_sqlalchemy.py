@@ -266,3 +266,33 @@ def test_what_may_write_after_a_refresh_waits_for_its_own_commit(sessions, cache
         save(session)
         price(session)
         assert list(cache) == []
+
+
+def client_of(kind, view):
+    async def async_view():
+        return view()
+
+    if kind == "flask":
+        app = needed("flask").Flask(__name__)
+        app.get("/")(view)
+        return app.test_client()
+    app = needed("fastapi").FastAPI()
+    app.get("/")(async_view if kind == "async" else view)
+    return needed("fastapi.testclient").TestClient(app)
+
+
+@pytest.mark.parametrize("shares_session", [False, True])
+@pytest.mark.parametrize("kind", ["sync", "async", "flask"])
+def test_a_request_is_in_the_transaction_of_its_test_only_if_it_uses_it(sessions, cache, kind, shares_session):
+    def query():
+        with nullcontext(fixture) if shares_session else sessions() as session:
+            return [session.get(Item, 1).price]
+
+    web = client_of(kind, lambda: cache.get_or_set("price", query))
+    engine = sa.create_engine(sessions.kw["bind"].url, connect_args={"check_same_thread": False})
+    with sessions(bind=engine) as fixture:
+        fixture.execute(sa.update(Item).values(price=8))
+        assert web.get("/").status_code == 200
+        cache.get_or_set("of the test", lambda: 8)
+        assert dict(cache) == ({} if shares_session else {"price": [7]})
+    engine.dispose()
