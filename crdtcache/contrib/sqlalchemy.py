@@ -28,6 +28,7 @@ except ImportError as error:
 
 from crdtcache.context_variables import assigned
 from crdtcache.errors import ConfigError
+from crdtcache.loading import changed_copies
 from crdtcache.loading.transactions import Transaction, entered, finders, warn_of_sessions
 from crdtcache.values.libraries import is_mapped
 
@@ -67,7 +68,7 @@ def follow_sessions() -> None:
     finders[finders.index(warn_of_sessions)] = _in_arguments
     event.listen(Session, "after_transaction_create", _created)
     event.listen(Session, "after_begin", _connected)
-    event.listen(Session, "after_attach", lambda session, _: _enter(session))
+    event.listen(Session, "after_attach", _attached)
     event.listen(Session, "after_commit", _committed)
     event.listen(Session, "after_transaction_end", _ended)
     event.listen(Engine, "handle_error", _failed)
@@ -82,7 +83,7 @@ def follow_sessions() -> None:
 def _watch(attribute: Any) -> None:
     """Make a change of this ORM attribute join the caller to the object's transaction, before any statement runs."""
     for kind in ("set", "append", "remove", "modified"):
-        event.listen(attribute, kind, _changed, raw=True)
+        event.listen(attribute, kind, functools.partial(_changed, attribute.key), raw=True)
 
 
 def _entering(method: Callable[..., None]) -> Callable[..., None]:
@@ -99,7 +100,13 @@ def _entering(method: Callable[..., None]) -> Callable[..., None]:
     return entering
 
 
-def _changed(state: Any, *_: object) -> None:
+def _attached(session: Any, obj: object) -> None:
+    changed_copies.note_attached(sqlalchemy.inspect(obj))
+    _enter(session)
+
+
+def _changed(attribute: str, state: Any, *_: object) -> None:
+    changed_copies.note_change(state, attribute)
     if state.session_id is not None:
         _enter(state.session)
 
@@ -176,6 +183,7 @@ def _committed(session: Any) -> None:
     transaction = _of(session)
     if transaction is not None and not session.in_nested_transaction():
         transaction.committed = True
+        changed_copies.note_commit()
 
 
 def _ended(session: Any, ended: Any) -> None:

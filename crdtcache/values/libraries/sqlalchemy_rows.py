@@ -20,6 +20,9 @@ from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
 from crdtcache.values.object_graphs import Table, position_of, resolve
 
+IS_COPY: Final = "crdtcache.is_copy"
+"""The key in `InstanceState.info` that marks an object from the cache."""
+
 # The mapped classes that this process has stored, by name. This also finds classes that are local to a function.
 _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 
@@ -137,6 +140,7 @@ def _read_objects(written: list[list[Any]]) -> list[object]:
     # Fire SQLAlchemy's load event as a query would. It runs `@reconstructor` methods and sets up `Mutable` columns.
     for state in states:
         state.manager.dispatch.load(state, None)
+        state.info[IS_COPY] = True
     return objects
 
 

@@ -92,6 +92,16 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1]
     """,
+    ("docs/frameworks.md", "def current_user"): """
+        from fastapi.testclient import TestClient
+        app.get("/token")(lambda user=Depends(current_user): user.token)
+        ada, bob = (TestClient(app, headers={"user": number}) for number in "12")
+        assert [each.get("/token").json() for each in (ada, bob, ada, bob)] == ["ada", "bob"] * 2
+        assert load_user.cache_info().hits == 2
+        ada.delete("/token")
+        assert [each.get("/token").json() for each in (ada, bob)] == [None, "bob"]
+        engine.dispose()
+    """,
     ("docs/frameworks.md", "cache.wait_ready()"): """
         assert cache["known"] == 1
     """,
@@ -207,6 +217,29 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
 }
 BEFORE = {  # what the rest of the project would have done
+    ("docs/frameworks.md", "def current_user"): textwrap.dedent("""
+        from fastapi import FastAPI, Header
+        from sqlmodel import Field, Session, SQLModel, StaticPool, create_engine
+        from crdtcache import Node
+
+        class User(SQLModel, table=True):
+            id: int = Field(primary_key=True)
+            token: str | None
+
+        def get_session():
+            with Session(engine) as session:
+                yield session
+
+        def verified_user_id(user: int = Header()):
+            return user
+
+        app = FastAPI()
+        cache = Node()
+        engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
+        SQLModel.metadata.create_all(engine)
+        with Session(engine) as setup, setup.begin():
+            setup.add_all([User(id=1, token="ada"), User(id=2, token="bob")])
+    """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
     ("docs/production.md", "ProbeWSGI"): (
         "from django.conf import settings\n"
@@ -238,6 +271,8 @@ def test_an_example_works(page, part, variables):
     if "flask_session" in example:
         needed("flask_session")
     example = BEFORE.get((page, part), "") + example
+    if "sqlmodel" in example:
+        needed("sqlmodel")
     command = [sys.executable, "-W", "error", "-c", example + textwrap.dedent(USED[page, part])]
     done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, without_warnings(done.stderr)) == (0, "")
