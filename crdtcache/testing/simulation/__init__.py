@@ -13,6 +13,7 @@ loops          a worker's event loop: asyncio or trio
 web            HTTP requests to a WSGI or ASGI app
 frameworks     what Django and Flask need
 writers        the turns of transactions at a database server
+connections    closes the database connections of a run
 steps          the records of requests, faults and warnings
 shown          the values that each host has had, and the picture
 """

@@ -15,7 +15,7 @@ from crdtcache.config.times_and_sizes import Seconds, seconds
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
 from crdtcache.testing.copies import sightings
 from crdtcache.testing.copies.modules import OwnModules
-from crdtcache.testing.simulation import frameworks, services
+from crdtcache.testing.simulation import connections, frameworks, services
 from crdtcache.testing.simulation.faults import OF_LINKS, Faults, Order, check_kind
 from crdtcache.testing.simulation.hosts import Host, Worker, nodes_agree
 from crdtcache.testing.simulation.late_variables import LateVariables
@@ -144,6 +144,7 @@ class Simulation:
         if "pause" in self._kinds or "stall" in self._kinds:
             self._stalls.install(patches, frameworks.adapters() if isinstance(self._service, str) else [])
         Writers().install(patches)
+        connections.install(patches)
         OwnModules(self._modules, scheduler.test.process).install(patches)
         system.enter(self._settings, shares_memory=self._shared_memory)
         start = partial(services.Running, self._service, CookieJar(), self._backend)

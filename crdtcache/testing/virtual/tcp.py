@@ -130,10 +130,13 @@ class Tcp:
 
 
 def _resolve(real: Callable[..., object], host: Any, *args: Any, **kwargs: Any) -> object:
+    name = os.fsdecode(host or "::")
+    if name.lower() == "localhost":  # psycopg resolves it in Python, and then connects in C
+        return real("127.0.0.1", *args, **kwargs)
     try:
-        ipaddress.ip_address(os.fsdecode(host or "::"))
+        ipaddress.ip_address(name)
     except ValueError:
-        refuse(f"a simulation cannot connect to {os.fsdecode(host)!r}: {_WAY_OUT}")
+        refuse(f"a simulation cannot connect to {name!r}: give a database driver in C the IP address, or {_WAY_OUT}")
     return real(host, *args, **kwargs)
 
 

@@ -64,7 +64,7 @@ class _Lock:
 
 
 class _RLock:
-    """The same for `threading.RLock`, with the methods that `threading.Condition` looks for."""
+    """The same for `threading.RLock`, with the methods that `threading.Condition` and `multiprocessing` call."""
 
     def __init__(self) -> None:
         self._lock = _Lock()
@@ -97,6 +97,9 @@ class _RLock:
 
     def _is_owned(self) -> bool:
         return self._owner == threading.get_ident()
+
+    def _recursion_count(self) -> int:
+        return self._depth if self._is_owned() else 0
 
     def _release_save(self) -> int:
         depth = self._depth

@@ -175,7 +175,7 @@ def test_an_error_of_the_cache_is_kept_and_a_bug_fails_the_test():
 @pytest.mark.parametrize(
     ("escape", "cause"),
     [
-        (lambda: socket.create_connection(("localhost", 1)), "cannot connect to 'localhost'"),
+        (lambda: socket.create_connection(("localhost", 1)), "cannot connect to .*127.0.0.1"),
         (lambda: socket.create_connection(("127.0.0.1", 1)), "cannot connect to"),
         (lambda: subprocess.run([sys.executable, "-c", ""], check=True), "another program"),
         (lambda: Node.from_env(http="127.0.0.1:0"), "http= is not simulated"),
