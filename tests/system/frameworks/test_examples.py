@@ -93,6 +93,8 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert cache.get("a") == [1]
     """,
     ("docs/frameworks.md", "def current_user"): """
+        import warnings
+        warnings.filterwarnings("ignore", "Using `httpx` with")
         from fastapi.testclient import TestClient
         app.get("/token")(lambda user=Depends(current_user): user.token)
         ada, bob = (TestClient(app, headers={"user": number}) for number in "12")

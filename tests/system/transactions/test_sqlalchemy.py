@@ -269,9 +269,12 @@ def test_what_may_write_after_a_refresh_waits_for_its_own_commit(sessions, cache
         assert list(cache) == []
 
 
-def client_of(kind, view):
+def client_of(kind, cache, query):
+    def view():
+        return cache.get_or_set("price", query)
+
     async def async_view():
-        return view()
+        return await cache.aget_or_set("price", query)
 
     if kind == "flask":
         app = needed("flask").Flask(__name__)
@@ -289,7 +292,7 @@ def test_a_request_is_in_the_transaction_of_its_test_only_if_it_uses_it(sessions
         with nullcontext(fixture) if shares_session else sessions() as session:
             return [session.get(Item, 1).price]
 
-    web = client_of(kind, lambda: cache.get_or_set("price", query))
+    web = client_of(kind, cache, query)
     engine = sa.create_engine(sessions.kw["bind"].url, connect_args={"check_same_thread": False})
     with sessions(bind=engine) as fixture:
         fixture.execute(sa.update(Item).values(price=8))
