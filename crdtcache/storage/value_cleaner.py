@@ -150,9 +150,10 @@ class Cleaner:
         is_tight = is_full or len(values.segments) > values.most_open
         if worst.is_damaged or is_wasteful or (is_tight and worst.garbage_share >= _WORTH_COMPACTING):
             return self._free(worst, _KEEP_ALL)
-        if is_full or (self._frees_keys and self._replica.persistence.has_many_ghosts()):
-            if next(self._stocktaking, False):
-                return self._take_stock()
+        must_drop = is_full or (self._frees_keys and self._replica.persistence.has_many_ghosts())
+        if (must_drop or is_tight) and next(self._stocktaking, False):
+            return self._take_stock()
+        if must_drop:
             self._frees_keys = False
             return self._free(values.segments[min(values.segments)], self._younger_half())
         return iter(())

@@ -41,18 +41,21 @@ def descriptors_in(folder):
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="it counts the descriptors in /proc")
-def test_a_thousand_segments_take_a_hundred_descriptors(tmp_path):
+@pytest.mark.parametrize(("count", "outdated"), [(1_000, 0), (120, 3)])
+def test_many_segments_take_a_hundred_descriptors_and_wasteful_ones_are_merged(tmp_path, count, outdated):
     with node_at(tmp_path) as node:
-        node.update(dict.fromkeys(range(1_000), "x" * 100))
+        node.update(dict.fromkeys(range(count), "x" * 100))
     shutil.rmtree(tmp_path / "values")
     (tmp_path / "values").mkdir()
     for key, entry in entries_of(node).items():
         with closing(Segment(tmp_path / f"values/1{key:07x}", os.O_RDWR | os.O_CREAT)) as segment:
-            segment.begin(1)
-            segment.append([(id_of(key, entry), encode_record(key, entry[:2], entry[-1]))])
+            versions = [*(live_entry(stamp, 1, 0, "y" * 100) for stamp in range(outdated)), entry]
+            segment.begin(len(versions))
+            segment.append([(id_of(key, each), encode_record(key, each[:2], each[-1])) for each in versions])
     with node_at(tmp_path, maxsize=10) as node:
         store(node, ["new"])
-        assert lost(node, range(1_000)) == []
+        assert lost(node, range(count)) == []
+        eventually(lambda: not outdated or len(segments_in(tmp_path / "values")) <= 96)
         assert descriptors_in(tmp_path) <= 104
     assert descriptors_in(tmp_path) == 0
 
