@@ -113,7 +113,7 @@ def test_a_released_data_folder_opens_whole(packed, maxsize, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_rollback_misses_the_value_log_and_serves_nothing_wrong(each_release, tmp_path):
+def test_a_rollback_misses_at_most_the_value_log_and_serves_nothing_wrong(each_release, tmp_path):
     keys = ["small", "large", "overwritten", "deleted", "counter", "changed there", "deleted there"]
     with running(each_release, path=str(tmp_path), **SETTINGS) as before:
         before("[node.set(key, 'old' * 99) for key in ('overwritten', 'deleted', *range(200))] and None")
@@ -121,8 +121,10 @@ def test_a_rollback_misses_the_value_log_and_serves_nothing_wrong(each_release, 
         node.delete("deleted")
         node.incr("counter", 7)
         node.update(dict.fromkeys(["large", "overwritten", "changed there", "deleted there"], "new" * 99), small="new")
+    reads_value_log = (each_release / "crdtcache/storage/value_log.py").exists()
+    large = "new" * 99 if reads_value_log else None
     with running(each_release, path=str(tmp_path), **SETTINGS) as rolled_back:
-        assert rolled_back(f"[node.fetch(key) for key in {keys}]") == ["new", None, None, None, 7, None, None]
+        assert rolled_back(f"[node.fetch(key) for key in {keys}]") == ["new", large, large, None, 7, large, large]
         rolled_back("(node.set('changed there', 'newest'), node.delete('deleted there')) and None")
     with opened(tmp_path) as node:
         assert [node.fetch(key) for key in keys] == ["new", "new" * 99, "new" * 99, None, 7, "newest", None]
