@@ -154,9 +154,16 @@ class Replay:
                 persistence.clear_step(self._clock.reading())
         with self._lock:
             adopted = persistence.account(saved, whole=self._whole)
+        self._mark_older_sessions()
         if not self._whole:
             raise Unreadable("a part of it is damaged")
         return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
+
+    def _mark_older_sessions(self) -> None:
+        has_more = True
+        while has_more:
+            with self._lock:
+                has_more = self._replica.persistence.mark_older_sessions(self._clock.reading())
 
     def _begin(self, saved: Accounted | None, *, has_entries: bool) -> bool:
         persistence = self._replica.persistence

@@ -5,7 +5,7 @@
 - A limit is reached: `memory_limits` evicts values.
 - Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds`, `spared_keys` and `needed_tags`.
 - There is room again: `refetch` gets values back.
-- A session is stored: `session_marks` has all replicas keep it.
+- A session is stored: `session_marks` has all replicas keep it. `older_sessions` finds those of earlier releases.
 - A replica leaves: `handover` waits for a successor, and `drain` gives away the values that `last_use` ranks first.
 - A replica joins with an empty disk: `warm_up` copies the evicted values.
 """

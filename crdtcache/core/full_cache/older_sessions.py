@@ -1,0 +1,46 @@
+"""V6 in an upgrade: marks the idle sessions that releases up to 0.8.0 have stored, on a peer or on this disk.
+
+They are recognized by the default keys of the adapters. A session under another name is marked by its next request.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Key
+from crdtcache.core.full_cache.session_marks import SessionMarks
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.map.lwwmap import LWWMap
+
+# Django's engines; `Sessions` and Flask-Session; and the records of `Sessions.log_out_everywhere`.
+_SESSION: Final = re.compile(r":django\.contrib\.sessions\.cache|^(?:[^:]+:)?session:|^session-user:")
+
+
+class OlderSessions:
+    """One pass over the values in memory. Call `step` while it `is_due`, once the replica has its peers' entries."""
+
+    def __init__(self, lwwmap: LWWMap, marks: SessionMarks) -> None:
+        self._map = lwwmap
+        self._marks = marks
+        self._keys: Iterator[Key] | None = None
+        self.is_due = False
+
+    def expect(self) -> None:
+        """Entries of an earlier release have come, or are about to."""
+        self.is_due = True
+
+    def step(self, reading: Reading) -> None:
+        """Mark the sessions among the next values, the least recently used first."""
+        if self._keys is None:
+            self._keys = self._map.table.snapshot(by_use=True)
+        keys = list(islice(self._keys, self._map.tuning.step_entries))
+        for key in keys:
+            if isinstance(key, str) and _SESSION.search(key) and not is_tag(key):
+                self._marks.mark(key, reading)
+        if not keys:
+            self._keys = None
+            self.is_due = False
