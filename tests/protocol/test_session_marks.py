@@ -135,6 +135,13 @@ def test_a_flood_of_sessions_spares_one_that_is_only_read_elsewhere(region, by_w
     world.check()
 
 
+def test_reads_write_nothing_again_an_hour_after_a_flood():
+    world = WorldWithFollowers("a", maxsize=20)
+    log_in(world, "a", [*range(30), "session"])
+    world.step(3_600_000)
+    assert not read(world, "a")
+
+
 def only_in_a_worker():
     world = full_pair()
     worker = world.follower("a")

@@ -14,6 +14,8 @@ longer see from its ghost that a session has tags.
 
 from __future__ import annotations
 
+from typing import Final
+
 from crdtcache.core import shares
 from crdtcache.core.clock import SESSION, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, Entry, Key, as_session, is_session, may_mark, order_of
@@ -22,6 +24,8 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.tag_lifetime import is_shared
 from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.messages import ItemColumns
+
+_LATELY_MS: Final = 3_600_000
 
 
 class SessionMarks:
@@ -40,14 +44,21 @@ class SessionMarks:
             self._map.log_unchanged(key, entry, reading, SESSION)
             self._mark_here(key, entry, reading)
 
-    def is_news(self, key: Key) -> bool:
+    def is_news(self, key: Key, now_ms: int) -> bool:
         """Whether other replicas must hear that `key` was read as a session."""
         entry = self._map.table.entries.get(key)
-        return entry is not None and (self._lacks_mark(key, entry) or self._is_at_risk(key, entry))
+        if entry is None:
+            return False
+        return self._lacks_mark(key, entry) or (self.are_evicted(now_ms) and self._is_at_risk(key, entry))
+
+    def are_evicted(self, now_ms: int) -> bool:
+        """Whether this replica has lately evicted a session."""
+        evicted_ms = self._map.journal.last_loss_ms.get("sessions")
+        return evicted_ms is not None and now_ms - evicted_ms < _LATELY_MS
 
     def note_read(self, key: Key, reading: Reading) -> None:
         """Log a read of `key` if it is a session that other replicas may soon evict."""
-        if not self._map.journal.evicted_sessions:
+        if not self.are_evicted(reading.wall_ms):
             return
         entry = self._map.visible(key, reading)
         if entry is not None and self._is_at_risk(key, entry):
@@ -101,7 +112,7 @@ class SessionMarks:
             self._map.table.share_again(key)
 
     def _is_at_risk(self, key: Key, entry: Entry) -> bool:
-        if not self._map.journal.evicted_sessions or entry[STATE] != LIVE or not is_session(entry):
+        if entry[STATE] != LIVE or not is_session(entry):
             return False
         return key not in self._read or self._has_turned_over()
 
