@@ -49,7 +49,7 @@ def tie_to_caller(produce: Callable[[], Any]) -> str | None:
         return "its database connection has the schema of a tenant"
     roots = [*_given(produce), *variables().values(), *_flask_globals().values()]
     for each in (*(value for _, value in named_by(produce)), *_reachable(roots)):
-        if _is_connection(each):
+        if is_connection(each):
             return f"it can reach a connection or session ({type(each).__name__})"
         if _is_thread_local(each):
             return "it can reach a thread-local variable"
@@ -130,7 +130,7 @@ def _parts(owner: Any) -> list[object]:
     return [each for each in parts if type(each) not in (str, int, float, bytes)]
 
 
-def _is_connection(value: object) -> bool:
+def is_connection(value: object) -> bool:
     """Whether `value` is a connection, session or cursor of a database."""
     kind = type(value)
     if hasattr(kind, "execute") and any(hasattr(kind, name) for name in ("fetchone", "transaction")):

@@ -170,10 +170,15 @@ def _flask_session() -> Any:
     return context.get("_session", context.get("session"))
 
 
-def _of_flask() -> State:
+def flask_effects() -> State:
+    """The state that a Flask view can change besides its response."""
     session = _flask_session()
+    content = dict.__repr__(session) if isinstance(session, dict) else None
     return {
-        "changes the session": dict.__repr__(session) if isinstance(session, dict) else None,
-        "uses the session": (getattr(session, "accessed", None), getattr(session, "modified", None)),
+        "changes the session": (content, getattr(session, "modified", None)),
         "calls after_this_request": len(_flask_context().get("_after_request_functions", ())),
     }
+
+
+def _of_flask() -> State:
+    return {**flask_effects(), "uses the session": getattr(_flask_session(), "accessed", None)}

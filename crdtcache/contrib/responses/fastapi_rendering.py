@@ -1,0 +1,53 @@
+"""Turns the result of a FastAPI route into its response, exactly as FastAPI would.
+
+Decision: FastAPI itself does that, in a stand-in route with the same settings. Its functions for this change between
+releases, and a copy that missed a setting could show a field that `response_model` hides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from fastapi import Request, Response
+from fastapi.routing import APIRoute
+from starlette.routing import Match
+from starlette.types import Scope
+
+from crdtcache.loading.routing import included_routes
+
+_RESULT: Final = "crdtcache.result"
+_SETTINGS: Final = (
+    *("status_code", "response_class", "response_model", "response_model_by_alias"),
+    *("response_model_include", "response_model_exclude"),
+    *("response_model_exclude_unset", "response_model_exclude_defaults", "response_model_exclude_none"),
+)
+
+
+class Renderer:
+    """Renders the results of one `route` of `app`. Those of a plain function are validated in a thread."""
+
+    def __init__(self, app: object, route: APIRoute, *, is_async: bool) -> None:
+        # A router may be included several times, each with its own default class of responses.
+        inclusions = [each for each in included_routes(app) if getattr(each, "original_route", each) is route]
+        self._handlers = [(each, _handler(each, is_async=is_async)) for each in inclusions or [route]]
+
+    async def render(self, scope: Scope, result: object, status: int | None) -> Response:
+        """The response for `result`. `status` is what the route has set on its `Response` argument."""
+        matching = (handler for route, handler in self._handlers if route.matches(scope)[0] is Match.FULL)
+        handler = next(matching, self._handlers[0][1])
+        return await handler(Request({**scope, _RESULT: (result, status)}))
+
+
+def _handler(route: Any, *, is_async: bool) -> Callable[[Request], Awaitable[Response]]:
+    settings = {name: getattr(route, name) for name in _SETTINGS}
+    return APIRoute(route.path, _aresult if is_async else _result, **settings).get_route_handler()
+
+
+def _result(_request: Request, _response: Response) -> object:
+    result, _response.status_code = _request.scope[_RESULT]
+    return result
+
+
+async def _aresult(_request: Request, _response: Response) -> object:
+    return _result(_request, _response)

@@ -1,0 +1,85 @@
+"""The rules of HTTP for a stored answer: whether it may serve others, its ETag, and when it becomes a 304."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from werkzeug.http import parse_dict_header, parse_etags, parse_list_header, unquote_etag
+
+from crdtcache.contrib.responses.request_keys import Vary, digest_of
+
+Headers: TypeAlias = list[tuple[str, str]]
+"""Headers, with their names in lower case."""
+
+#: No purge reaches a browser or a proxy. So the first must ask each time, and the second must keep no copy.
+ASK_EACH_TIME: Final = ("cache-control", "private, no-cache")
+_FORBIDDING: Final = frozenset({"private", "no-store", "no-cache"})
+_ABOUT_THE_BODY: Final = ("content-length", "content-type", "content-encoding")
+
+
+class Page(NamedTuple):
+    """The rendered answer of a route."""
+
+    status: int
+    headers: Headers
+    body: bytes
+    #: Whether the route has returned data, and no response. FastAPI then adds the headers that dependencies have set.
+    is_from_data: bool = False
+
+    def header(self, wanted: str) -> str:
+        """All values of one header."""
+        return ", ".join(value for name, value in self.headers if name == wanted)
+
+    def obstacle(self, vary: Vary) -> str:
+        """What the route has done that keeps this page from other requests, or ""."""
+        if self.header("set-cookie"):
+            return "sets a cookie"
+        if forbidding := _FORBIDDING.intersection(parse_dict_header(self.header("cache-control").lower())):
+            return f"sends Cache-Control: {min(forbidding)}"
+        if self.header("content-encoding") and not vary.holds("accept-encoding"):
+            return "compresses its body, which is better left to middleware"
+        for name in parse_list_header(self.header("vary").lower()):
+            if name == "*" or not vary.holds(name):
+                return f"varies by the header {name!r}, which vary= does not name"
+        return ""
+
+    def completed(self, vary: Vary) -> Page:
+        """This page with the headers that let a browser keep and validate it."""
+        headers = list(self.headers)
+        if not self.header("etag"):
+            content = ascii(self.header("content-type")).encode() + self.body
+            headers.append(("etag", f'W/"{digest_of(content)}"'))  # weak, because middleware may compress the body
+        if not self.header("cache-control"):
+            headers.append(ASK_EACH_TIME)
+        if vary.names:
+            # One line, because middleware that adds a name reads only the first. It covers the route's own names.
+            headers = [header for header in headers if header[0] != "vary"]
+            headers.append(("vary", ", ".join(vary.names)))
+        return self._replace(headers=headers)
+
+    def answering(self, if_none_match: str | None) -> Page:
+        """This page, or a 304 if the client has it."""
+        if not if_none_match:
+            return self
+        etag, _ = unquote_etag(self.header("etag"))
+        if not parse_etags(if_none_match).contains_weak(etag or ""):
+            return self
+        headers = [header for header in self.headers if header[0] not in _ABOUT_THE_BODY]
+        return Page(304, headers, b"", self.is_from_data)
+
+    def stored(self) -> list[object]:
+        """The page as plain data, which any process can read."""
+        return [self.status, [text for header in self.headers for text in header], self.body, self.is_from_data]
+
+    @classmethod
+    def from_stored(cls, stored: list[Any]) -> Page:
+        """The reverse of `stored`."""
+        status, texts, body, is_from_data = stored
+        return cls(status, list(zip(texts[::2], texts[1::2], strict=True)), body, is_from_data)
+
+
+def may_use_cache(method: str, headers: Mapping[str, str]) -> bool:
+    """Whether a request only reads, and has no body, which its key would lack."""
+    has_body = headers.get("content-length", "") not in ("", "0") or "transfer-encoding" in headers
+    return method in ("GET", "HEAD") and not has_body

@@ -1,0 +1,219 @@
+"""The same seeded requests of several users go to an app with cached responses and to one without. None may differ."""
+
+import gzip
+import os
+import random
+from collections import Counter
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Annotated
+
+import flask
+import httpx
+import pytest
+from fastapi import Cookie, Depends, FastAPI, Header, HTTPException, Request, Response
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
+from fastapi.testclient import TestClient
+from starlette.middleware.sessions import SessionMiddleware
+
+from crdtcache import Node
+from crdtcache.contrib.responses import cached_response, cached_view
+
+SEEDS = range(int(os.environ.get("RESPONSE_SEEDS", "1")))
+METHODS = ["GET", "HEAD", "POST", "DELETE"]
+ORIGINS = ["http://one.test", "http://two.test"]
+COMPARED = ["set-cookie", "content-type", "content-encoding", "access-control-allow-origin", "x-visits"]
+#: The ways in which a route learns its user, each with the one header that tells the users apart.
+WAYS = {
+    "fastapi": {
+        "depends": "authorization",
+        "header": "x-user",
+        "cookie": "cookie",
+        "state": "x-user",
+        "variable": "authorization",
+        "request-header": "x-user",
+        "request-cookie": "cookie",
+        "session": "session",
+    },
+    "flask": {"g": "authorization", "proxy": "cookie", "header": "x-user", "session": "session"},
+}
+asked = ContextVar("asked")
+
+
+class Site:
+    """The data behind an app. Its pages show all that a request has said, and how often it was changed."""
+
+    def __init__(self, cache):
+        self.cache = cache
+        self.changes = Counter()
+        self.visits = 0
+        self.banned = None
+
+    def enter(self, request):
+        """Note a request before its route. Returns whether it may go on."""
+        self.visits += 1
+        asked.set(request)
+        return self.banned not in request.headers.values()
+
+    def page(self, user):
+        request = asked.get()
+        self.cache.add_tags(f"user:{user}")
+        if request.method in ("POST", "DELETE"):
+            self.changes[user] += 1
+            self.cache.invalidate_tags(f"user:{user}")
+        return [user, self.changes[user], str(request.url), request.method, request.headers["accept-language"]]
+
+
+@contextmanager
+def fastapi_client(site, cached):
+    async def authenticate(request: Request, response: Response):
+        if not site.enter(request):
+            raise HTTPException(403)
+        request.state.user = request.headers.get("x-user")
+        response.headers["x-visits"] = str(site.visits)
+        response.set_cookie("visit", str(site.visits))
+
+    async def current_user(authorization: Annotated[str, Header()] = ""):
+        return authorization
+
+    def by_depends(user: Annotated[str, Depends(current_user)]):
+        return site.page(user)
+
+    async def by_header(x_user: Annotated[str, Header()]):
+        return site.page(x_user)
+
+    async def by_cookie(response: Response, user: Annotated[str, Cookie()] = ""):
+        if not user:
+            response.set_cookie("guest", str(site.visits))
+        return site.page(user)
+
+    def by_request(read):
+        async def route(request: Request):
+            return site.page(read(request))
+
+        return route
+
+    routes = {
+        "depends": by_depends,
+        "header": by_header,
+        "cookie": by_cookie,
+        "state": by_request(lambda request: request.state.user),
+        "variable": lambda: site.page(asked.get().headers.get("authorization")),
+        "request-header": by_request(lambda request: request.headers.get("x-user")),
+        "request-cookie": by_request(lambda request: request.cookies.get("user")),
+        "session": by_request(lambda request: request.session.get("user")),
+    }
+    app = FastAPI()
+    app.add_middleware(SessionMiddleware, secret_key="for tests")
+    app.add_middleware(GZipMiddleware, minimum_size=1)
+    app.add_middleware(CORSMiddleware, allow_origins=ORIGINS)
+    for way, route in routes.items():
+        app.api_route(f"/{way}", methods=METHODS, dependencies=[Depends(authenticate)])(cached(route))
+
+    @app.post("/login/{user}")
+    def log_in(request: Request, user: str):
+        request.session["user"] = user
+
+    with TestClient(app) as client:
+        yield client
+
+
+def flask_client(site, cached):
+    app = flask.Flask(__name__)
+    app.secret_key = "for tests"
+    current_user = type(flask.request)(lambda: flask.g.by_cookie)  # a proxy, as that of Flask-Login
+
+    @app.before_request
+    def authenticate():
+        if not site.enter(flask.request):
+            flask.abort(403)
+        flask.g.user = flask.request.headers.get("authorization")
+        flask.g.by_cookie = flask.request.cookies.get("user", "")
+
+    @app.after_request
+    def finish(response):
+        response.set_cookie("visit", str(site.visits))
+        response.access_control_allow_origin = flask.request.origin or "null"
+        if "gzip" in flask.request.accept_encodings:
+            response.data = gzip.compress(response.data)
+            response.content_encoding = "gzip"
+        return response
+
+    def by_proxy():
+        response = flask.jsonify(site.page(str(current_user)))
+        if not current_user:
+            response.set_cookie("guest", str(site.visits))
+        return response
+
+    views = {
+        "g": lambda: site.page(flask.g.user),
+        "proxy": by_proxy,
+        "header": lambda: site.page(flask.request.headers["x-user"]),
+        "session": lambda: site.page(flask.session.get("user")),
+    }
+    for way, view in views.items():
+        app.add_url_rule(f"/{way}", way, cached(view), methods=METHODS)
+    app.post("/login/<user>")(lambda user: flask.session.update(user=user) or "")
+    return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://one.test")
+
+
+def requests_for(way, header, sessions, chance):
+    """Each request differs from the one before in one respect at most, so that a key which lacks that would hit."""
+    choices = {
+        "user": [*sessions, None],
+        "method": ["GET"] * 6 + METHODS,
+        "host": ORIGINS,
+        "query": ["", "page=2"],
+        "origin": ORIGINS,
+        "accept-language": ["en", "de"],
+        "accept-encoding": ["gzip", "identity"],
+    }
+    chosen = {name: options[0] for name, options in choices.items()}
+    for number in range(80):
+        changed = chance.choice([*choices, "user", "user", "method"])
+        chosen[changed] = chance.choice(choices[changed])
+        headers = {name: chosen[name] for name in ("origin", "accept-language", "accept-encoding")}
+        headers["x-request-id"] = str(number)
+        if user := chosen["user"]:
+            cookies = {"cookie": {"cookie": f"user={user}"}, "session": {"cookie": f"session={sessions[user]}"}}
+            headers |= cookies.get(header, {header: user})
+        yield httpx.Request(chosen["method"], f"{chosen['host']}/{way}?{chosen['query']}", headers=headers)
+
+
+def seen(response):
+    return response.status_code, response.content, [response.headers.get_list(name) for name in COMPARED]
+
+
+def compare(framework, seed, **options):
+    """For each way, how many answers have differed, and how many were hits."""
+    client, decorator = {"fastapi": (fastapi_client, cached_response), "flask": (flask_client, cached_view)}[framework]
+    chance = random.Random(seed)
+    sites = [Site(Node()), Site(Node())]
+    differences = Counter()
+    hits = Counter()
+    decorate = decorator(sites[1].cache, ttl="1h", **options)
+    with client(sites[0], lambda route: route) as plain, client(sites[1], decorate) as cached:
+        sessions = {user: plain.post(f"/login/{user}").cookies["session"] for user in ("ada", "bob", "eve")}
+        sites[1].visits = sites[0].visits
+        for way, header in WAYS[framework].items():
+            for request in requests_for(way, header, sessions, chance):
+                sites[0].banned = sites[1].banned = chance.choice([None, "eve"])
+                answer = cached.send(request)
+                differences[way] += seen(answer) != seen(plain.send(request))
+                hits[way] += answer.headers.get("cache-status") == "crdtcache; hit"
+    return +differences, +hits
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("framework", WAYS)
+def test_no_answer_differs_and_each_way_hits(framework, seed):
+    differences, hits = compare(framework, seed)
+    assert not differences
+    assert hits.keys() == WAYS[framework].keys()
+
+
+@pytest.mark.parametrize(("framework", "arguments"), [("fastapi", {"depends", "header", "cookie"}), ("flask", set())])
+def test_the_comparison_finds_each_user_who_is_neither_in_vary_nor_an_argument(framework, arguments):
+    differences, _ = compare(framework, 0, vary=["Accept-Language"])
+    assert differences.keys() == WAYS[framework].keys() - arguments
