@@ -41,7 +41,9 @@ class Renderer:
 
 def _handler(route: Any, *, is_async: bool) -> Callable[[Request], Awaitable[Response]]:
     settings = {name: getattr(route, name) for name in _SETTINGS}
-    return APIRoute(route.path, _aresult if is_async else _result, **settings).get_route_handler()
+    stand_in = APIRoute(route.path, _aresult if is_async else _result, **settings)
+    handler: Callable[[Request], Awaitable[Response]] = stand_in.get_route_handler()
+    return handler
 
 
 def _result(_request: Request, _response: Response) -> object:

@@ -36,10 +36,10 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     ("docs/frameworks.md", "FastAPI("): """
         import asyncio
 
-        async def ask(method, state):
+        async def ask(method, state, user=b"ada"):
             said = []
             scope = {"type": "http", "method": method, "path": "/price/tea", "query_string": b"cents=8"}
-            scope |= {"headers": [], "state": state}
+            scope |= {"headers": [(b"authorization", user)], "state": state}
             async def receive():
                 return {"type": "http.request"}
             async def send(message):
@@ -51,15 +51,48 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
             async with app.router.lifespan_context(app) as state:
                 assert state["crdtcache"]["known"] == 1
                 assert await ask("GET", state) == b"7" and cache["price:tea"] == 7
-                assert await ask("PUT", state) == b"null" and "price:tea" not in cache
+                assert await ask("GET", state, b"bob") == b"7" and load_price.cache_info().hits == 1
+                assert await ask("PUT", state, b"bob") == b"null" and "price:tea" not in cache
 
         asyncio.run(main())
+    """,
+    ("docs/responses.md", "FastAPI("): """
+        import asyncio, httpx
+
+        async def main():
+            web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop.test")
+            async with app.router.lifespan_context(app), web:
+                for name, status in ("ada", "miss"), ("bob", "miss"), ("ada", "hit"), ("bob", "miss"):
+                    answer = await web.get("/orders", headers={"Authorization": name})
+                    assert answer.json() == [f"an order of {name}"] and status in answer.headers["Cache-Status"]
+                    await web.post("/orders", headers={"Authorization": "bob"})
+
+        asyncio.run(main())
+    """,
+    ("docs/responses.md", "Flask("): """
+        from flask_login import LoginManager, UserMixin, login_user, logout_user
+        class User(UserMixin):
+            def __init__(self, name):
+                self.id = name
+        app.secret_key = "tests only"
+        LoginManager(app).user_loader(User)
+        app.add_url_rule("/in/<name>", "in", lambda name: str(login_user(User(name))))
+        app.add_url_rule("/out", "out", lambda: str(logout_user()))
+        browsers = {name: app.test_client() for name in ("ada", "bob")}
+        for name, browser in browsers.items():
+            browser.get(f"/in/{name}")
+        for name, status in ("ada", "miss"), ("bob", "miss"), ("ada", "hit"), ("bob", "miss"):
+            answer = browsers[name].get("/inbox")
+            assert answer.json == {"owner": name} and status in answer.headers["Cache-Status"]
+            cache.invalidate_tags("inbox:bob")
+        browsers["ada"].get("/out")
+        assert browsers["ada"].get("/inbox").status_code == 401
     """,
     ("docs/sessions.md", "FastAPI("): """
         import asyncio, json
 
         async def check_password(name, password):
-            return 42 if (name, password) == ("ada", "right") else None
+            return {"ada": 42, "bob": 43}[name] if password == "right" else None
 
         async def ask(method, path, cookie=b"", **body):
             said = {}
@@ -78,9 +111,12 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
                 assert (await ask("POST", "/login", name="ada", password="wrong"))["status"] == 401
                 welcome = await ask("POST", "/login", name="ada", password="right")
                 cookie = dict(welcome["headers"])[b"set-cookie"].partition(b";")[0]
-                assert (await ask("GET", "/me", cookie))["body"] == b"42"
+                welcome = await ask("POST", "/login", name="bob", password="right")
+                other = dict(welcome["headers"])[b"set-cookie"].partition(b";")[0]
+                assert [(await ask("GET", "/me", each))["body"] for each in (cookie, other)] == [b"42", b"43"]
                 await ask("POST", "/logout", cookie)
                 assert (await ask("GET", "/me", cookie))["status"] == 401
+                assert (await ask("GET", "/me", other))["body"] == b"43"
 
         asyncio.run(main())
     """,
@@ -134,13 +170,16 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
     ("docs/frameworks.md", "Session(app)"): """
         from flask import session
-        app.add_url_rule("/in", "in", lambda: session.update(user="ada") or session.sid)
+        app.add_url_rule("/in/<name>", "in", lambda name: session.update(user=name) or session.sid)
         app.add_url_rule("/me", "me", lambda: session.get("user", "nobody"))
         app.add_url_rule("/out", "out", lambda: session.clear() or "")
         browser = app.test_client()
-        key = "sessions:session:" + browser.get("/in").text
+        key = "sessions:session:" + browser.get("/in/ada").text
+        other = app.test_client()
+        other.get("/in/bob")
         assert browser.get("/me").text == sessions.cache.node[key]["user"] == "ada"
         browser.get("/out")
+        assert [each.get("/me").text for each in (browser, other)] == ["nobody", "bob"]
         assert key not in sessions.cache.node and sessions.cache.node["known"] == 1
     """,
     ("docs/frameworks.md", "# superset_config.py"): """
@@ -242,6 +281,15 @@ BEFORE = {  # what the rest of the project would have done
         with Session(engine) as setup, setup.begin():
             setup.add_all([User(id=1, token="ada"), User(id=2, token="bob")])
     """),
+    ("docs/responses.md", "FastAPI("): textwrap.dedent("""
+        import dataclasses, fastapi
+        @dataclasses.dataclass
+        class User:
+            id: str
+            name: str
+        def current_user(authorization: str = fastapi.Header()):
+            return User(authorization, authorization)
+    """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
     ("docs/production.md", "ProbeWSGI"): (
         "from django.conf import settings\n"
@@ -272,6 +320,8 @@ def test_an_example_works(page, part, variables):
     [example] = [example for where, example in FOUND if where == page and part in example]
     if "flask_session" in example:
         needed("flask_session")
+    if "flask_login" in example:
+        needed("flask_login")
     example = BEFORE.get((page, part), "") + example
     if "sqlmodel" in example:
         needed("sqlmodel")

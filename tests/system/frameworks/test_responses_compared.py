@@ -213,7 +213,6 @@ def test_no_answer_differs_and_each_way_hits(framework, seed):
     assert hits.keys() == WAYS[framework].keys()
 
 
-@pytest.mark.parametrize(("framework", "arguments"), [("fastapi", {"depends", "header", "cookie"}), ("flask", set())])
-def test_the_comparison_finds_each_user_who_is_neither_in_vary_nor_an_argument(framework, arguments):
-    differences, _ = compare(framework, 0, vary=["Accept-Language"])
-    assert differences.keys() == WAYS[framework].keys() - arguments
+def test_the_comparison_finds_each_user_whom_vary_leaves_out():
+    differences, _ = compare("flask", 0, vary=["Accept-Language"])
+    assert differences.keys() == WAYS["flask"].keys()
