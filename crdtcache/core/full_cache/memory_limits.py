@@ -23,21 +23,24 @@ class MemoryLimits:
         self._rounds, self._uses, self._zone = rounds, uses, zone
         self.due_ns = NEVER
 
-    def enforce(self, reading: Reading) -> None:
+    def enforce(self, reading: Reading, *, is_restoring: bool = False) -> None:
         """Make room if a limit is exceeded, and keep track of the times of use (V5)."""
         if self._uses.due_ns <= reading.mono_ns:
             self._uses.sample(reading)
         if self._map.table.budget.over():
-            self.free(reading)
+            self.free(reading, is_restoring=is_restoring)
 
-    def free(self, reading: Reading) -> None:
-        """Free a bounded amount of memory, expired entries first (E1). Call it only when a limit is exceeded."""
+    def free(self, reading: Reading, *, is_restoring: bool = False) -> None:
+        """Free a bounded amount of memory, expired entries first (E1). Call it only when a limit is exceeded.
+
+        No entry expires here while a disk `is_restoring`, because its context can be adopted only with all entries.
+        """
         lwwmap = self._map
         table = lwwmap.table
         # One call may remove more entries than one frame can bring, so that eviction keeps up with incoming writes.
         most = max(lwwmap.tuning.step_entries, lwwmap.tuning.frame_bytes // 32)
         alone = self.is_alone()
-        if table.expiring.may_be_due(reading.wall_ms):
+        if table.expiring.may_be_due(reading.wall_ms) and not is_restoring:
             hidden, _ = expiry.hide_due(lwwmap, reading, most)
             if alone:
                 expiry.drop_unshared(lwwmap, hidden, reading)
