@@ -145,7 +145,7 @@ def test_two_served_nodes_share_a_key_and_readiness_is_an_exit_code(run):
             assert "1 of 1 peer connected" in run("status", "--node", "a")[1]
         while "0 of 0 peers connected" not in run("status")[1]:  # b has left, so it is not missing
             assert time.monotonic() < end
-    with served("c", "--peers", "127.0.0.1:1"):
+    with served("c", "--peers", "127.0.0.2:1"):
         status, said, _ = run("status")
         assert status == 1
         assert "NOT READY" in said

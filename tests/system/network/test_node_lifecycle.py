@@ -403,7 +403,7 @@ def test_a_probe_takes_no_node_out_of_service_because_a_write_is_on_its_way(monk
 
 
 def test_a_node_that_was_ready_stays_so_when_the_last_peer_leaves():
-    with make(listen=f"127.0.0.1:{free_port()}") as first:
+    with make(listen=f"127.0.0.2:{free_port()}") as first:
         first["a"] = 1
         second = make([address(first)])
         assert second.status()["ready"] is False
