@@ -25,30 +25,39 @@ def to_prune(
     `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
     service on one host would gain a row for each worker that ends.
     """
-    frontier, ends, tuning = lwwmap.context.frontier, lwwmap.context.ends, lwwmap.tuning
-    least, mark = youngest(lwwmap, wall_ms), lwwmap.context.prune_mark
+    context = lwwmap.context
+    tuning = lwwmap.tuning
+    least = youngest(lwwmap, wall_ms)
     full = full_links(links)
-    if not (full or only) or any(mark < link.prune_mark <= least for link in full):
+    if not (full or only) or _may_lack_pruned_writes(context.prune_mark, least, full):
         return []
-    excess, old = len(frontier) - tuning.origins, max((wall_ms - tuning.forget_ms) << COUNTER_BITS, mark + 1)
-    least = least if excess > 0 else min(least, old)
-    compared = {link.hello.region for link in full if link.repairs.compared}
-    if not mark and any(link.hello.region not in compared for link in full):
-        return []
-    gone = sorted(
-        (ends(origin), origin)
-        for origin, now in frontier.items()
-        if now < least
-        and ends(origin) < least
-        and origin not in used
-        and origin != lwwmap.origin
-        and all(
-            _agrees(link, origin, now if origin in lwwmap.context.last else 0, ends(origin) <= mark) for link in full
-        )
-    )
-    # Prune a sixteenth extra, so that the next new origin does not trigger this again.
-    most = excess + tuning.origins // 16 if excess > 0 else 0
+    old = max((wall_ms - tuning.forget_ms) << COUNTER_BITS, context.prune_mark + 1)
+    excess = len(context.frontier) - tuning.origins
+    if excess > 0:
+        most = excess + tuning.origins // 16  # some extra, so that the next new origin does not trigger this again
+    else:
+        most = 0
+        least = min(least, old)
+    idle = [origin for origin, now in context.frontier.items() if now < least and origin not in used]
+    gone = sorted((context.ends(origin), origin) for origin in idle if _may_go(lwwmap, origin, least, full))
     return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
+
+
+def _may_lack_pruned_writes(mark: int, least: int, links: Collection[Link]) -> bool:
+    if any(mark < link.prune_mark <= least for link in links):
+        return True
+    compared = {link.hello.region for link in links if link.repairs.compared}
+    return not mark and any(link.hello.region not in compared for link in links)
+
+
+def _may_go(lwwmap: LWWMap, origin: int, least: int, links: Collection[Link]) -> bool:
+    """Whether the row of another process ends before `least`, and all peers agree on it."""
+    context = lwwmap.context
+    end = context.ends(origin)
+    if origin == lwwmap.origin or end >= least:
+        return False
+    now = context.frontier[origin] if origin in context.last else 0
+    return all(_agrees(link, origin, now, end <= context.prune_mark) for link in links)
 
 
 def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
