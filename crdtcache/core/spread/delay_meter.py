@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from crdtcache.core.clock import MS
 from crdtcache.core.members.control_link import ControlLink
 
-_MOST_OPEN = 256  # a link with so many unanswered probes gets no further one
+_MOST_OPEN = 8  # a link with so many unanswered probes gets no further one
 
 
 @dataclass(slots=True)
