@@ -18,11 +18,11 @@ from typing import Any
 
 from crdtcache import Node
 from crdtcache.contrib.sessions import Sessions
-from tests.bench.processes import Member, new_cluster
+from tests.bench.processes import PATIENCE_S, Member, new_cluster
 
+_HOSTS = 4
 _STOPPED_S = 0.45
 _AWAKE_S = 0.05
-_THINK_S = 0.05  # the mean pause between the log-ins of one host
 _MOST_RATIO = 3
 
 _sessions_of = cache(Sessions)
@@ -34,10 +34,16 @@ def _timed(node: Node, method: str, argument: object) -> tuple[Any, float]:
     return result, 1_000 * (time.perf_counter() - began)
 
 
+def _meet_all(node: Node) -> None:
+    """A wait covers only the members that its node knows."""
+    assert node.wait_ready(PATIENCE_S, min_peers=_HOSTS - 1)
+
+
 class Host:
     """A process that serves one request at a time."""
 
     def __init__(self, member: Member) -> None:
+        member(_meet_all)
         self.pid = member.pid
         self._member = member
         self._turn = threading.Lock()
@@ -48,11 +54,11 @@ class Host:
             return self._member(_timed, method, argument)
 
 
-def _log_in(host: Host, end: float) -> list[float]:
+def _log_in(host: Host, rate: float, end: float) -> list[float]:
     times_ms = []
     while time.monotonic() < end:
         times_ms.append(host.serve("log_in", len(times_ms))[1])
-        time.sleep(random.uniform(0, 2 * _THINK_S))
+        time.sleep(random.uniform(0, 2 / rate))
     return times_ms
 
 
@@ -80,12 +86,12 @@ def _stutter(host: Host, end: float) -> None:
         time.sleep(_AWAKE_S)
 
 
-def _phase(hosts: list[Host], seconds: float, *, stutters: bool) -> tuple[float, int]:
+def _phase(hosts: list[Host], rate: float, seconds: float, *, stutters: bool) -> tuple[float, int]:
     """Print the figures of one phase. Returns the ms of the median log-in, and the number of wrong answers."""
     *healthy, slow = hosts
     end = time.monotonic() + seconds
     with ThreadPoolExecutor(len(hosts)) as pool:
-        log_ins = [pool.submit(_log_in, host, end) for host in healthy]
+        log_ins = [pool.submit(_log_in, host, rate, end) for host in healthy]
         roaming = pool.submit(_roam, healthy, slow, end)
         if stutters:
             _stutter(slow, end)
@@ -100,12 +106,14 @@ def _phase(hosts: list[Host], seconds: float, *, stutters: bool) -> tuple[float,
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=60, help="how long the host stutters")
-    seconds = parser.parse_args().seconds
+    parser.add_argument("--rate", type=float, default=20, help="the log-ins per second on each healthy host")
+    given = parser.parse_args()
     settings = new_cluster()
     with ExitStack() as stack:
-        hosts = [Host(Member(stack, settings, first=not number)) for number in range(4)]
-        calm_ms, wrong_before = _phase(hosts, seconds / 4, stutters=False)
-        slow_ms, wrong = _phase(hosts, seconds, stutters=True)
+        members = [Member(stack, settings, first=not number) for number in range(_HOSTS)]
+        hosts = [Host(member) for member in members]
+        calm_ms, wrong_before = _phase(hosts, given.rate, given.seconds / 4, stutters=False)
+        slow_ms, wrong = _phase(hosts, given.rate, given.seconds, stutters=True)
     print(f"the median log-in takes {slow_ms / calm_ms:.1f} times the calm one; at most {_MOST_RATIO} is right")
     return int(slow_ms > _MOST_RATIO * calm_ms or wrong_before + wrong > 0)
 
