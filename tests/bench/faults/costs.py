@@ -19,9 +19,7 @@ _REREAD_S = 12  # the age at which a new row is read again; it has left the memo
 _MENU_S = 10  # how often all hosts miss the popular query together
 _ROUND_S = 5  # how often each user comes
 
-#: A call that takes longer is not normal. The popular query may have to wait for another region.
-_USUAL_S = {"menu": 0.25}
-_QUICK_S = 0.1
+_QUICK_S = 0.1  # a call that takes longer is not normal
 
 
 @dataclass
@@ -75,18 +73,18 @@ def _duration_s(request: Request) -> float:
 
 def _is_abnormal(request: Request) -> bool:
     has_missed = request.name in ("roles", "rows", "logged_out") and bool(request.result)
-    is_slow = _duration_s(request) > _USUAL_S.get(request.name, _QUICK_S)
+    is_slow = _duration_s(request) > _QUICK_S
     return has_missed or is_slow or request.error is not None
 
 
 class _Traffic:
-    """The users live in eu, beside the host that fails. Permissions and the popular query are read in all regions."""
+    """The users live in eu, beside the host that fails. All regions read the permissions, and each has its menu."""
 
     def __init__(self, fleet: Fleet, healthy: list[str]) -> None:
         self._fleet = fleet
         self._healthy = healthy
         self._anywhere = itertools.cycle(healthy)
-        self._home = [host for host in healthy if host.startswith("eu")]
+        self._home = [host for host in healthy if _region_of(host) == "eu"]
         self._tokens: list[str] = []
 
     def warm_up(self) -> None:
@@ -119,8 +117,12 @@ class _Traffic:
         sleep(0.5)
         if second % _MENU_S == 0:
             for each in self._healthy:
-                yield sim.request("menu", str(second), at=each)
+                yield sim.request("menu", f"{_region_of(each)} {second}", at=each)
         sleep(0.5)
+
+
+def _region_of(host: str) -> str:
+    return host.partition("-")[0]
 
 
 def _rows_of(second: int) -> range:
@@ -132,7 +134,7 @@ def measure(event: Event, sizes: Mapping[str, int], seed: int = 0) -> Costs:
     """Run `event` on a new fleet with so many hosts in each region."""
     fleet = Fleet(sizes, event.tuning, seed)
     sim = fleet.sim
-    healthy = [host for host in sim.hosts if event.victim not in (host, host.partition("-")[0])]
+    healthy = [host for host in sim.hosts if event.victim not in (host, _region_of(host))]
     with fleet.running():
         traffic = _Traffic(fleet, healthy)
         traffic.warm_up()

@@ -38,7 +38,7 @@ def _time_out(fleet: Fleet) -> None:
 
 def _hang(fleet: Fleet) -> None:
     fleet.database.timeouts_s = iter([3_600])
-    fleet.sim.request("menu", "0", at=HOST)
+    fleet.sim.request("menu", "eu 0", at=HOST)
 
 
 EVENTS = {
