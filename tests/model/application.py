@@ -171,7 +171,7 @@ class Application:
 def _as_after_a_run(function, *, learns_tags):
     """The model does not track which process has seen a function run. `test_saves_before_a_run.py` covers that."""
     if isinstance(function, Cached):
-        function._loader.has_run = True
+        function._loader.note_return()
         if learns_tags:
             function._loader.note_learning()
 

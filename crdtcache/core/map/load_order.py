@@ -13,7 +13,7 @@ from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
 from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
-from crdtcache.core.map.internal_keys import space_of
+from crdtcache.core.map.internal_keys import TAG, space_of
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
 
@@ -113,7 +113,7 @@ class LoadOrder:
 
     def forgot(self, key: Key, as_of: int) -> None:
         """Keep the time of a change whose entry is being forgotten, so that an older load of `key` is not stored."""
-        if not self.needed:
+        if not self.needed and key != TAG:  # the empty tag dates the last invalidation of any tag, which hits need too
             return
         self.latest_forgotten = max(self.latest_forgotten, as_of)
         if space_of(key) is not None:

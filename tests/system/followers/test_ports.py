@@ -63,6 +63,15 @@ def test_commands_know_keys_that_only_the_upstream_has():
         assert replica.ttl("f") > 400
 
 
+def test_a_client_that_deletes_a_tag_ends_a_value_that_was_put_before_any_run():
+    with led(resp=ANY) as (_, follower), Peer(port_of(follower), 3) as peer:
+        user = follower.cached(key="user")(lambda: follower.add_tags("team") or "read")
+        user.put("saved")
+        assert user() == "saved"
+        peer.ask("DEL", "__tag__:team")
+        assert user() == "read"
+
+
 def test_a_change_elsewhere_reaches_clients_their_watches_and_their_own_caches():
     with led(resp=ANY) as (replica, follower), Peer(port_of(follower), 3) as peer:
         replica["a"] = "old"

@@ -92,12 +92,16 @@ def adding_badge_of(cache, levels):
     return cache.cached(key="badge:{name}")(lambda name: cache.add_tags("levels") or levels[-1])
 
 
+def inheriting_badge_of(cache, levels):
+    return cache.cached(key="badge:{name}")(lambda name: cache.get_or_set("level", levels[-1], tags=["levels"]))
+
+
 def framed_badge_of(cache, levels):
     badge = adding_badge_of(cache, levels)
     return cache.cached(key="framed:{name}")(lambda name: badge(name).lower())
 
 
-@pytest.mark.parametrize("reader", [badge_of, adding_badge_of, framed_badge_of])
+@pytest.mark.parametrize("reader", [badge_of, adding_badge_of, framed_badge_of, inheriting_badge_of])
 @pytest.mark.parametrize("saver", SAVERS)
 def test_the_saving_process_obeys_the_invalidation_of_another(saver, reader):
     with MemoryCluster(2) as cluster:
@@ -117,3 +121,30 @@ def test_a_later_put_does_not_bring_an_invalidated_one_back():
     cache.invalidate_tags("levels")
     badge.put("tin", "bob")
     assert badge("ada") == "tin"
+
+
+@pytest.mark.parametrize("saver", SAVERS)
+def test_a_function_without_tags_does_not_run_after_a_save_beside_functions_with_tags(saver):
+    with MemoryCluster(2) as cluster:
+        badges = [adding_badge_of(node, ["gold"]) for node in cluster]
+        assert [badge("ada") for badge in badges] == ["gold", "gold"]
+        cluster[1].invalidate_tags("levels")
+        cluster.advance("1s")
+        cluster[0].clear()
+        here, there = (node.cached(key="count:{name}")(lambda name: 0) for node in cluster)
+        SAVERS[saver](cluster[0], here)(5, "nails")
+        cluster.advance("1s")
+        assert (here("nails"), there("nails")) == (5, 5)
+
+
+@pytest.mark.parametrize("saver", SAVERS)
+def test_a_result_that_uses_a_function_with_a_saved_value_inherits_its_tags(saver):
+    cache = Node()
+    levels = ["gold"]
+    badge = adding_badge_of(cache, levels)
+    page = cache.cached(key="page")(lambda: badge("ada").upper())
+    SAVERS[saver](cache, badge)("gold", "ada")
+    assert page() == "GOLD"
+    levels.append("tin")
+    cache.invalidate_tags("levels")
+    assert page() == "TIN"

@@ -1,0 +1,20 @@
+"""Whether a cached function takes a value that `put` or `writes` has saved.
+
+Such a value lacks the tags that a run would have inherited or added, so their invalidation does not reach it. Only a
+run shows whether there are any.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+
+class Trust(Enum):
+    """For how long a function takes a saved value."""
+
+    #: No run is known, so the value may depend on any tag (`tags.ANY`).
+    UNTIL_ANY_INVALIDATION = auto()
+    #: The known runs have learned no tags.
+    ALWAYS = auto()
+    #: A run has inherited or added tags.
+    NEVER = auto()
