@@ -42,17 +42,17 @@ def _hang(fleet: Fleet) -> None:
 
 
 EVENTS = {
-    "calm": Event("none", lambda _: None, 30),
+    "calm": Event("none", lambda _: None, 20),
     "slow": Event("a host answers 300 ms late", _fault("delay", HOST, "1d", by=0.15), 30, HOST),
-    "lossy": Event("a host loses 5 % of its packets", lambda fleet: fleet.lose_packets(HOST, 0.05), 60, HOST),
-    "killed": Event("a pod is killed", _fault("crash", HOST, "1d"), 70, HOST),
-    "listed": Event("a pod is listed, but does not start", Fleet.list_new_pod, 70),
+    "lossy": Event("a host loses 5 % of its packets", lambda fleet: fleet.lose_packets(HOST, 0.05), 40, HOST),
+    "killed": Event("a pod is killed", _fault("crash", HOST, "1d"), 40, HOST),
+    "listed": Event("a pod is listed, but does not start", Fleet.list_new_pod, 20),
     "crash": Event("a host crashes, and is back after 2 s", _fault("crash", HOST, 2), 40, HOST),
     "deploy": Event("all hosts restart in turn", _fault("deploy", "all", 1), 70),
     "timeouts": Event("for 30 s, a query times out after 10 s", _time_out, 50),
     "hang": Event("a query of 50 ms hangs once", _hang, 20, HOST),
     "cut": Event("a region is cut off for 20 s", _fault("cut", REGION, 20), 40, REGION),
     "return": Event(
-        "a region is cut off for longer than `gc_hold_ms`", _fault("cut", REGION, 60), 80, REGION, _SHORT_HOUR
+        "a region is cut off for longer than `gc_hold_ms`", _fault("cut", REGION, 60), 85, REGION, _SHORT_HOUR
     ),
 }
