@@ -63,7 +63,23 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     """
     if not isinstance(text, str):
         raise ConfigError(f"{what}: {text!r} is not an address; addresses are text such as 'host:{DEFAULT_PORT}'")
-    host, port = without_scheme(text), ""
+    host, port = _host_and_port(text, what)
+    if host.isdecimal():
+        raise ConfigError(f"{what}: {text!r} is a port without a host; write '127.0.0.1:{host}' or '0.0.0.0:{host}'")
+    if not host or len(host) > 255 or any(c.isspace() or c in _IN_NO_HOST for c in host):
+        raise ConfigError(f"{what}: {text!r} is not an address; write 'host', 'host:port' or '[v6]:port'")
+    if ":" in host and Address(host, 0).ip is None:
+        raise ConfigError(f"{what}: {host!r} is not an IPv6 address")
+    if not port:
+        return Address(host, DEFAULT_PORT)
+    if not (port.isascii() and port.isdigit() and len(port) <= 5 and lowest_port <= int(port) <= 65_535):
+        raise ConfigError(f"{what}: port {port[:20]!r} is not a number from {lowest_port} to 65535")
+    return Address(host, int(port))
+
+
+def _host_and_port(text: str, what: str) -> tuple[str, str]:
+    host = without_scheme(text)
+    port = ""
     if "://" in host:  # quote only the scheme, as the rest may hold a password
         scheme = host.partition("://")[0][:20]
         raise ConfigError(f"{what}: a URL with {scheme}:// is not an address; write 'host' or 'host:port'")
@@ -78,17 +94,7 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
         host, _, port = host.partition(":")
         if not port:
             raise ConfigError(f"{what}: {text!r} has no port after the colon")
-    if host.isdecimal():
-        raise ConfigError(f"{what}: {text!r} is a port without a host; write '127.0.0.1:{host}' or '0.0.0.0:{host}'")
-    if not host or len(host) > 255 or any(c.isspace() or c in _IN_NO_HOST for c in host):
-        raise ConfigError(f"{what}: {text!r} is not an address; write 'host', 'host:port' or '[v6]:port'")
-    if ":" in host and Address(host, 0).ip is None:
-        raise ConfigError(f"{what}: {host!r} is not an IPv6 address")
-    if not port:
-        return Address(host, DEFAULT_PORT)
-    if not (port.isascii() and port.isdigit() and len(port) <= 5 and lowest_port <= int(port) <= 65_535):
-        raise ConfigError(f"{what}: port {port[:20]!r} is not a number from {lowest_port} to 65535")
-    return Address(host, int(port))
+    return host, port
 
 
 def without_scheme(text: str) -> str:
