@@ -1,16 +1,16 @@
 """The mirror: shared memory from which the followers of a host read the values of its replica.
 
-When a follower asks for a value, the replica also copies it to the mirror. Every follower then reads it there without a
-round trip, until the replica's table changes or hides that entry, which drops the copy in the same step. So the mirror
-never shows what the replica does not, and a wait for followers (N7) need not ask them about it. If the key is
-invalidated, its tombstone and its next value are copied without a request (N11).
+The replica copies a value to the mirror when a follower asks for it, and a small value or a tombstone as soon as it is
+written (N11). Every follower then reads it there without a round trip, until the replica's table changes or hides that
+entry, which drops the copy in the same step. So the mirror never shows what the replica does not, and a wait for
+followers (N7) need not ask them about it. A filter of all keys also shows that a key is absent (N12).
 
 The mirror is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
 replica passes it over the socket of the host. A successor creates a new one. Without Linux or the extension, or if the
 system refuses, there is none, and followers ask for each value that they do not keep.
 
-Decision: one writer and no lock (`crdtcache/native/mirror.c`), so a killed process holds nothing. Refused: one table
-that all workers write. It needs robust locks, and a repair after each kill.
+Decision: one writer and no lock (`crdtcache/native/mirror_file.h`), so a killed process holds nothing. Refused: one
+table that all workers write. It needs robust locks, and a repair after each kill.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ import logging
 import os
 import socket
 from functools import cache, partial
-from typing import Final
+from typing import Final, cast
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.table.table import Table
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
+from crdtcache.process.timeouts import TIMEOUTS
 
 _BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the mirror's index if there is no `maxsize`
 _UNLIMITED_BYTES: Final = 1 << 32
@@ -33,28 +34,39 @@ _UNLIMITED_BYTES: Final = 1 << 32
 _log = logging.getLogger("crdtcache")
 
 
-def offer(table: Table) -> int | None:
-    """The descriptor of the mirror of a replica's `table`, which is made at the first call. None if there is none."""
+def offer(table: Table, traceless: int) -> int | None:
+    """The descriptor of the mirror of a replica's `table`, which is made at the first call. None if there is none.
+
+    `traceless` is that of `FollowerRelay.latest_traceless`.
+    """
     if not _is_possible(table):
         return None
     if not isinstance(table.mirror, compiled.MirrorWriter):
         try:
-            table.mirror = _new_writer(table.budget.maxsize, table.budget.max_bytes or _UNLIMITED_BYTES)
+            table.mirror = _new_writer(table, traceless)
         except OSError as error:
             _warn_of_no_mirror(f"the system refuses shared memory: {error}")
             return None
     return table.mirror.descriptor
 
 
-def _new_writer(maxsize: int | None, max_bytes: int) -> compiled.MirrorWriter:
+def _new_writer(table: Table, traceless: int) -> compiled.MirrorWriter:
+    maxsize = table.budget.maxsize
+    max_bytes = table.budget.max_bytes or _UNLIMITED_BYTES
     # The index gets room for twice the values. A key whose bucket is full evicts another copy, which followers must
     # then ask for.
     values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
     descriptor = compiled.new_memory_file()
     try:
-        return compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)))
+        return compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)), table, traceless)
     finally:
         os.close(descriptor)
+
+
+def vouch(table: Table, wall_ms: int) -> None:
+    """N12: the replica is serving its followers, so for a moment they may believe the absences in its mirror."""
+    if table.mirror is not None:
+        cast("compiled.MirrorWriter", table.mirror).trusted_until_ms = wall_ms + TIMEOUTS.shared_absence_ms
 
 
 def shrink(table: Table) -> None:
@@ -81,7 +93,10 @@ def _is_possible(table: Table) -> bool:
 
 def _open(follower: Follower, descriptor: int) -> None:
     try:
-        follower.use_mirror(compiled.MirrorReader(descriptor, Packed, follower.queue, follower.calls))
+        reader = compiled.MirrorReader(
+            descriptor, Packed, follower.queue, follower.calls, follower.clock, follower.tuning.max_drift_ms
+        )
+        follower.use_mirror(reader)
     except (OSError, ValueError) as error:
         _warn_of_no_mirror(f"the shared memory cannot be mapped: {error}")
     finally:

@@ -13,18 +13,23 @@ extern PyTypeObject MirrorWriterType, MirrorReaderType;
 
 /* In a replica. None of these fails, or runs Python code. */
 void mirror_put(Table *table, Record *record);  /* copy a value that is shown */
-void mirror_put_again(Table *table, Record *record); /* after a change: copy its value or tombstone, if that is wanted */
+void mirror_put_change(Table *table, Record *record, int64_t now_ms); /* `Table.share_change` */
 void mirror_drop(Table *table, Record *record); /* call it when a record changes, or is hidden */
 void mirror_drop_all(Table *table);
+void mirror_add_key(Table *table, const Record *record);
+void mirror_remove_key(Table *table, const Record *record);
 
 /* In a follower: the entry of a key that `table` lacks. If it `wants_value`, that is a new reference, but a
- * tombstone has none. False if the upstream must be asked, and with an exception. */
+ * tombstone has none. A key that is absent or has expired gives a tombstone, too.
+ * False if the upstream must be asked, and with an exception. */
 bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry);
 
 #else
 
 static inline void mirror_put(Table *table, Record *record) {}
-static inline void mirror_put_again(Table *table, Record *record) {}
+static inline void mirror_put_change(Table *table, Record *record, int64_t now_ms) {}
+static inline void mirror_add_key(Table *table, const Record *record) {}
+static inline void mirror_remove_key(Table *table, const Record *record) {}
 static inline void mirror_drop(Table *table, Record *record) {}
 static inline void mirror_drop_all(Table *table) {}
 static inline bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry)

@@ -133,6 +133,7 @@ void table_hide_all(Table *table);
 int table_rebuild(Table *table, bool forget);
 
 /* prefixes.c */
+PyObject *key_named(PyObject *key);
 void prefixes_change(Table *table, PyObject *key, bool is_new); /* `Prefixes.change`; it runs no Python code */
 PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments);
 PyObject *scans_begin(Table *table, PyObject *arguments);

@@ -8,7 +8,7 @@
 #define STEP_HIDDEN 4096   /* and the most that it hides */
 
 /* `keys.named`: the counter of a register, and any other key itself. */
-static PyObject *named(PyObject *key)
+PyObject *key_named(PyObject *key)
 {
     PyObject *first = PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) == 3 ? PyTuple_GET_ITEM(key, 0) : Py_None;
     bool is_register = PyBytes_CheckExact(first) && PyBytes_GET_SIZE(first) == 5
@@ -19,7 +19,7 @@ static PyObject *named(PyObject *key)
 /* `keys.text_of`, as ASCII text or as bytes of UTF-8. None if it is empty. */
 static PyObject *text_of(PyObject *key)
 {
-    key = named(key);
+    key = key_named(key);
     bool is_tuple = PyTuple_CheckExact(key) && PyTuple_GET_SIZE(key) > 0;
     PyObject *text = is_tuple ? PyTuple_GET_ITEM(key, 0) : key;
     if (!PyUnicode_CheckExact(text))
@@ -109,7 +109,7 @@ void prefixes_change(Table *table, PyObject *key, bool is_new)
 
 static bool belongs(PyObject *key, PyObject *name)
 {
-    key = named(key);
+    key = key_named(key);
     Py_ssize_t length = PyUnicode_GET_LENGTH(name);
     if (PyUnicode_CheckExact(key))
         return PyUnicode_GET_LENGTH(key) > length && PyUnicode_READ_CHAR(key, length) == ':'

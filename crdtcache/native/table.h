@@ -56,7 +56,7 @@ typedef struct {
     Number chain; /* the next record in the same bucket of the index */
     uint64_t expires;
     uint8_t state;
-    /* `is_mirrored`: a follower has asked for the key, so the mirror may have a copy */
+    /* `is_mirrored`: the mirror may have a copy, or a follower waits for one */
     uint8_t group : 3, ring : 2, has_annex : 1, is_mirrored : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
     uint16_t leaf;                                        /* its bucket in the digest */
     Number number;

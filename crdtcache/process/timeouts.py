@@ -60,6 +60,9 @@ class Timeouts:
     shared_frame_s: float = 0.008
     """The interval at which a steady stream of writes is sent, so that they share frames."""
 
+    shared_absence_ms: int = 100
+    """For how long after its replica's last turn a worker misses without asking. A stalled replica may lack the key."""
+
     upstream_ns: int = 1_000_000_000
     """How long a thread of a follower waits for its upstream, which then counts as stalled."""
 

@@ -133,6 +133,7 @@ class Clears:
 
     def hide_all(self) -> None:
         """Hide all keys. They are listed only later, by `upcoming`, so that a burst of clears costs one list."""
+        self._table.share_clear(self._context.clear_mark[0])
         self._table.hide_all()
         # The placeholder keeps `pending` non-empty until `upcoming` lists the real keys.
         self.pending, self._all = [""] if self._table.entries else [], True

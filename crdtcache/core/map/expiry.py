@@ -83,6 +83,7 @@ def hide_due(lwwmap: LWWMap, reading: Reading, count: int) -> tuple[list[Key], b
             hidden.append(key)
             lwwmap.journal.expired += 1
             lwwmap.journal.emit("expired", key, entries[key])
+        lwwmap.share(key, entries[key], reading)
     expired_entries.valued += due
     if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most listed keys have died since, so rebuild the list
         expired_entries.valued = list(overdue)
@@ -215,6 +216,7 @@ def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) 
     if cutoff is None or not lwwmap.expired_entries.may_die(entry, reading, _cutoff_ms(lwwmap, entry, cutoff)):
         return False
     lwwmap.replace(key, expired_entry(entry), entry, reading, remote=False, silent=True)
+    lwwmap.share(key, entry, reading)
     return True
 
 

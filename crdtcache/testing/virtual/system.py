@@ -103,7 +103,7 @@ def _same_on_both_tables(patches: Patches, *, shares_memory: bool) -> None:
     patches.attribute(frame_mover, "_LINKS_OF_A_WRITE", 4)
     patches.attribute(frame_mover, "_LINKS_OF_A_WAIT", 8)
     if not shares_memory:
-        patches.function(shared_memory.offer, lambda _: None)
+        patches.function(shared_memory.offer, lambda *_: None)
 
 
 def collect_garbage() -> None:

@@ -9,12 +9,14 @@ import pytest
 
 from crdtcache import Tuning
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.entry import DEAD, GHOST, VALUE, Packed, dead_entry, live_entry
+from crdtcache.core.entry import COUNT, DEAD, GHOST, STATE, VALUE, Packed, dead_entry, live_entry
+from crdtcache.core.map.internal_keys import register_key
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table import new_table
 from crdtcache.followers import shared_memory
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
+from crdtcache.process.timeouts import TIMEOUTS
 from tests.unit.native.twins import ODD_KEYS
 
 pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
@@ -22,13 +24,17 @@ pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="
 NOW_MS = 1_800_000_000_000
 NOW = Reading(NOW_MS, 0)
 STAMP = NOW_MS - 1 << 16
+OLD = NOW_MS - 60_000 << 16
+LARGE = bytes(5_000)
 VALUES = ["", "x", "text", "é€😀", b"", b"r", Packed(b"\x01\x90"), 0, -(2**63), 1.5, None, True, False, "x" * 300_000]
 
 
 class Host:
-    def __init__(self, maxsize=1_000, max_bytes=2_000_000):
+    def __init__(self, maxsize=1_000, max_bytes=2_000_000, entries=()):
         self.table = new_table(maxsize, max_bytes, seed=1)
-        self.descriptor = shared_memory.offer(self.table)
+        self.table.add(entries)
+        self.descriptor = shared_memory.offer(self.table, 0)
+        shared_memory.vouch(self.table, NOW_MS)
         self.follower = Follower(new_table(None, None), None, Correction(1_000, NOW), Random(1), Tuning())
         shared_memory._open(self.follower, os.dup(self.descriptor))
         self.follower.attached, self.follower.lease_ms = True, NOW_MS + 3_000
@@ -39,6 +45,10 @@ class Host:
         self.table.replace(key, entry, self.table.entries.get(key))
         self.table.share(key)
         return entry
+
+    def is_absent(self, key, now_ms=NOW_MS):
+        entry = self.follower.table.shared_version(key, now_ms)
+        return entry is not None and entry[STATE] == DEAD
 
     def read(self, key, now_ms=NOW_MS):
         return self.follower.shared(key, now_ms)
@@ -168,7 +178,7 @@ def test_a_file_of_another_layout_is_not_read(caplog):
     host, other = Host(), compiled.new_memory_file()
     os.write(other, b"mirror2\0" + bytes(100))
     with pytest.raises(ValueError, match="another release"):
-        compiled.MirrorReader(other, Packed, None, None)
+        compiled.MirrorReader(other, Packed, None, None, None, 0)
     host.follower.use_mirror(None)
     shared_memory._warn_of_no_mirror.cache_clear()  # a process logs each cause once
     shared_memory._open(host.follower, other)
@@ -185,22 +195,93 @@ def test_no_process_can_cut_the_file_short_under_its_readers():
 def change(host, key, entry):
     """Store `entry` as the map does."""
     host.table.replace(key, entry, host.table.entries.get(key))
-    host.table.share_again(key)
+    host.table.share_change(key, NOW_MS)
     return host.follower.table.shared_version(key, NOW_MS)
 
 
-def test_a_shared_key_shows_its_tombstone_and_its_next_value_but_no_stream_of_writes():
+def test_a_shared_key_shows_its_tombstone_and_its_next_value_but_no_stream_of_large_writes():
     host = Host()
     host.share("k", "first")
     tombstone = dead_entry(STAMP + 64, 7)
     assert change(host, "k", tombstone) == tombstone
     assert host.read("k") is None
     assert host.follower.take_used() == []
-    loaded = live_entry(STAMP + 128, 7, 0, "second", STAMP + 127)
+    loaded = live_entry(STAMP + 128, 7, 0, LARGE, STAMP + 127)
     change(host, "k", loaded)
     assert host.read("k") == loaded
-    assert change(host, "k", live_entry(STAMP + 192, 7, 0, "third")) is None
-    assert change(host, "never asked for", tombstone) is None
+    assert change(host, "k", live_entry(STAMP + 192, 7, 0, LARGE)) is None
+
+
+def test_only_small_and_recent_values_are_shared_without_a_request():
+    host = Host()
+    assert change(host, "small", live_entry(STAMP, 7, 0, "x")) is not None
+    assert change(host, "large", live_entry(STAMP, 7, 0, LARGE)) is None
+    assert change(host, "old", live_entry(OLD, 7, 0, "x")) is None
+
+
+def test_values_that_nobody_asks_for_take_little_memory_and_leave_the_filter_whole():
+    host = Host(10_000, 12_000_000)
+    keys = range(10_000)
+    for key in keys:
+        change(host, key, live_entry(STAMP, 7, 0, bytes(4_000)))
+    assert os.fstat(host.descriptor).st_blocks * 512 < 6_000_000  # of 40 MB, which went round the ring twice
+    assert not any(map(host.is_absent, keys))
+    assert sum(host.is_absent(-1 - key) for key in keys) > 9_500
+
+
+def test_no_key_of_the_table_is_ever_absent_even_in_a_crowded_filter():
+    rng = Random(1)
+    host = Host(maxsize=1)
+    for _ in range(3_000):
+        key = rng.randrange(40)
+        old = host.table.entries.get(key)
+        host.table.replace(key, None if old else live_entry(OLD, 7, 0, 1), old)
+        assert not any(map(host.is_absent, host.table.entries))
+    for key, entry in [*host.table.entries.items()]:
+        host.table.replace(key, None, entry)
+    assert all(map(host.is_absent, range(40)))
+    host.table.add([(key, live_entry(OLD, 7, 0, 1)) for key in range(4_096)])  # 256 for each count
+    assert not any(map(host.is_absent, range(4_096)))
+
+
+def test_keys_from_before_the_mirror_and_counters_are_not_absent():
+    host = Host(entries=[("early", live_entry(OLD, 7, 0, 1))])
+    host.table.replace(register_key("counter", 7), (*live_entry(OLD, 7, 0, 1)[:STATE], COUNT, 1), None)
+    assert [host.is_absent(key) for key in ("early", "counter", "other")] == [False, False, True]
+
+
+def test_only_a_replica_that_has_just_served_vouches_for_absences_and_expiries():
+    host = Host()
+    host.share("expired", 1, expires=NOW_MS)
+    for key in ("absent", "expired"):
+        assert host.is_absent(key)
+        assert not host.is_absent(key, NOW_MS + TIMEOUTS.shared_absence_ms)
+    host.table.mirror = None
+    assert not host.is_absent("absent")
+
+
+def test_a_value_that_comes_back_after_its_expiry_is_not_absent():
+    host = Host()
+    entry = host.share("k", 1, expires=NOW_MS)
+    host.table.hide("k")
+    host.table.share_change("k", NOW_MS)
+    assert host.is_absent("k")
+    host.table.show("k", entry)
+    assert not host.is_absent("k")
+
+
+def test_a_follower_reads_its_own_write_until_a_later_change_without_caching_it():
+    host = Host()
+    stamp = host.follower.write("k", "own", 0, NOW_MS)
+    assert host.read("k", NOW_MS + 2_000)[VALUE] == "own"
+    change(host, "k", live_entry(STAMP, 7, 0, "earlier"))
+    assert host.read("k")[VALUE] == "own"
+    tombstone = dead_entry(stamp + 64, 7)
+    change(host, "k", tombstone)
+    assert host.is_absent("k", NOW_MS + 1)
+    host.table.replace("k", None, tombstone)
+    assert host.follower.table.shared_version("k", NOW_MS + 2_000) is None
+    assert not host.follower.table.entries
 
 
 @pytest.mark.parametrize(
@@ -210,10 +291,10 @@ def test_a_shared_key_shows_its_tombstone_and_its_next_value_but_no_stream_of_wr
         lambda host: host.table.hide_all(),
         lambda host: host.table.hide_cleared("n", (STAMP + 128, 9), None),
         lambda host: host.table.replace("n:k", None, host.table.entries["n:k"]),
-        lambda host: (host.follower.put("n:k", 1, 0, NOW), host.follower.evict("n:k", NOW)),
+        lambda host: (host.follower.add("n:k", 1, 0, NOW), host.follower.evict("n:k", NOW)),
         lambda host: host.follower.check_lease(NOW_MS + 3_000),
     ],
-    ids=["counter", "clear", "clear of a namespace", "collected", "own write", "end of the lease"],
+    ids=["counter", "clear", "clear of a namespace", "collected", "own increment", "end of the lease"],
 )
 def test_a_tombstone_is_not_shown_once_it_may_be_outdated(outdate):
     host = Host()

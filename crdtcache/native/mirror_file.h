@@ -1,0 +1,134 @@
+/* The file of a mirror is a header, a hash index, and a ring of immutable copies. It has one writer, and no lock.
+ *
+ * A position counts bytes from the beginning, and never wraps. A copy is valid while its position is at least `floor`. The
+ * writer raises `floor`, then writes the copy, then publishes it in a slot; so it may be killed anywhere. A reader loads
+ * the slot, reads the copy, and then checks `floor`, as with a seqlock. The fences are those that ARM needs, too.
+ *
+ * A counting Bloom filter has every key of the table, so a count of zero proves an absence. It lies at the start of the
+ * ring, where the writer puts no copies. So the readers of earlier releases find the layout that they know.
+ */
+#ifndef CRDTCACHE_MIRROR_FILE_H
+#define CRDTCACHE_MIRROR_FILE_H
+
+#include "parts.h"
+
+#include <fcntl.h>
+#include <stdatomic.h>
+#include <structmember.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#define MAGIC 0x31726f7272696dULL /* "mirror1"; another layout needs another number */
+#define WAYS 8                    /* slots in a bucket, which is one cache line */
+#define CHUNK ((uint64_t)1 << 18) /* memory goes back to the system in such pieces */
+#define CHUNKS_FREED 4            /* for one copy, besides its own size */
+#define POSITION_MASK (((uint64_t)1 << 52) - 1) /* a slot is a position in units of 8 bytes, below 12 bits of the hash */
+#define LEAST_WINDOW (16 * CHUNK)
+#define MOST_USED 4096 /* keys that a reader notes between two keepalives */
+#define LONGEST_KEY 4096
+#define COUNTS 32        /* of the filter, for each bucket */
+#define SMALL_BYTES 4096 /* a larger value is copied only if its key was shared before */
+#define RECENT_MS 5000   /* and so is an older change, as of a bootstrap */
+
+typedef _Atomic uint64_t Word;
+typedef struct {
+    uint64_t magic, seed, buckets, capacity;
+    Word floor, clock;
+    Word tombstone_floor; /* a second floor for tombstones alone */
+    uint64_t filter_size; /* 0 up to release 0.8.0 */
+    Word slots[];
+} Header;
+
+typedef _Atomic uint8_t Count; /* one that has reached its maximum stays there */
+typedef struct {
+    Word traceless;        /* the `as_of` of the latest change that has left no record: a clear, or a forgotten entry */
+    Word trusted_until_ms; /* N12: after this time, only the replica itself can say that a key is absent or has expired */
+    Count counts[];
+} Filter;
+
+enum { ASCII, UTF8, BYTES, PACKED, INTEGER, REAL, NOTHING, NO, YES, TOMBSTONE };
+
+/* The key follows, and then the value. A tombstone counts its key as its value, so that readers up to 0.7.0, which
+ * would take it for a value, see another key and pass it by. */
+typedef struct {
+    uint64_t stamp, origin, touch, toucher, expires, as_of;
+    uint32_t value_size;
+    uint16_t key_size, kind;
+} Copy;
+
+typedef struct {
+    PyObject_HEAD
+    Header *header;
+    Filter *filter; /* NULL if the writer is of an earlier release */
+    size_t mapped;
+    uint64_t seed, buckets, capacity;
+    /* of the writer */
+    int descriptor;
+    pid_t process;
+    uint64_t head, freed;
+    uint64_t asked_bytes; /* of all copies that followers have asked for */
+    /* of a reader */
+    PyObject *packed, *used, *queue, *calls, *clock;
+    long long max_drift_ms;
+} Mirror;
+
+static inline uint64_t ring_offset(uint64_t buckets) { return (sizeof(Header) + buckets * WAYS * 8 + CHUNK - 1) / CHUNK * CHUNK; }
+
+static inline uint64_t filter_size(uint64_t buckets) { return (sizeof(Filter) + buckets * COUNTS + CHUNK - 1) / CHUNK * CHUNK; }
+
+static inline uint64_t position_of(uint64_t slot) { return (slot & POSITION_MASK) * 8; }
+
+/* Where a key belongs. */
+typedef struct { Word *bucket; uint64_t tag, counts[2]; size_t size; unsigned char bytes[LONGEST_KEY]; } Address;
+
+static inline bool locate(const Mirror *mirror, PyObject *key, Address *address)
+{
+    unsigned char *end = weight(key) <= LONGEST_KEY ? digest_write_key(address->bytes, key) : NULL;
+    if (end == NULL) {
+        PyErr_Clear(); /* half an emoji */
+        return false;
+    }
+    address->size = end - address->bytes;
+    uint64_t hash = digest_hash(address->bytes, address->size, mirror->seed);
+    uint64_t index = (hash & UINT32_MAX) * mirror->buckets >> 32;
+    address->bucket = &mirror->header->slots[index * WAYS];
+    address->counts[0] = index * COUNTS + (hash >> 32) % COUNTS;
+    address->counts[1] = index * COUNTS + (hash >> 40) % COUNTS;
+    address->tag = hash & ~POSITION_MASK;
+    return true;
+}
+
+static inline void mirror_free(Mirror *mirror)
+{
+    if (mirror->header != NULL)
+        munmap(mirror->header, mirror->mapped);
+    Py_XDECREF(mirror->packed);
+    Py_XDECREF(mirror->used);
+    Py_XDECREF(mirror->queue);
+    Py_XDECREF(mirror->calls);
+    Py_XDECREF(mirror->clock);
+    Py_TYPE(mirror)->tp_free(mirror);
+}
+
+static inline Mirror *mirror_map(PyTypeObject *type, int descriptor, size_t size, int protection)
+{
+    Mirror *mirror = (Mirror *)type->tp_alloc(type, 0);
+    void *memory = mirror != NULL ? mmap(NULL, size, protection, MAP_SHARED, descriptor, 0) : MAP_FAILED;
+    if (memory == MAP_FAILED) {
+        if (mirror != NULL)
+            PyErr_SetFromErrno(PyExc_OSError);
+        Py_XDECREF(mirror);
+        return NULL;
+    }
+    madvise(memory, size, MADV_DONTDUMP);
+    mirror->header = memory;
+    mirror->mapped = size;
+    return mirror;
+}
+
+/* The replica's latest stamp when it last began a barrier (N7); 0 in the mirror of a release that does not write it. */
+static inline PyObject *get_clock(Mirror *mirror, void *unused) { return PyLong_FromUnsignedLongLong(mirror->header->clock); }
+
+#endif
