@@ -1,0 +1,52 @@
+"""The keys that running decisions need (`State.decide`, `Prefetch`), and that a follower therefore keeps cached."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crdtcache.core.entry import Key
+
+
+class HeldKeys:
+    """Each holder is a set of keys. Thousands of tasks may hold keys at once, so they are indexed by key.
+
+    Callers hold the node's lock, except for `release`. That only leaves a note, because a finalizer may call it.
+    """
+
+    __slots__ = ("_holders", "_released")
+
+    def __init__(self) -> None:
+        self._holders: dict[Key, set[int]] = {}
+        self._released: list[set[Key]] = []
+
+    def __contains__(self, key: Key) -> bool:
+        if self._released:
+            self._drop_released()
+        return key in self._holders
+
+    def __len__(self) -> int:
+        self._drop_released()
+        return len(self._holders)
+
+    def hold(self, holder: set[Key], keys: Iterable[Key]) -> None:
+        """Add `keys` to `holder`, and keep them until it is released."""
+        if self._released:
+            self._drop_released()
+        for key in keys:
+            holder.add(key)
+            self._holders.setdefault(key, set()).add(id(holder))
+
+    def release(self, holder: set[Key]) -> None:
+        """Let go of all keys of `holder`."""
+        self._released.append(holder)
+
+    def _drop_released(self) -> None:
+        # A note is removed last, so that the next call goes on if a signal handler raises here.
+        released = self._released[:]
+        for holder in released:
+            for key in holder:
+                others = self._holders.get(key, set())
+                others.discard(id(holder))
+                if not others:
+                    self._holders.pop(key, None)
+        del self._released[: len(released)]
