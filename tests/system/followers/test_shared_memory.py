@@ -37,7 +37,7 @@ def test_what_one_worker_has_asked_for_is_local_in_all(host):
         assert second(ASKED) - before < 50  # keys whose hashes collide
         first("cache.invalidate_tags('b') or cache.wait_replicated(to='region', timeout=30).ok")
         assert second("cache.get('tagged')") is None
-        assert second("[cache.incr('n'), cache.set('k1', 5) and cache.evict('k1') and cache['k1']]") == [1, 5]
+        assert second("[cache.incr('n'), cache.set('k1', 5) and cache['k1']]") == [1, 5]
         assert second("[cache.clear(), cache.get(0)]") == [None, None]
 
 

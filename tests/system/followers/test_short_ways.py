@@ -21,6 +21,7 @@ from crdtcache.contrib.sessions import Sessions
 from crdtcache.process.timeouts import TIMEOUTS
 
 TIMEOUTS.upstream_ns = 30 * 10**9
+TIMEOUTS.shared_absence_ms = 60_000
 sessions = Sessions(cache)
 
 @cache.cached(key="row:{number}")
@@ -97,7 +98,6 @@ def test_a_key_that_is_invalidated_again_and_again_is_neither_asked_for_nor_trac
 
     def questions():
         """Those of one load, one hit and one invalidation. A load that seemed slow is announced, and asks."""
-        eventually(is_untracked)
         before = first("asked()") + second("asked()")
         assert second("[asyncio.run(row(2)), confirm()]") == [2, None]
         assert first("[cache.get('row:2'), row.invalidate(2), confirm()]") == [2, True, None]
@@ -106,7 +106,35 @@ def test_a_key_that_is_invalidated_again_and_again_is_neither_asked_for_nor_trac
 
     invalidate(processes, "row:2")
     second("asyncio.run(row(3))")
-    assert any(questions() == 0 for _ in range(5))
+    assert any(questions() == 0 and is_untracked() for _ in range(5))
+
+
+def test_new_and_expired_keys_miss_without_a_question_and_writers_are_not_tracked(processes):
+    replica, first, second = processes
+    eventually(lambda: second("asked() == (cache.get(time.time_ns()) or asked())"))  # not just after a clear
+    before = first("asked()") + second("asked()")
+    assert first("[cache.get('new'), cache.fetch('new'), cache.get_many(['new'])]") == [None, None, {}]
+    assert first("cache.set('new', 1) and cache.set('brief', 2, ttl=0.05) and [cache['new'], confirm()]") == [1, None]
+    assert second("[cache.get('new'), time.sleep(0.06), cache.get('brief')]") == [1, None, None]
+    assert first("asked()") + second("asked()") == before
+    assert replica("[*{'new', 'brief'} & {*cache._assembly.roles.upstream._tracker.by_key}]") == []
+
+
+def test_a_key_that_is_stored_under_its_hash_is_not_absent(processes):
+    _, first, second = processes
+    assert first("cache.set('long' * 500, 1) and confirm()") is None
+    assert second("[cache.get('long' * 500) for _ in range(2_000)].count(1)") == 2_000
+
+
+@pytest.mark.parametrize(("cleared", "found"), [("own", None), ("other", "loaded")])
+def test_a_long_load_of_an_absent_key_loses_only_to_a_clear_of_its_own_namespace(processes, cleared, found):
+    _, first, second = processes
+    key = f"own:{cleared}"
+    began = second(f"cache._assembly.loads.began({key!r})")
+    first(f"[cache.namespace({cleared!r}).clear(), confirm()]")
+    eventually(lambda: second("asked() == (cache.get(time.time_ns()) or asked())"))
+    second(f"[cache._assembly.loads.put_loaded({key!r}, 'loaded', None, {began}), confirm()]")
+    assert first(f"cache.get({key!r})") == found
 
 
 @pytest.mark.parametrize("write", ["set({!r}, 5)", "incr({!r}, 5)", "add({!r}, 5)"])
