@@ -13,6 +13,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.native import extension
 from tests.system.followers import support
+from tests.system.followers.stress import FAULTS, stress
 from tests.system.followers.support import Worker, eventually
 
 pytestmark = [
@@ -129,3 +130,9 @@ def test_a_sum_stays_in_shared_memory_when_another_replica_begins_to_count(host)
         eventually(lambda: other.get("hits") == worker(shared) == 1)
         other.incr("hits", ttl=600)
         eventually(lambda: worker(shared) == 2)
+
+
+def test_no_value_is_stale_and_no_absence_false_beside_deletes_clears_and_a_killed_replica():
+    seen = stress(seconds=0)
+    assert not any(seen[fault] for fault in FAULTS), seen
+    assert min(seen["misses without a question"], seen["confirmed keys found"]) > 50, seen
