@@ -7,12 +7,14 @@ import secrets
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import httpx
+import psutil
 
 from tests.bench.processes import PATIENCE_S
 from tests.bench.servers import redis_server
@@ -41,21 +43,23 @@ class Run(NamedTuple):
 class Deployment:
     """The site with a full cache and logged-in visitors. It runs until `stack` is closed."""
 
-    def __init__(self, stack: ExitStack, framework: str, *, on_redis: bool = False) -> None:
+    def __init__(self, stack: ExitStack, framework: str, *, on_redis: bool = False, fills: bool = True) -> None:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.servers: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
         self._loads = self.folder / "loads"
         self._loads.touch()
         self._client = stack.enter_context(httpx.Client(timeout=PATIENCE_S, trust_env=False))
-        hosts = _with_redis(stack) if on_redis else _in_production(self.folder)
+        self._redis_pids: list[int] = []
+        hosts = self._with_redis(stack) if on_redis else _in_production(self.folder)
         stack.callback(self._stop)
         for variables in hosts:
             self._start(framework, variables)
         for url in self.urls:
             eventually(partial(self._is_up, url), PATIENCE_S)
         self.tokens = [self.get(f"{url}/log-in").raise_for_status().text for url in self.urls * (_VISITORS // _HOSTS)]
-        self.fill()
+        if fills:
+            self.fill()
 
     def get(self, url: str, token: str = "") -> httpx.Response:
         return self._client.get(url, headers={"Cookie": f"sessionid={token}", "Connection": "close"})
@@ -70,14 +74,31 @@ class Deployment:
         page = f"page?invalidations={invalidations}{'&batched=1' if batched else ''}"
         wrk = ["wrk", "--threads=1", "--connections=8", "--timeout=30", f"--duration={seconds}"]
         wrk += ["--script", str(_HERE / "visitors.lua")]
-        loads_before = self._loads.stat().st_size
+        loads_before = self.loads()
         commands = [[*wrk, f"{url}/{page}", "--", *self.tokens] for url in self.urls]
         clients = [subprocess.Popen(command, stdout=subprocess.PIPE) for command in commands]
         outputs = [client.communicate()[0].split() for client in clients]
         requests = sum(int(words[-2]) for words in outputs)
         failed = sum(int(words[-1]) for words in outputs)
-        loads = self._loads.stat().st_size - loads_before
+        loads = self.loads() - loads_before
         return Run(requests / seconds, 1 - loads / (ON_A_PAGE * requests), failed)
+
+    def loads(self) -> int:
+        """How many products were loaded until now."""
+        return self._loads.stat().st_size
+
+    def cpu_s(self) -> float:
+        """The CPU time of the web servers, their workers, and the replicas or Redis."""
+        servers = [psutil.Process(server.pid) for server in self.servers]
+        pids = {each.pid for server in servers for each in (server, *server.children())}
+        pids.update(replicas_in(self.folder), self._redis_pids)
+        return sum(time.clock_gettime(-8 * pid - 6) for pid in pids)  # the ids of clock_getcpuclockid(3)
+
+    def _with_redis(self, stack: ExitStack) -> list[dict[str, str]]:
+        """The variables of each host, for one new Redis server."""
+        client = stack.enter_context(redis_server("--bind", "127.0.0.1"))
+        self._redis_pids.append(client.info("server")["process_id"])
+        return [{"SITE_REDIS": f"redis://127.0.0.1:{client.get_connection_kwargs()['port']}"}] * _HOSTS
 
     def _start(self, framework: str, variables: dict[str, str]) -> None:
         port = free_port()
@@ -98,12 +119,6 @@ class Deployment:
         for server in self.servers:
             server.wait()
         eventually(lambda: not replicas_in(self.folder), PATIENCE_S)
-
-
-def _with_redis(stack: ExitStack) -> list[dict[str, str]]:
-    """The variables of each host, for one new Redis server."""
-    port = stack.enter_context(redis_server("--bind", "127.0.0.1")).get_connection_kwargs()["port"]
-    return [{"SITE_REDIS": f"redis://127.0.0.1:{port}"}] * _HOSTS
 
 
 def _in_production(folder: Path) -> list[dict[str, str]]:

@@ -9,7 +9,19 @@ from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse
 from django.urls import path
 
-from tests.bench.service.catalog import ON_A_PAGE, PRODUCTS, REDIS_URL, TTL_S, key_of, load, popular, render
+from tests.bench.service.catalog import (
+    ON_A_PAGE,
+    PRODUCTS,
+    REDIS_URL,
+    SHORT_TTL_S,
+    TTL_S,
+    key_of,
+    listed,
+    load,
+    popular,
+    query,
+    render,
+)
 
 if REDIS_URL:
     backend = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": REDIS_URL}
@@ -26,11 +38,11 @@ settings.configure(
 )
 
 
-def rows_at_once(products):
+def rows_at_once(products, source=load, ttl=TTL_S):
     wanted = {key_of(product): product for product in products}
     rows = cache.get_many(wanted)
-    missed = {key: load(product) for key, product in wanted.items() if key not in rows}
-    cache.set_many(missed)
+    missed = {key: source(product) for key, product in wanted.items() if key not in rows}
+    cache.set_many(missed, ttl)
     rows.update(missed)
     return [rows[key_of(product)] for product in products]
 
@@ -43,6 +55,18 @@ def page(request):
         rows = [cache.get_or_set(key_of(product), partial(load, product)) for product in popular(ON_A_PAGE)]
     for product in popular(float(request.GET["invalidations"])):
         cache.delete(key_of(product))
+    return HttpResponse(render(user, rows))
+
+
+def chosen(request):
+    user = request.session["user"]
+    products, ttl = listed(request.GET)
+    if request.GET["way"] == "batched":
+        rows = rows_at_once(products, query, ttl)
+    elif request.GET["way"] == "cached":
+        rows = list(map(cached_queries[ttl], products))
+    else:
+        rows = [cache.get_or_set(key_of(product), partial(query, product), ttl) for product in products]
     return HttpResponse(render(user, rows))
 
 
@@ -61,7 +85,8 @@ def digest(_request):
     return HttpResponse(str(cache.node.digest()))
 
 
-urlpatterns = [path("page", page), path("log-in", log_in), path("fill", fill), path("digest", digest)]
+urlpatterns = [path(view.__name__.replace("_", "-"), view) for view in (page, chosen, log_in, fill, digest)]
 app = get_wsgi_application()
 if not REDIS_URL:
+    cached_queries = {ttl: cache.node.cached(key=f"{ttl}:{{product}}", ttl=ttl)(query) for ttl in (SHORT_TTL_S, TTL_S)}
     cache.node.start().wait_ready(60)

@@ -2,6 +2,7 @@
 
 import json
 import secrets
+from functools import partial
 
 from fastapi import FastAPI, Request
 from fastapi.responses import PlainTextResponse
@@ -9,7 +10,19 @@ from fastapi.responses import PlainTextResponse
 from crdtcache import Node
 from crdtcache.contrib.fastapi import lifespan
 from crdtcache.contrib.sessions import Sessions
-from tests.bench.service.catalog import ON_A_PAGE, PRODUCTS, REDIS_URL, TTL_S, key_of, load, popular, render
+from tests.bench.service.catalog import (
+    ON_A_PAGE,
+    PRODUCTS,
+    REDIS_URL,
+    SHORT_TTL_S,
+    TTL_S,
+    key_of,
+    listed,
+    load,
+    popular,
+    query,
+    render,
+)
 
 
 class OnNode:
@@ -24,7 +37,13 @@ class OnNode:
         async def row(product):
             return load(product)
 
+        async def aquery(product):
+            return query(product)
+
         self.row = row
+        self.queries = {
+            ttl: self.node.cached(key=f"{ttl}:{{product}}", ttl=ttl)(aquery) for ttl in (SHORT_TTL_S, TTL_S)
+        }
 
     async def invalidate(self, product):
         self.row.invalidate(product)
@@ -37,6 +56,7 @@ class OnRedis:
         from redis.asyncio import Redis
 
         self.redis = Redis.from_url(REDIS_URL)
+        self.queries = {ttl: partial(self.row, source=query, ttl=ttl) for ttl in (SHORT_TTL_S, TTL_S)}
 
     async def log_in(self, user):
         token = secrets.token_urlsafe()
@@ -46,18 +66,18 @@ class OnRedis:
     async def session(self, token):
         return json.loads(await self.redis.getex(f"session:{token}", ex=TTL_S))
 
-    async def row(self, product):
-        return await self._decode_or_load(product, await self.redis.get(key_of(product)))
+    async def row(self, product, source=load, ttl=TTL_S):
+        return await self._decode_or_load(product, await self.redis.get(key_of(product)), source, ttl)
 
-    async def rows(self, products):
+    async def rows(self, products, source=load, ttl=TTL_S):
         texts = await self.redis.mget(list(map(key_of, products)))
-        return [await self._decode_or_load(*each) for each in zip(products, texts, strict=True)]
+        return [await self._decode_or_load(*each, source, ttl) for each in zip(products, texts, strict=True)]
 
-    async def _decode_or_load(self, product, text):
+    async def _decode_or_load(self, product, text, source, ttl):
         if text is not None:
             return json.loads(text)
-        row = load(product)
-        await self.redis.set(key_of(product), json.dumps(row), ex=TTL_S)
+        row = source(product)
+        await self.redis.set(key_of(product), json.dumps(row), ex=ttl)
         return row
 
     async def invalidate(self, product):
@@ -77,6 +97,17 @@ async def page(request: Request):
         rows = [await shop.row(product) for product in popular(ON_A_PAGE)]
     for product in popular(float(request.query_params["invalidations"])):
         await shop.invalidate(product)
+    return PlainTextResponse(render(session["user"], rows))
+
+
+@app.get("/chosen")
+async def chosen(request: Request):
+    session = await shop.session(request.cookies["sessionid"])
+    products, ttl = listed(request.query_params)
+    if request.query_params["way"] == "batched":
+        rows = await shop.rows(products, query, ttl)
+    else:
+        rows = [await shop.queries[ttl](product) for product in products]
     return PlainTextResponse(render(session["user"], rows))
 
 
