@@ -5,11 +5,11 @@
 
 #include "mirror_file.h"
 
-#define WRITE 0 /* of `crdtcache.followers.protocol.messages` */
+enum { WRITE, ADD, TOUCH }; /* of `crdtcache.followers.protocol.messages` */
 
 /* The attributes that a reader looks at. They are slots, so no Python code runs. */
-enum { OF_KEY, ASKED, CODE, ENTRY, LAST, ATTRIBUTES };
-static const char *const attribute_texts[ATTRIBUTES] = {"of_key", "asked", "code", "entry", "last"};
+enum { OF_KEY, ASKED, CODE, ENTRY, IS_UNCACHED, LAST, ATTRIBUTES };
+static const char *const attribute_texts[ATTRIBUTES] = {"of_key", "asked", "code", "entry", "is_uncached", "last"};
 static PyObject *attribute_names[ATTRIBUTES];
 
 /* Borrowed from `owner`, or NULL with an exception. */
@@ -37,12 +37,21 @@ static bool find_own_write(const Mirror *mirror, PyObject *key, Entry *own)
     PyObject *writes = PyDict_GET_SIZE(of_key) ? PyDict_GetItem(of_key, key) : NULL;
     if (writes == NULL)
         return true;
-    if (!PyList_CheckExact(writes) || PyList_GET_SIZE(writes) == 0)
+    if (!PyList_CheckExact(writes))
         return false;
-    PyObject *last = PyList_GET_ITEM(writes, PyList_GET_SIZE(writes) - 1);
-    PyObject *code = attribute(last, CODE);
-    PyObject *entry = code != NULL && PyLong_AsLong(code) == WRITE ? attribute(last, ENTRY) : NULL;
-    return entry != NULL && entry_parse(entry, own) == 0 && (own->state == LIVE || own->state == DEAD);
+    for (Py_ssize_t i = PyList_GET_SIZE(writes) - 1; i >= 0; i--) {
+        PyObject *write = PyList_GET_ITEM(writes, i), *code = attribute(write, CODE);
+        if (code == NULL)
+            return false;
+        if (PyLong_AsLong(code) == WRITE) {
+            PyObject *entry = attribute(write, ENTRY);
+            return entry != NULL && entry_parse(entry, own) == 0 && (own->state == LIVE || own->state == DEAD);
+        }
+        bool only_marks_a_session = PyLong_AsLong(code) == TOUCH && attribute(write, IS_UNCACHED) == Py_True;
+        if (!only_marks_a_session)
+            return false;
+    }
+    return true;
 }
 
 /* The follower's next stamp must be above what it has read, and only a frame of the upstream moves its clock. */

@@ -109,7 +109,7 @@ class SessionMarks:
             marked = as_session(entry)
             self._map.clock.accept(marked[TOUCH])
             self._map.replace(key, marked, entry, reading, remote=True, silent=True)
-            self._map.table.share_again(key)
+            self._map.share(key, entry, reading)
 
     def _is_at_risk(self, key: Key, entry: Entry) -> bool:
         if entry[STATE] != LIVE or not is_session(entry):
