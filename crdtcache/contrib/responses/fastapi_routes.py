@@ -19,6 +19,7 @@ from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.page_cache import Options, PageCache, Visit
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Headers, Page, may_use_cache
 from crdtcache.contrib.responses.request_keys import RequestKey
+from crdtcache.loading import transactions
 from crdtcache.loading.cached import check_function, is_async
 from crdtcache.loading.caller_state import is_connection
 from crdtcache.loading.route_inputs import RouteInputs
@@ -45,7 +46,7 @@ class CachedRoute:
         check_function(function, "cached_response")
         self._function = function
         self._is_async = any(map(is_async, layers_of(function)))
-        self._run = function if self._is_async else _in_a_thread(function)
+        self._run = function if self._is_async else functools.partial(_in_a_thread, function)
         self._pages = PageCache(cache, function, options, is_async=True)
         self._declared = get_typed_signature(function).parameters
         self._needed = {_parameter_for(kind, self._declared.values()): kind for kind in _NEEDED}
@@ -201,8 +202,12 @@ def _decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:
     return [(name.lower().decode("latin-1"), value.decode("latin-1")) for name, value in headers]
 
 
-def _in_a_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    return lambda *args, **kwargs: run_in_threadpool(functools.partial(function, *args, **kwargs))
+async def _in_a_thread(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Run a plain function, and join the transactions that it leaves open, because its result may be uncommitted."""
+    result, left_open = await run_in_threadpool(lambda: (function(*args, **kwargs), transactions.still_open()))
+    for transaction in left_open:
+        transaction.enter()
+    return result
 
 
 def _parameter_for(kind: type, parameters: Iterable[inspect.Parameter]) -> str:

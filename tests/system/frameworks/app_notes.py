@@ -61,6 +61,17 @@ def preview(session: Database) -> list[Note]:
     return session.exec(select(Note).where(Note.text == "draft")).all()
 
 
+class Drafts:
+    def __init__(self, session: Database):
+        self.session = session
+
+
+@app.get("/drafts")
+@cached_response(cache, ttl="1h", ignore=["service"])
+def drafts(service: Annotated[Drafts, Depends()]) -> list[Note]:
+    return preview.__wrapped__(service.session)
+
+
 @app.post("/notes")
 def write(session: Database, user: CurrentUser, text: str):
     session.add(Note(text=text, owner=user.name))
@@ -88,7 +99,7 @@ with TestClient(app) as web:
     for is_hit in False, True:
         assert shown(web.get("/notes", headers=ada)) == (["of ada"], is_hit)
         assert shown(web.get("/notes", headers=bob)) == (["of bob"], is_hit)
-        assert shown(web.get("/preview")) == (["draft"], False)
+        assert shown(web.get("/preview")) == shown(web.get("/drafts")) == (["draft"], False)
     web.post("/notes?text=second", headers=ada)
     assert shown(web.get("/notes", headers=ada)) == (["of ada", "second"], False)
     assert shown(web.get("/notes", headers=bob)) == (["of bob"], True)
