@@ -246,7 +246,8 @@ class Rounds:
         has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
         trim = self._spared.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._spared_share(reading))
         # While members come and go, no key is new. Otherwise a brief absence ends before the first trim.
-        if trim and (has_new_keys or ghosts > shares.SPARED * room):
+        is_piling_up = bool(self._state.members.known) and ghosts > shares.SPARED * room
+        if trim and (has_new_keys or is_piling_up):
             self._write(_ROUND, _SPAN.pack(*trim), reading)
             return
         if not has_new_keys:
