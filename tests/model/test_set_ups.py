@@ -35,6 +35,6 @@ def test_each_set_up_behaves_as_the_model(set_up):
 
 @pytest.mark.slow
 @needs_native  # otherwise the test above has used the Python table
-@pytest.mark.parametrize("set_up", SET_UPS)
+@pytest.mark.parametrize("set_up", ["replicas", "process"])  # .ci/search runs all
 def test_so_it_does_with_the_python_table(set_up):
     assert_no_difference(compared(set_up, 600, "python"))

@@ -159,10 +159,10 @@ def test_a_plan_drawn_from_a_seed_comes_to_the_same_end(seed):
 
 BROKEN = [
     ("c2-gap-ignored", "lost-middle", 0),
-    ("c2-parked-item-skipped", "parked-inside-a-slice", 0),
-    ("d2-own-clock-only", "fast-and-slow-sweepers", 1),
-    ("o3-off", "two-returners", 0),
-    ("touch-without-base", "touch-after-delete", 0),
+    pytest.param("c2-parked-item-skipped", "parked-inside-a-slice", 0, marks=pytest.mark.long),
+    pytest.param("d2-own-clock-only", "fast-and-slow-sweepers", 1, marks=pytest.mark.long),
+    pytest.param("o3-off", "two-returners", 0, marks=pytest.mark.long),
+    pytest.param("touch-without-base", "touch-after-delete", 0, marks=pytest.mark.long),
 ]
 
 

@@ -1,6 +1,6 @@
 """OpenStack on two hosts with the manual's configuration: revocations hold, and a token is validated once.
 
-`.ci/run` installs Keystone for it. Elsewhere, KEYSTONE_VENV names a folder for that environment, which is then kept.
+`.ci/search` installs Keystone for it. Elsewhere, KEYSTONE_VENV names a folder for that environment, which is then kept.
 KEYSTONE_ROUNDS repeats each race.
 """
 
@@ -19,6 +19,8 @@ import pytest
 from tests.ports import free_port
 from tests.system.frameworks.keystone_hosts import Host, Ocean, install
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.long
 
 ROUNDS = int(os.environ.get("KEYSTONE_ROUNDS", "2"))
 #: The manual's bound: the time to notice a cut, and `partition_ttl` for a project and for the token made from it.

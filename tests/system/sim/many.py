@@ -18,8 +18,8 @@ from sim import bugs
 from sim.scenarios import SCENARIOS, load
 from sim.search.sweep import Outcome, one
 
-SEEDS = 50
-TWICE = 6  # of them are run once more, in a process with another hash seed
+SEEDS = 10
+TWICE = 2  # of them are run once more, in a process with another hash seed
 
 # Planted bugs of which a few runs are enough, by many different checks.
 FOUND_AT_ONCE = (

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -16,6 +15,8 @@ import nbformat
 from tests.system.sim.notebooks import NOTEBOOKS, TOP, executed, files, pictures
 
 AGAIN = "the committed notebook is an old one: python -m tests.system.sim.notebooks"
+IN_CI = ("split_and_heal", "your_topology")
+RUNS = [pytest.param(path, id=path.stem, marks=() if path.stem in IN_CI else pytest.mark.long) for path in NOTEBOOKS]
 
 
 def shown(notebook):
@@ -30,14 +31,6 @@ def errors(notebook):
     return [out.text for out in outputs if out.get("name") == "stderr"]
 
 
-@pytest.fixture(scope="module")
-def runs():
-    """All notebooks run anew, two at a time."""
-    environment = dict(os.environ)  # pytest changes it between tests, so another thread could fail to copy it
-    with ThreadPoolExecutor(2) as pool:
-        yield {path: pool.submit(executed, path, environment) for path in NOTEBOOKS}
-
-
 def test_the_guide_shows_a_picture_of_each_notebook():
     guide = (TOP / "notebooks/README.md").read_text()
     assert sorted(re.findall(r"\((\w+)\.ipynb\)", guide)) == [path.stem for path in NOTEBOOKS]
@@ -47,13 +40,13 @@ def test_the_guide_shows_a_picture_of_each_notebook():
             assert file.read_text().strip() == picture, AGAIN
 
 
-@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_a_notebook_runs_and_was_committed_with_its_pictures(path, runs):
+@pytest.mark.parametrize("path", RUNS)
+def test_a_notebook_runs_and_was_committed_with_its_pictures(path):
     committed = nbformat.read(path, as_version=4)
     nbformat.validate(committed)
     assert path.stat().st_size < 500_000
     assert str(TOP) not in path.read_text()
-    again = runs[path].result()
+    again = executed(path, dict(os.environ))
     assert errors(again) == []
     assert shown(committed) == shown(again), AGAIN
     assert len(pictures(committed)) == len(pictures(again)) >= 1

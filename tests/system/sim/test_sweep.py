@@ -13,7 +13,7 @@ from sim.__main__ import main
 from sim.scenarios import SCENARIOS
 from sim.search.coverage import RULES, table
 from sim.search.sweep import Outcome, one, sweep
-from tests.system.sim.many import SEEDS, TWICE, Many
+from tests.system.sim.many import SEEDS, TWICE, Many, two_processes
 
 # Seen in sweeps only: they need logs and dots that are short and full at the wrong moment.
 RARE = {"O5 no room for a dot: not taken", "session given up: no progress"}
@@ -39,9 +39,13 @@ def test_the_same_traces_with_another_hash_seed(outcomes, many):
     assert elsewhere == [outcome.trace for outcome in outcomes[:TWICE]]
 
 
-def test_nearly_every_run_counts_and_everything_happens_in_them(outcomes):
+@pytest.mark.long
+def test_nearly_every_run_counts_and_everything_happens_in_them():
+    with two_processes() as executor:
+        outcomes = list(sweep("kitchen-sink", range(50), executor=executor))
+    assert [outcome.seed for outcome in outcomes if outcome.violation] == []
     counted = [outcome.coverage for outcome in outcomes if outcome.counted]
-    assert len(counted) >= 0.9 * SEEDS
+    assert len(counted) >= 0.9 * len(outcomes)
     # A step for good, a wrong clock and a local clear are in scenarios of their own. A stuck session is rare.
     never = {line.partition("  ")[0] for line in table(counted) if line.endswith("never")}
     assert never <= {
