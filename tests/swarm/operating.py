@@ -17,7 +17,7 @@ from tests.swarm import outside
 from tests.swarm.clients import AT_THE_END
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Call, Trouble
-from tests.swarm.plan import KILLS, Fault, Plan, Request
+from tests.swarm.plan import KILLS, PARTITION_TTL, Fault, Plan, Request
 from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
@@ -56,9 +56,16 @@ class Operator:
         if recovered < inf:
             self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
         self._wait_for_workers()
-        for step in self._plan.steps:
-            if step.at == AT_THE_END:
-                self._make(step)
+        last_steps = [step for step in self._plan.steps if step.at == AT_THE_END]
+        self._make_all(last_steps)
+        # Whatever has happened, the cache must now keep results again.
+        if loads := [step for step in last_steps if step.name in ("load", "authorize")]:
+            self._wait_until(self._simulation.now + PARTITION_TTL + SPREAD_S)
+            self._make_all(loads)
+
+    def _make_all(self, steps: list[Request]) -> None:
+        for step in steps:
+            self._make(step)
         self._wait_for_all()
 
     def calls(self) -> list[Call]:

@@ -239,6 +239,12 @@ def test_a_healthy_cache_does_not_repeat_a_query():
     assert broken([call(at, 1, "load", result=(0, at)) for at in (1, 3)]) == ["a result is reused"]
 
 
+def test_nor_does_a_full_one_that_has_recovered():
+    loads = [call(at, 1, "load", result=(0, at)) for at in (10, 12)]
+    assert broken(loads, Trouble("crash", "eu-1", 1, 2), maxsize=100) == ["a result is reused"]
+    assert not broken(loads, Trouble("crash", "eu-1", 10.5, 11), maxsize=100)
+
+
 def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica_has_acknowledged():
     calls = [LOG_IN, call(2, 1, "save", 1, result=True), call(4, 2, "visit", result=0), call(30, 2, "visit", result=0)]
     stall = Trouble("stall", "eu-1", 2.02, 6, process=0)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from tests.swarm.clients import entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Check, answered, named
+from tests.swarm.plan import KILLS, PARTITION_TTL
 from tests.swarm.promises import SPREAD_S
 
 
@@ -52,17 +53,34 @@ def checks(calls, promises):
 
 
 def reuses(read, calls, promises):
-    """A healthy cache with room does not repeat a query. Otherwise one that stores nothing would pass."""
-    if promises.set_up.fills or not promises.is_calm(0, read.ended):
-        return
+    """A cache that is healthy, or healthy again, does not repeat a query. Else one that stores nothing would pass."""
     earlier = [call for call in calls if call.began <= read.ended and call is not read]
     loads = named(earlier, read.name, key=read.key)
-    if not loads or not all(promises.must_see(read, load) for load in loads):
-        return
-    last = loads[-1]
-    if last.args[1:2] != read.args[1:2]:  # it was that of another function
-        return
+    alike = [load for load in answered(loads, read.name) if load.args[1:2] == read.args[1:2]]
     changes = [call for call in named(earlier, "change", "revoke") if call.key == read.key or "namespace" in call.args]
-    rivals = [*loads[:-1], *changes, *named(earlier, "clear")]
-    if all(rival.ended + SPREAD_S < last.began for rival in rivals):
-        yield Check("a result is reused", read.result[1] < read.began, (last, read))
+    changed = max((change.ended + SPREAD_S for change in (*changes, *named(earlier, "clear"))), default=0)
+    for last in reversed(alike):
+        # A call may have joined a run that a change or a fault has spoiled.
+        since = min(load.began for load in loads if load.ended >= last.began)
+        is_undisturbed = changed < since and _is_healthy(since, read, promises)
+        if is_undisturbed and promises.must_see(read, last) and _has_room(last, read, earlier, promises):
+            yield Check("a result is reused", read.result[1] < read.began, (last, read))
+            return
+
+
+def _is_healthy(since, read, promises):
+    if read.name != "authorize":
+        return promises.is_calm(since, read.ended)
+    if "django" in read.entry_point:  # its `add` is dated back, perhaps into a partition, which costs one more load
+        return promises.is_calm(0, read.ended)
+    # A killed member may count as cut off for longer than the run, and values of a partition keep their short TTL.
+    has_lost_a_member = any(each.kind in KILLS for each in promises.of_hosts(0, read.ended))
+    return not has_lost_a_member and promises.is_calm(since - PARTITION_TTL, read.ended)
+
+
+def _has_room(last, read, earlier, promises):
+    """A full cache must keep what the same worker has just used, unless pages have come since."""
+    if not promises.set_up.fills:
+        return True
+    is_quiet = all(call.ended + SPREAD_S < last.began for call in named(earlier, "crawl", "browse"))
+    return is_quiet and (last.host, last.worker) == (read.host, read.worker)
