@@ -11,15 +11,14 @@ takes its memcached client from that key of the WSGI environment.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from crdtcache.contrib.first_use import FirstUse, shared
 from crdtcache.contrib.text_options import from_text
+from crdtcache.process.timeouts import READY_S
 
 __all__ = ["filter_factory"]
-
-_READY_S: Final = 10.0
 
 
 class _TokenCache:
@@ -41,7 +40,7 @@ def filter_factory(
     _global_options: Mapping[str, str], /, url: str | None = None, **options: str
 ) -> Callable[[WSGIApplication], WSGIApplication]:
     """The filter. `url` is a node URL, by default the CRDTCACHE_ variables, and `options` are arguments of `Node`."""
-    first_use = shared(url, from_text(options), _READY_S)
+    first_use = shared(url, from_text(options), READY_S)
     tokens = _TokenCache(first_use)
 
     def wrap(app: WSGIApplication) -> WSGIApplication:

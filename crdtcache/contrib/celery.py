@@ -33,18 +33,18 @@ except ImportError as error:
 from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.rewrites import forget_reads
+from crdtcache.process.timeouts import READY_S
 
 __all__ = ["use"]
 
 N = TypeVar("N", bound=Node[Any, Any])
 
-_READY_S: Final = 10.0
 _REPEAT_S: Final = 0.5  # time enough for a task to begin
 
 
 def use(node: N) -> N:
     """Start `node` in each process that runs tasks, and close it at the end of that process. Returns `node`."""
-    first_use = FirstUse(node, _READY_S)
+    first_use = FirstUse(node, READY_S)
     # Set in worker processes. A web process may run a task eagerly, which must not start the node.
     works = threading.Event()
     repeats: list[threading.Event] = []  # each is set when its task has ended
@@ -80,7 +80,7 @@ def use(node: N) -> N:
             return
         works.set()
         try:
-            node.start().wait_ready(_READY_S)
+            node.start().wait_ready(READY_S)
         except (
             ConfigError,
             JoinRefused,

@@ -27,6 +27,7 @@ from crdtcache.errors import StateError
 from crdtcache.loading.cached import Cached
 from crdtcache.loading.route_gate import follow_frameworks
 from crdtcache.loading.routing import included_routes
+from crdtcache.process.timeouts import READY_S
 from crdtcache.values.registry import expect_results
 
 __all__ = ["Cache", "current", "lifespan"]
@@ -34,7 +35,7 @@ __all__ = ["Cache", "current", "lifespan"]
 Lifespan: TypeAlias = Callable[[Any], AbstractAsyncContextManager[Mapping[str, Any] | None]]
 
 
-def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeout: Seconds = 10.0) -> Lifespan:
+def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeout: Seconds = READY_S) -> Lifespan:
     """`FastAPI(lifespan=...)` that starts `node` before the first request and closes it after the last.
 
     `inner`: a lifespan of your own, entered while the node runs; the state that it yields is kept. `ready_timeout`: how

@@ -1,6 +1,14 @@
-"""The timeouts and intervals outside the protocol that tests shorten or stretch. `Tuning` has those of the protocol.
+"""The timeouts and intervals outside the protocol that users can notice, or that tests replace.
 
-Code reads a field at each use, so a test replaces it in this one place, wherever that code lives:
+`Tuning` has those of the protocol. The core imports nothing from here, so a few fixed ones stay in `core/`:
+
+    full_cache.warm_up   how long a joiner's copy of the disk delays its readiness, and when that copy is given up
+    full_cache.handover  how long a closing replica waits for a silent peer, or for its successor
+    members.pauses       the time without running that counts as a pause
+    spread.slow_hosts    how soon a slow host leaves the in-sync set, and returns
+    map.large_values     how long a replaced value is shown while its large successor arrives
+
+Code reads a field of `TIMEOUTS` at each use, so a test replaces it in this one place:
 
     monkeypatch.setattr(TIMEOUTS, "store_retry_s", 0.02)
 
@@ -12,6 +20,37 @@ from typing import Final
 
 CLOSE_S: Final = 10.0
 """The default of `close_timeout`."""
+
+READY_S: Final = 10.0
+"""How long an adapter waits by default for the entries of the peers, when it starts its node."""
+
+WAIT_S: Final = 1.0
+"""The default limit on a wait for the region to confirm a write. Its processes usually answer within a ms."""
+
+OUTAGE_S: Final = 20.0
+"""The default of an adapter's `OUTAGE_TIMEOUT`. It ends before gunicorn kills a worker, after 30 s."""
+
+ADAPTER_VALUE_S: Final = 3.0
+"""How long an adapter waits for an evicted value that is no session."""
+
+READ_DISK_S: Final = 60.0
+"""How long a start waits for the change log to be read."""
+
+COMMIT_S: Final = 10.0
+"""How long a change with `durability="safe"` waits for the disk."""
+
+DRAIN_S: Final = 32.0
+"""How long the replica of a host goes on serving after SIGTERM.
+
+systemd signals all processes at once, and workers must finish their requests. gunicorn kills them after 30 s, and none
+should start a successor just before that.
+"""
+
+CATCH_UP_S: Final = 5.0
+"""The longest time for which a replica that was stalled answers no follower, while it catches up with its peers.
+
+The limit is needed because workers kill a replica process that stays silent.
+"""
 
 
 @dataclass(slots=True)

@@ -6,8 +6,7 @@ import threading
 from collections.abc import Callable
 
 from crdtcache.errors import NotSaved
-
-_LONGEST_COMMIT_S = 10.0
+from crdtcache.process.timeouts import COMMIT_S
 
 
 class Commits:
@@ -28,9 +27,9 @@ class Commits:
         with self._condition:
             number = self._taken + 1
             self.wanted.set()
-            self._condition.wait_for(lambda: self._saved >= number or self._problem, _LONGEST_COMMIT_S)
+            self._condition.wait_for(lambda: self._saved >= number or self._problem, COMMIT_S)
             if self._saved < number:
-                problem = self._problem or f"the disk has not answered for {_LONGEST_COMMIT_S:g} s"
+                problem = self._problem or f"the disk has not answered for {COMMIT_S:g} s"
                 raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
 
     def ask(self) -> Callable[[], bool]:
