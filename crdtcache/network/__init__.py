@@ -2,4 +2,6 @@
 
 A connection passes `listen_and_dial`, `admission`, `handshake` and `tls`, and becomes a `link` of the `driver`. Its
 frames are moved by `frame_mover`, in the turns of the `pump`. The threat model is in `docs/security.md`.
+
+`seed_lookup` resolves the names in `peers=`, and `shutdown` divides the time that closing may take.
 """

@@ -1,1 +1,4 @@
-"""The other nodes: their identity, their clocks, and whether they are alive."""
+"""The other nodes: their identity, their clocks, and whether they are alive.
+
+`redial` decides when a node reconnects to a peer, and `crdtcache.network` carries that out.
+"""

@@ -1,1 +1,8 @@
-"""How writes spread: routes between members and regions, gaps and their pulls, flow control, acks, and slow hosts."""
+"""How writes spread: routes between members and regions, gaps and their pulls, flow control, acks, and slow hosts.
+
+- Routes: `topology` computes them, `forwarding` follows them, and `detours` leads around a broken link.
+- Missing writes: `catch_up` pulls them, `awaited_writes` lists them, and `arrivals` says how far each member's are.
+- Acks: `acks`, with `reminders`.
+- A slow link: `flow_control` and `versions_ahead`.
+- A slow host: `delay_meter` measures its delay, and `slow_hosts` judges it. The limit is `Tuning.slow_ms`.
+"""
