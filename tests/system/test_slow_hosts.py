@@ -87,6 +87,10 @@ def check_adapters(sim):
     began = sim.now
     assert slowly(sim, "django", "get_many", "abcde") == {"e": "new"}
     assert sim.now - began < 0.4
+    assert quickly(sim, "django", "add", "page:1", "old")
+    assert slowly(sim, "django", "keys", "page:*") == ["page:1"]
+    assert quickly(sim, "django", "add", "page:2", "old")
+    assert slowly(sim, "django", "delete_pattern", "page:*") == 2
 
 
 def check_plain_reads(sim):
