@@ -55,6 +55,9 @@ SPARED: Final = 5 / 4
 SPARED_BESIDE_DISKS: Final = 1 / 4
 """The same if a member has a disk or a store. There, each of these keys keeps a new value out."""
 
+SPARED_SESSIONS: Final = 1 / 2
+"""The keys of evicted sessions and of their tags may take this much more of that room while a member is absent."""
+
 SQUEEZING_GHOSTS: Final = 2 / 3
 """Keys of evicted values that take this much without a disk leave unusually little room for values."""
 

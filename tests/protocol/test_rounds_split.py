@@ -10,6 +10,7 @@ import pytest
 
 from crdtcache.core.entry import DEAD, STATE
 from crdtcache.core.map import forgetting
+from crdtcache.core.map.internal_keys import TAG
 from tests.protocol.test_rounds import FLAGS, OTHERS, SMALL, TUNING, Cluster
 
 
@@ -174,3 +175,25 @@ def test_beside_a_disk_an_absent_member_keeps_its_hot_and_its_latest_keys_and_le
     assert world.known("a", [f"page:{number}" for number in range(801)]) < room // 3
     world.heal()
     assert (world.values("c", FLAGS), world.values("c", OTHERS)) == (10, 10)
+
+
+@pytest.mark.parametrize("seems_ended", [False, True])
+def test_evicted_sessions_and_their_tags_wait_for_an_absent_member(seems_ended):
+    world = Cluster()
+    for node in world.nodes.values():
+        node._state.has_overflow = node.table.budget.indexes_disk = True
+    world.stream("a", 100)
+    keys = []
+    for user in range(40):  # twice their share
+        session = f"session:{user}"
+        keys += [session, TAG + session, f"{TAG}session-user:{user}"]
+        world.write("a", keys[-3:])
+        world["a"].operations.mark_session(session, world.reading("a"))
+    world.stream("a", 60)
+    world.cut_off("c")
+    if seems_ended:
+        world["a"].links.note_ended(world["c"].map.origin)
+    world.stream("a", 600)
+    latest = [f"page:{world.pages - number}" for number in range(80)]
+    assert world.known("a", latest) == len(latest)
+    assert world.known("a", keys) == world.known("b", keys) == len(keys)

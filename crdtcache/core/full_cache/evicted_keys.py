@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, filterfalse, islice
+from math import inf
 from typing import Final
 
 from crdtcache.core import shares
@@ -30,7 +31,7 @@ from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.full_cache.early_rounds import EarlyRounds
 from crdtcache.core.full_cache.needed_tags import evicted_tags
-from crdtcache.core.full_cache.spared_keys import SparedKeys
+from crdtcache.core.full_cache.spared_keys import SparedKeys, SparedSessions
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
@@ -121,6 +122,7 @@ class _Round:
     speak_ns: int = 0
     blocked: bool = False  # whether the round must not be carried out, because an absent member may use its keys
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that `_forget` has yet to check
+    sessions: SparedSessions | None = None  # None if no member is absent
     passed: int = 0  # how many keys `_forget` has checked
     listed: int = 0  # how many keys the table had when the forgetting began
     shed: int = 0  # the count of forgotten keys before this round, to tell whether the round freed any
@@ -536,6 +538,17 @@ class Rounds:
         if not waits and not current.blocked:
             current.waiting, lwwmap.horizon.forgetting = lwwmap.table.snapshot(), True
             current.listed, current.shed = len(lwwmap.table.entries), lwwmap.journal.shed
+            current.sessions = self._spared_sessions(reading)
+
+    def _spared_sessions(self, reading: Reading) -> SparedSessions | None:
+        """F4: sessions also wait for a member that is judged to have ended, because that verdict may be wrong."""
+        held = full_members(self._state.members.held(reading.mono_ns))
+        departure = max([self._low(reading), *(self._absent_since(member, reading) for member in held)])
+        if not departure:
+            return None
+        table = self._map.table
+        room = inf if table.budget.max_bytes is None else shares.SPARED_SESSIONS * room_of(table.budget)
+        return SparedSessions(table, departure, room)
 
     def _forget(self, current: _Round, reading: Reading) -> None:
         """Forget the next batch of old keys that no member has listed as in use.
@@ -547,7 +560,8 @@ class Rounds:
         lwwmap, count = self._map, 2 * self._map.tuning.step_entries
         keys, span = list(islice(current.waiting, count)), (current.low, current.high)
         current.passed += count
-        current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading)
+        spare = current.sessions.spare if current.sessions else None
+        current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading, spare)
         if current.passed >= current.listed:
             end = min(current.group + 1 + 4 * count * GROUPS // (current.listed + 1), GROUPS)
             lwwmap.table.digest.tidy(range(current.group, end))

@@ -12,6 +12,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final
 
+from crdtcache.core.entry import STAMP, Key, is_session
+from crdtcache.core.map.internal_keys import TAG, USER, is_tag
+from crdtcache.core.table.table import Table
+
 _LEAST_TRIM: Final = 1 / 16  # a smaller part of the room is not worth a round
 _LEFT_BY_TRIM: Final = 7 / 8  # a trim frees no more than it takes to get down to this part of the room
 
@@ -41,3 +45,30 @@ class SparedKeys:
             self._trimmed = max(self._trimmed, high)
         else:
             self._trimmed = 0
+
+
+class SparedSessions:
+    """The sessions from before a `departure` that one round keeps with their tags, in at most `room` bytes."""
+
+    def __init__(self, table: Table, departure: int, room: float) -> None:
+        self._table = table
+        self._departure = departure
+        self._room = room
+
+    def spare(self, key: Key) -> bool:
+        """Whether `key` stays although no member has named it. If so, it takes its part of the room."""
+        entry = self._table.entries[key]
+        if self._room <= 0 or entry[STAMP] > self._departure:
+            return False
+        if not (is_session(entry) or self._is_tag_of_session(key)):
+            return False
+        self._room -= self._table.budget.size_of(key, entry)
+        return True
+
+    def _is_tag_of_session(self, key: Key) -> bool:
+        """Only the name can tell, because an evicted session has lost the list of its tags with its value."""
+        if not is_tag(key):
+            return False
+        name = str(key).removeprefix(TAG)
+        namesake = self._table.entries.get(name)
+        return USER in name or (namesake is not None and is_session(namesake))

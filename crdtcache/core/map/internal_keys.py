@@ -15,6 +15,9 @@ FOLDED: Final = 0
 TAG: Final = "__tag__:"
 """The prefix of the key of a tag (`cache.tags`)."""
 
+USER: Final = "-user:"
+"""Joins the name of a `Sessions` and a user, in the tag that all sessions of that user have."""
+
 RESERVED: Final = b"reserved"
 """The first item of the key of a reservation (`reservations`)."""
 
