@@ -23,6 +23,7 @@ from crdtcache.core.spread.arrivals import last_heard_ms
 from crdtcache.core.wire.messages import MemberRow
 
 _TOGETHER: Final = 20  # members that are lost within this multiple of `silent_ms` may be behind one cut
+_LONGEST_MINORITY_MS: Final = 86_400_000  # after so long, the other side was more likely shut down than cut off
 
 
 class Endings:
@@ -50,7 +51,7 @@ class Endings:
             self.former_lock_holder = 0
             self._state.detector.declare_ended(holder, now_ns)
         if missing := list(filter(self._is_missing, self._members.known.values())):
-            self._count_sides(missing)
+            self._count_sides(missing, now_ns)
             self._judge(missing, now_ns)
 
     def _is_missing(self, member: Member) -> bool:
@@ -62,7 +63,7 @@ class Endings:
         address = self._joining.own_address()
         return MemberRow(state.map.origin, generation, self._members.name, state.region, "", address, 0)
 
-    def _count_sides(self, missing: list[Member]) -> None:
+    def _count_sides(self, missing: list[Member], now_ns: int) -> None:
         """M5: compare the hosts that were lost together with each member to those that are still linked."""
         linked = [member.row for member in self._members.up() if member.link is not None]
         here = set(map(_machine, [self._own_row(), *linked]))
@@ -71,7 +72,8 @@ class Endings:
         span_ns = _TOGETHER * self._state.tuning.silent_ms * MS
         for member in missing:
             lost = bisect_right(losses_ns, member.down_ns + span_ns) - bisect_left(losses_ns, member.down_ns - span_ns)
-            member.may_be_majority = lost >= len(here) or not linked
+            is_recent = now_ns - member.down_ns < _LONGEST_MINORITY_MS * MS
+            member.may_be_majority = (is_recent and lost >= len(here)) or not linked
 
     def _judge(self, missing: list[Member], now_ns: int) -> None:
         own = self._own_row()

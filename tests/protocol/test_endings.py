@@ -7,6 +7,8 @@ from itertools import product
 
 import pytest
 
+from crdtcache.cluster.replica_conditions import isolation_of
+from crdtcache.core import endings
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Claims
 from sim.engine.manual import FAST, HOUR_MS, World
@@ -173,6 +175,35 @@ def test_a_minority_that_returns_after_the_hold_ends_no_session(has_joiner):
     assert world.get("x", "session") is None
     world.join()
     assert {world.get(name, "session") for name in world.nodes} == {"ada"}
+
+
+def without_its_other_region():
+    world = Hosts("ab", SHORT_HOLD)
+    for name in "xy":
+        world.add(name, region="far")
+    world.join()
+    world.put("a", "page", "text", ttl_ms=2_000)
+    world.silence("xy")
+    return world
+
+
+def test_the_condition_of_a_lost_region_ends_with_the_hold_and_its_partition_ttl_does_not():
+    world = without_its_other_region()
+    for kinds in ["region"], []:
+        world.wait()
+        assert [each.kind for each in isolation_of(world["a"], world.reading("a").mono_ns)] == kinds
+        assert sorted(world["a"].partitions.review(world.reading("a")).unreachable) == ["x", "y"]
+
+
+def test_a_lost_half_is_not_awaited_for_ever(monkeypatch):
+    monkeypatch.setattr(endings, "_LONGEST_MINORITY_MS", 2_000)
+    world = without_its_other_region()
+    world.wait(3_000)
+    world.add("n")
+    for name in "ab":
+        world.link("n", name)
+    world.wait()
+    assert (world.awaited("n"), world.visible("a")) == ("", {})
 
 
 def test_crashes_at_different_times_make_no_minority():
