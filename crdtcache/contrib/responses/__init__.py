@@ -36,7 +36,7 @@ def cached_response(
     Requests share an answer if they have the same method, URL, arguments, session and headers.
 
     - `vary`: the only headers that matter. With `vary=[]`, all users who pass the dependencies and have the same
-      arguments share an answer. The session counts only if "Cookie" is named.
+      arguments and `tags` share an answer. The session counts only if "Cookie" is named.
     - `ignore`: the parameters that do not matter. A plain database session needs no mention.
     - `ttl`, `tags`, `stale_ttl`, `stale_on`, `refresh_ahead`, `single_flight`, `version`, `regional`, `source_lag` and
       `partition_ttl`: as in `Node.cached`. A refresh runs in a request, and never in the background.

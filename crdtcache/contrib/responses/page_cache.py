@@ -113,6 +113,12 @@ class PageCache:
     def _tags(self, visit: Visit) -> list[str]:
         return self._tags_of(visit.args, visit.kwargs) if self._tags_of else []
 
+    def _digest(self, key: RequestKey, visit: Visit) -> str:
+        """With `vary=`, the tags may name a user whom `key` lacks. Requests with different tags share no page."""
+        if self.vary.is_default:
+            return key.digest()
+        return key.digest(self._tags(visit))
+
     def _loader(self, *, is_async: bool) -> Callable[..., Any]:
         """The function to cache. It has the name of the route, for logs and statistics."""
 
@@ -152,7 +158,7 @@ class PageCache:
         visit.join_transactions()
         stored = None
         try:
-            stored = self._load(key.digest(), visit)
+            stored = self._load(self._digest(key, visit), visit)
         except Exception:
             if self._is_at_fault(visit):
                 raise
@@ -165,7 +171,7 @@ class PageCache:
         visit.join_transactions()
         stored = None
         try:
-            stored = await self._load(key.digest(), visit)
+            stored = await self._load(self._digest(key, visit), visit)
         except Exception:
             if self._is_at_fault(visit):
                 raise

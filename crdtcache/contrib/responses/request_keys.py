@@ -38,9 +38,9 @@ class RequestKey(NamedTuple):
     #: The content of the session. One that is kept on the server can change its user under the same cookie.
     session: str
 
-    def digest(self) -> str:
+    def digest(self, tags: Iterable[str] = ()) -> str:
         """Text that is equal on all hosts, and that shows no credential."""
-        return digest_of(ascii(tuple(self)).encode())
+        return digest_of(ascii((*self, *sorted(map(str, tags)))).encode())
 
 
 class Vary:

@@ -106,6 +106,16 @@ def test_vary_names_the_only_headers_that_matter(serve):
 
 
 @in_both
+def test_users_with_tags_of_their_own_share_no_page(serve):
+    users = []
+    web = serve(lambda: users[-1:], Node(), vary=["Accept-Language"], tags=lambda: [f"inbox:{users[-1]}"])
+    for user, status in ("ada", MISS), ("bob", MISS), ("ada", HIT):
+        users.append(user)
+        answer = web.get("/")
+        assert (answer.json(), answer.headers["cache-status"]) == ([user], status)
+
+
+@in_both
 def test_a_request_with_a_body_skips_the_cache(serve):
     web = serve(counting(), Node())
     assert [web.request("GET", "/", content=body).json() for body in (b"a", b"b")] == [[1], [2]]
