@@ -1,6 +1,7 @@
 """Decides before the lookup whether a request to a cached route may use the cache, by what the route declares.
 
 - The key or `ignore=` must cover each parameter that FastAPI takes from the request (`route_inputs`).
+- A URL does not cover the request itself once that has a `state`, where middleware and dependencies leave the user.
 - A Flask view declares no inputs. If its key is the bare URL, a request with credentials or a body skips the cache.
 - A key belongs to one method. If several could make it, it belongs to GET, and HEAD may read it.
 
@@ -45,10 +46,10 @@ class _Terms(NamedTuple):
 
     #: The methods whose requests may make the same keys.
     methods: set[str]
-    #: The parameters that the key lacks.
-    outside_key: list[str]
-    #: The parameters that it lacks if a key function returns the bare URL.
-    outside_url: list[str]
+    #: The parameters that the key lacks. A key function lacks them if it returns the bare URL.
+    lacking: list[str]
+    #: The parameters that it also lacks if the request has a state.
+    requests: list[str]
 
     def admits(self, method: str) -> bool:
         """Whether a request with this method may use the keys."""
@@ -105,15 +106,17 @@ class RouteGate:
 
     def _refuses_asgi(self, routed: _Routed, key: Hashable) -> bool:
         terms = self._terms(routed.route, lambda: self._asgi_terms(routed))
-        lacking = terms.outside_key
-        if terms.outside_url:
-            url = sys.modules["starlette.datastructures"].URL(scope=routed.scope)
-            if self._is_among(key, [str(url), url.path]):
-                lacking = terms.outside_url
-        if lacking:
+        lacking = {name: name for name in terms.lacking}
+        if terms.requests and _has_state(routed.scope):
+            lacking.update({name: f"{name}.state" for name in terms.requests})
+        if lacking and (self.key_of.repeats or self._is_url(key, routed.scope)):
             self._report(lacking)
             return True
         return not terms.admits(routed.scope["method"])
+
+    def _is_url(self, key: Hashable, scope: dict[str, Any]) -> bool:
+        url = sys.modules["starlette.datastructures"].URL(scope=scope)
+        return self._is_among(key, [str(url), url.path])
 
     def _refuses_flask(self, request: Any, key: Hashable) -> bool:
         name = self._rule.name
@@ -146,9 +149,8 @@ class RouteGate:
         inputs = RouteInputs(route, routed.scope)
         if "method" in self.key_of.attributes_of(route.dependant.request_param_name):
             methods.clear()
-        if self.key_of.repeats:
-            return _Terms(methods, inputs.outside_key(self.key_of), [])
-        return _Terms(methods, [], inputs.outside_url(self.key_of))
+        outside = inputs.outside_key if self.key_of.repeats else inputs.outside_url
+        return _Terms(methods, outside(self.key_of), inputs.open_requests(self.key_of))
 
     def _methods(self, path: str, routes: Iterable[routing.Declared]) -> set[str]:
         """The methods of those `routes` that may make the same keys as this function does at `path`."""
@@ -162,16 +164,22 @@ class RouteGate:
     def _is_among(self, key: Hashable, urls: list[str]) -> bool:
         return any(key == self._rule.stored_key(self.key_of.with_version(url)) for url in urls)
 
-    def _report(self, lacking: list[str]) -> None:
+    def _report(self, lacking: dict[str, str]) -> None:
+        """Warn of what the key lacks of each parameter."""
         name = self._rule.name
-        fault = f"its key lacks {', '.join(lacking)}"
+        fault = f"its key lacks {', '.join(lacking.values())}"
         self._cache.note_result(name, fault)
         self._cache.note_once(
             f"request {name}",
             f"the route {name} is not cached: {fault}, which FastAPI takes from the request; add that to key=, or "
-            f"write ignore={lacking!r} if the answer does not depend on it, or use cached_response of "
+            f"write ignore={list(lacking)} if the answer does not depend on it, or use cached_response of "
             "crdtcache.contrib.responses",
         )
+
+
+def _has_state(scope: dict[str, Any]) -> bool:
+    """Whether `request.state` holds anything besides the node of `lifespan`."""
+    return any(name != "crdtcache" for name in scope.get("state", ()))
 
 
 def _may_collide(one: KeyOf, other: KeyOf, *, at_one_path: bool) -> bool:

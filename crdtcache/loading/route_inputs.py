@@ -33,6 +33,7 @@ _HELD_BY_ATTRIBUTE: Final = {
 }
 #: The part of which a field such as `{request.headers[x-team]}` holds one value.
 _PART_OF_MAPPING: Final = {"path_params": "path", "query_params": "query", "headers": "header", "cookies": "cookie"}
+_OF_URL: Final = ("url", "base_url", "method", "path_params", "query_params")
 _ITEM: Final = re.compile(r"(\w+)\[([^]]+)]")
 
 
@@ -65,6 +66,17 @@ class RouteInputs:
     def outside_url(self, key_of: KeyOf) -> list[str]:
         """As `outside_key`, for a key function that has returned the bare URL."""
         return self._outside(key_of, _HELD_BY_ATTRIBUTE["url"], ())
+
+    def open_requests(self, key_of: KeyOf) -> list[str]:
+        """The parameters that take the request itself, unless they are ignored or a template holds more than a URL."""
+        names = (self._dependant.request_param_name, self._dependant.http_connection_param_name)
+        requests = [name for name in names if name in key_of.names and name not in key_of.ignored]
+        if not key_of.repeats:
+            return requests
+        parts = {each.part for name, found in self.by_parameter().items() if key_of.depends_on(name) for each in found}
+        attributes = [each for name in requests for each in key_of.attributes_of(name)]
+        holds_only_url = parts <= {"path", "query"} and all(each.startswith(_OF_URL) for each in attributes)
+        return requests if holds_only_url else []
 
     def _outside(self, key_of: KeyOf, held: Collection[Input], known: Collection[object]) -> list[str]:
         inputs = self.by_parameter(known)

@@ -159,6 +159,34 @@ def test_an_ignored_user_and_the_node_need_no_place_in_the_key():
         assert news.cache_info().hits == 2
 
 
+@pytest.mark.parametrize(
+    ("options", "expected", "hits"),
+    [
+        ({"key": "me:{request.url}"}, USERS, 0),
+        ({"key": "me"}, USERS, 0),
+        ({"key": lambda request: str(request.url)}, USERS, 0),
+        ({"key": "me:{request.state.user}"}, USERS, 1),
+        ({"key": "me:{request.headers[x-user]}"}, USERS, 1),
+        ({"key": lambda request: request.state.user}, USERS, 1),
+        ({"key": "me:{request.url}", "ignore": ["request"]}, ["ada"] * 3, 2),
+    ],
+)
+def test_a_url_does_not_cover_the_state_of_a_request(options, expected, hits, caplog):
+    def log_in(request: Request):
+        request.state.user = request.headers["x-user"]
+
+    app = FastAPI(dependencies=[Depends(log_in)])
+
+    @app.get("/")
+    @Node().cached(**options)
+    def me(request: Request):
+        return request.state.user
+
+    assert [TestClient(app).get("/", headers={"X-User": user}).json() for user in USERS] == expected
+    assert me.cache_info().hits == hits
+    assert caplog.text.count("its key lacks request.state") == (hits == 0)
+
+
 def client_of(framework, cache, runs, *groups):
     """An app with a cached function for each group of methods. All have one path and key, and count their runs."""
 
