@@ -17,7 +17,7 @@ from __future__ import annotations
 import functools
 import re
 import sys
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
@@ -47,9 +47,11 @@ class _Terms(NamedTuple):
     #: The methods whose requests may make the same keys.
     methods: set[str]
     #: The parameters that the key lacks. A key function lacks them if it returns the bare URL.
-    lacking: list[str]
+    lacking: Sequence[str] = ()
     #: The parameters that it also lacks if the request has a state.
-    requests: list[str]
+    requests: Sequence[str] = ()
+    #: Those of `lacking` that a key function takes only by `**`.
+    unnamed: Sequence[str] = ()
 
     def admits(self, method: str) -> bool:
         """Whether a request with this method may use the keys."""
@@ -112,6 +114,8 @@ class RouteGate:
         if lacking and (self.key_of.repeats or self._is_url(key, routed.scope)):
             self._report(lacking)
             return True
+        if terms.unnamed:
+            self._doubt(terms.unnamed)
         return not terms.admits(routed.scope["method"])
 
     def _is_url(self, key: Hashable, scope: dict[str, Any]) -> bool:
@@ -130,7 +134,7 @@ class RouteGate:
         if is_personal and self._is_among(key, [request.url, request.base_url, request.full_path, request.path]):
             return True
         rule = request.url_rule
-        terms = self._terms(rule, lambda: _Terms(self._methods(rule.rule, routing.flask_routes()), [], []))
+        terms = self._terms(rule, lambda: _Terms(self._methods(rule.rule, routing.flask_routes())))
         return not terms.admits(method)
 
     def _terms(self, route: object, work_out: Callable[[], _Terms]) -> _Terms:
@@ -145,12 +149,14 @@ class RouteGate:
         routes = [route, *routing.included_routes(routed.scope.get("router"))]
         methods = self._methods(route.path, routing.asgi_routes(routes))
         if not hasattr(route, "dependant"):  # a route of Starlette takes only the request
-            return _Terms(methods, [], [])
+            return _Terms(methods)
         inputs = RouteInputs(route, routed.scope)
         if "method" in self.key_of.attributes_of(route.dependant.request_param_name):
             methods.clear()
         outside = inputs.outside_key if self.key_of.repeats else inputs.outside_url
-        return _Terms(methods, outside(self.key_of), inputs.open_requests(self.key_of))
+        lacking = outside(self.key_of)
+        unnamed = [name for name in lacking if not self.key_of.mentions(name)]
+        return _Terms(methods, lacking, inputs.open_requests(self.key_of), unnamed)
 
     def _methods(self, path: str, routes: Iterable[routing.Declared]) -> set[str]:
         """The methods of those `routes` that may make the same keys as this function does at `path`."""
@@ -163,6 +169,15 @@ class RouteGate:
 
     def _is_among(self, key: Hashable, urls: list[str]) -> bool:
         return any(key == self._rule.stored_key(self.key_of.with_version(url)) for url in urls)
+
+    def _doubt(self, unnamed: Sequence[str]) -> None:
+        name = self._rule.name
+        self._cache.note_once(
+            f"request {name}",
+            f"the key function of the route {name} does not name {', '.join(unnamed)}, which FastAPI takes from the "
+            f"request, so one user may get the answer of another; add that to the key, or write ignore={unnamed} if "
+            "the answer does not depend on it, or use cached_response of crdtcache.contrib.responses",
+        )
 
     def _report(self, lacking: dict[str, str]) -> None:
         """Warn of what the key lacks of each parameter."""

@@ -131,6 +131,16 @@ def test_the_prefix_of_a_router_belongs_to_the_path(key, hits):
     assert show.cache_info().hits == hits
 
 
+def test_a_key_function_that_does_not_name_the_user_gets_a_warning(caplog):
+    @Node().cached(key=lambda request, **_: f"me:{request.url}")
+    def me(request: Request, user: SOURCES["nested"]):
+        return user
+
+    answers(me)
+    (warning,) = caplog.messages
+    assert "does not name user" in warning
+
+
 def test_a_parameter_is_covered_by_those_that_it_is_made_of():
     @Node().cached(key="me:{user}:{name}")
     def me(
