@@ -1,8 +1,8 @@
 """Decides before the lookup whether a request to a cached route may use the cache, by what the route declares.
 
 - The key or `ignore=` must cover each parameter that FastAPI takes from the request (`route_inputs`).
-- A URL does not cover the request itself once that has a `state`, where middleware and dependencies leave the user.
-- A Flask view declares no inputs. If its key is the bare URL, a request with credentials or a body skips the cache.
+- A route may learn its user without a parameter, as all Flask views do. So if the key is the bare URL, a request with
+  credentials skips the cache. So does one with a body in Flask, or with a `state` in FastAPI.
 - A key belongs to one method. If several could make it, it belongs to GET, and HEAD may read it.
 
 Decision: the method is no part of the key, because `invalidate` and `writes` must find a result without a request.
@@ -48,7 +48,7 @@ class _Terms(NamedTuple):
     methods: set[str]
     #: The parameters that the key lacks. A key function lacks them if it returns the bare URL.
     lacking: Sequence[str] = ()
-    #: The parameters that it also lacks if the request has a state.
+    #: The parameters that take the request, of which the key may hold only the URL.
     requests: Sequence[str] = ()
     #: Those of `lacking` that a key function takes only by `**`.
     unnamed: Sequence[str] = ()
@@ -108,11 +108,9 @@ class RouteGate:
 
     def _refuses_asgi(self, routed: _Routed, key: Hashable) -> bool:
         terms = self._terms(routed.route, lambda: self._asgi_terms(routed))
-        lacking = {name: name for name in terms.lacking}
-        if terms.requests and _has_state(routed.scope):
-            lacking.update({name: f"{name}.state" for name in terms.requests})
-        if lacking and (self.key_of.repeats or self._is_url(key, routed.scope)):
-            self._report(lacking)
+        is_unsafe = terms.lacking or (terms.requests and _is_personal(routed.scope))
+        if is_unsafe and (self.key_of.repeats or self._is_url(key, routed.scope)):
+            self._report(terms)
             return True
         if terms.unnamed:
             self._doubt(terms.unnamed)
@@ -156,7 +154,7 @@ class RouteGate:
         outside = inputs.outside_key if self.key_of.repeats else inputs.outside_url
         lacking = outside(self.key_of)
         unnamed = [name for name in lacking if not self.key_of.mentions(name)]
-        return _Terms(methods, lacking, inputs.open_requests(self.key_of), unnamed)
+        return _Terms(methods, lacking, inputs.unguarded_requests(self.key_of), unnamed)
 
     def _methods(self, path: str, routes: Iterable[routing.Declared]) -> set[str]:
         """The methods of those `routes` that may make the same keys as this function does at `path`."""
@@ -179,22 +177,24 @@ class RouteGate:
             "the answer does not depend on it, or use cached_response of crdtcache.contrib.responses",
         )
 
-    def _report(self, lacking: dict[str, str]) -> None:
-        """Warn of what the key lacks of each parameter."""
+    def _report(self, terms: _Terms) -> None:
         name = self._rule.name
-        fault = f"its key lacks {', '.join(lacking.values())}"
+        fault = "its key lacks the user of a request with a cookie, Authorization or request.state"
+        if terms.lacking:
+            fault = f"its key lacks {', '.join(terms.lacking)}, which FastAPI takes from the request"
         self._cache.note_result(name, fault)
         self._cache.note_once(
             f"request {name}",
-            f"the route {name} is not cached: {fault}, which FastAPI takes from the request; add that to key=, or "
-            f"write ignore={list(lacking)} if the answer does not depend on it, or use cached_response of "
+            f"the route {name} is not cached: {fault}; add that to key=, or write "
+            f"ignore={terms.lacking or terms.requests} if the answer does not depend on it, or use cached_response of "
             "crdtcache.contrib.responses",
         )
 
 
-def _has_state(scope: dict[str, Any]) -> bool:
-    """Whether `request.state` holds anything besides the node of `lifespan`."""
-    return any(name != "crdtcache" for name in scope.get("state", ()))
+def _is_personal(scope: dict[str, Any]) -> bool:
+    """Whether a request has credentials, or anything in its `state` besides the node of `lifespan`."""
+    has_credentials = any(name in (b"cookie", b"authorization") for name, _ in scope["headers"])
+    return has_credentials or any(name != "crdtcache" for name in scope.get("state", ()))
 
 
 def _may_collide(one: KeyOf, other: KeyOf, *, at_one_path: bool) -> bool:

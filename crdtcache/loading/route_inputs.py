@@ -67,16 +67,15 @@ class RouteInputs:
         """As `outside_key`, for a key function that has returned the bare URL."""
         return self._outside(key_of, _HELD_BY_ATTRIBUTE["url"], ())
 
-    def open_requests(self, key_of: KeyOf) -> list[str]:
-        """The parameters that take the request itself, unless they are ignored or a template holds more than a URL."""
+    def unguarded_requests(self, key_of: KeyOf) -> list[str]:
+        """The parameters that take the request, if the key may be its bare URL and no parameter can name the user."""
+        if any(each.part not in ("path", "query") for inputs in self.by_parameter().values() for each in inputs):
+            return []
         names = (self._dependant.request_param_name, self._dependant.http_connection_param_name)
         requests = [name for name in names if name in key_of.names and name not in key_of.ignored]
         if not key_of.repeats:
             return requests
-        parts = {each.part for name, found in self.by_parameter().items() if key_of.depends_on(name) for each in found}
-        attributes = [each for name in requests for each in key_of.attributes_of(name)]
-        holds_only_url = parts <= {"path", "query"} and all(each.startswith(_OF_URL) for each in attributes)
-        return requests if holds_only_url else []
+        return [name for name in requests if _are_of_url(key_of.attributes_of(name))]
 
     def _outside(self, key_of: KeyOf, held: Collection[Input], known: Collection[object]) -> list[str]:
         inputs = self.by_parameter(known)
@@ -106,6 +105,10 @@ class RouteInputs:
         if self._overrides and (override := self._overrides.get(dependency.call)):
             describe = sys.modules["fastapi.dependencies.utils"].get_dependant
             yield from self._of_dependency(describe(path=dependency.path, call=override), [*known, dependency.call])
+
+
+def _are_of_url(attributes: list[str]) -> bool:
+    return bool(attributes) and all(each.startswith(_OF_URL) for each in attributes)
 
 
 def _named(part: str, name: str) -> Input:

@@ -358,6 +358,8 @@ class Site:
     def ask(self, framework, path, n):
         """The status, headers and body for a new visitor, whose query, header and body all depend on `n`."""
         options = {"method": "GET", "headers": {"X-Card": str(n), "Cookie": f"theme={n}"}}
+        if path in ("/template", "/session", "/header-beside-url", "/query-beside-path"):
+            del options["headers"]["Cookie"]  # their keys are bare URLs, so it would keep them from the cache
         if path == "/body":
             options |= {"method": "POST", "json": {"title": f"volume {n}"}}
         url = path.format(n=n, genre=list(Genre)[n - 1]) + f"?n={n}&word=a&word=b"

@@ -57,7 +57,7 @@ SOURCES = {
 USERS = ["ada", "bob", "ada"]
 
 
-def answers(route):
+def answers(route, *, with_cookie=True):
     """What `USERS` get from `route`. Each one is named in all parts of the request."""
     router = APIRouter()
     router.get("/me")(route)
@@ -67,7 +67,9 @@ def answers(route):
     found = []
     with TestClient(app) as web:
         for user in USERS:
-            headers = {"X-User": user, "Cookie": f"user={user}"}
+            headers = {"X-User": user}
+            if with_cookie:
+                headers["Cookie"] = f"user={user}"
             found.append(web.request("GET", f"/{user}/me?user={user}", headers=headers, json=user).json())
     return found
 
@@ -116,7 +118,7 @@ def test_what_a_key_covers(source, key, hits, caplog):
     async def me(request: Request, user: SOURCES[source], session: Annotated[object, Depends(database)]):
         return user
 
-    assert answers(me) == USERS
+    assert answers(me, with_cookie=source == "cookie") == USERS
     assert me.cache_info().hits == hits
     assert len(caplog.messages) == 1 - hits
 
@@ -127,7 +129,7 @@ def test_the_prefix_of_a_router_belongs_to_the_path(key, hits):
     def show(request: Request, team: str):
         return team
 
-    assert answers(show) == USERS
+    assert answers(show, with_cookie=False) == USERS
     assert show.cache_info().hits == hits
 
 
@@ -173,7 +175,6 @@ def test_an_ignored_user_and_the_node_need_no_place_in_the_key():
     ("options", "expected", "hits"),
     [
         ({"key": "me:{request.url}"}, USERS, 0),
-        ({"key": "me"}, USERS, 0),
         ({"key": lambda request: str(request.url)}, USERS, 0),
         ({"key": "me:{request.state.user}"}, USERS, 1),
         ({"key": "me:{request.headers[x-user]}"}, USERS, 1),
@@ -194,7 +195,25 @@ def test_a_url_does_not_cover_the_state_of_a_request(options, expected, hits, ca
 
     assert [TestClient(app).get("/", headers={"X-User": user}).json() for user in USERS] == expected
     assert me.cache_info().hits == hits
-    assert caplog.text.count("its key lacks request.state") == (hits == 0)
+    assert caplog.text.count("its key lacks the user") == (hits == 0)
+
+
+@pytest.mark.parametrize("header", ["Cookie", "Authorization"])
+def test_a_route_with_its_url_as_key_serves_only_strangers(header, caplog):
+    app = FastAPI()
+    users = []
+
+    @app.get("/")
+    @Node().cached(key="inbox:{request.url}")
+    def inbox(request: Request, page: int = 1):
+        return users[-1]
+
+    for user in "ada", "", "bob", "":
+        users.append(user)
+        assert TestClient(app).get("/", headers={header: user} if user else {}).json() == user
+    assert inbox.cache_info().hits == 1
+    (warning,) = caplog.messages
+    assert "ignore=['request']" in warning
 
 
 def client_of(framework, cache, runs, *groups):
