@@ -160,7 +160,7 @@ class Tuning:
 
     # Housekeeping
 
-    # The interval at which expired entries are swept. Raising it delays expiry events.
+    # The interval of sweeps while events, counters or memory wait for expiries. Otherwise it is ten times as long.
     sweep_ms: int = 100
     # The entries in one step of clearing, collecting or evicting. Raising it holds the node's lock longer.
     step_entries: int = 512

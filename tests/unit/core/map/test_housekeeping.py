@@ -189,3 +189,19 @@ def test_an_entry_without_a_value_makes_room_for_itself(call):
         expiry = [reading.wall_ms + 1_000] if call == "announce" else []
         getattr(replica.operations, call)(f"new{number}", *expiry, reading)
         assert not replica.table.budget.crowded()
+
+
+def sweeps_for_a_stream_of_expiries(*, listening):
+    world = World("a")
+    world["a"].map.journal.listening = listening
+    for key in range(40):
+        world.put("a", key, "v", (key + 1) * FAST.sweep_ms)
+    sweeps = set()
+    for _ in range(40):
+        world.run(FAST.sweep_ms)
+        sweeps.add(world["a"]._components.sweeper.swept_ns)
+    return len(sweeps)
+
+
+def test_expiries_are_swept_rarely_unless_events_wait():
+    assert 3 <= sweeps_for_a_stream_of_expiries(listening=False) <= sweeps_for_a_stream_of_expiries(listening=True) / 2
