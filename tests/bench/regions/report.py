@@ -1,4 +1,4 @@
-"""The manual's tables and chart, from the JSON files of `regions` and `pages`. Each cell is the median of the runs."""
+"""Tables and a chart, from the JSON files of `regions` and `pages`. Each cell is the median of the runs."""
 
 from __future__ import annotations
 
