@@ -19,15 +19,13 @@ class MissingStart:
     """Warns once. `seeks_peers` says that the node's settings name other processes."""
 
     def __init__(self, *, seeks_peers: bool) -> None:
-        #: Whether the program has yet to start the node.
-        self.is_owed = seeks_peers
         #: Whether the warning is still to come. Until then, each call runs in Python and reports its use.
         self.is_watching = seeks_peers
         self._due_s = inf
 
     def end(self) -> None:
         """Stop watching, because the node runs, or starts at its first use."""
-        self.is_owed = self.is_watching = False
+        self.is_watching = False
 
     def note_use(self) -> bool:
         """Record a lookup or a change, and return whether it is time to warn. A program may fill its cache first."""

@@ -3,6 +3,8 @@
 A node that has just started knows few keys, and a follower without its replica only those that it has cached.
 
 Decision: a scan that gives up still runs on the keys that are known, because its caller has changed the database.
+
+Decision: a node that does not run scans its own copy, and warns. The fixture of a unit test must not join a cluster.
 """
 
 from __future__ import annotations
@@ -28,10 +30,9 @@ _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replic
 class Scans:
     """The scans of one node. They share their time limit, so a long outage does not delay each of them."""
 
-    def __init__(self, state: State, reader: Reader, start: Callable[[], object]) -> None:
+    def __init__(self, state: State, reader: Reader) -> None:
         self._state = state
         self._reader = reader
-        self._start = start
         # When scans have first and last found that this node lacks keys.
         self._first_s = self._last_s = -inf
 
@@ -45,12 +46,11 @@ class Scans:
         state.use()
         if state.disabled or self._is_private():
             state.use_after_close.note()
+            if state.missing_start.is_watching:
+                state.warn_of_missing_start()
             return scan()
-        if state.missing_start.is_owed and state.can_wait():
-            self._start()
-        can_wait = state.can_wait() and not state.missing_start.is_owed
         for _ in range(_ATTEMPTS):
-            has_all_keys = block(self.wait()) if can_wait else self._has_all_keys()
+            has_all_keys = block(self.wait()) if state.can_wait() else self._has_all_keys()
             partial_lists = self._reader.partial_lists
             result = scan()
             if not has_all_keys:
@@ -72,7 +72,7 @@ class Scans:
         return True
 
     def _is_private(self) -> bool:
-        return self._state.driver is None and not self._state.missing_start.is_owed
+        return self._state.driver is None
 
     def _has_all_keys(self) -> bool:
         return self._is_private() or self._state.cluster.readiness() is Readiness.READY

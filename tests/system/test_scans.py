@@ -27,10 +27,6 @@ def clear(job):
     prices(job.start()).cache_clear()
 
 
-def clear_without_start(job):
-    prices(job).cache_clear()
-
-
 async def clear_in_loop(job):
     async with job:
         prices(job).cache_clear()
@@ -47,7 +43,6 @@ async def invalidate_in_loop(job):
 
 JOBS = {
     "cache_clear": clear,
-    "no start": clear_without_start,
     "asyncio": lambda job: asyncio.run(clear_in_loop(job)),
     "invalidates in asyncio": lambda job: asyncio.run(invalidate_in_loop(job)),
     "invalidates in trio": lambda job: trio.run(invalidate_in_loop, job),
@@ -93,3 +88,13 @@ def test_without_a_member_it_deletes_what_it_knows_and_raises(follow):
         with pytest.raises(NoAnswer, match="only the keys"):
             prices(job).cache_clear()
         assert "price:eu:1" not in job
+
+
+@pytest.mark.parametrize("options", [{}, {"follow": True}, {"thread": False}])
+def test_a_node_that_was_never_started_clears_its_own_copy_and_warns(options, caplog):
+    node = Node(["127.0.0.1:1"], listen=None, **options)
+    node["price:eu:1"] = 1
+    prices(node).cache_clear()
+    assert "never started" in caplog.text
+    assert "price:eu:1" not in node
+    assert node.status()["state"] == "new"
