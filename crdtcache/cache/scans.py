@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from crdtcache.cache.cluster_view import Readiness
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state import State
-from crdtcache.errors import NoAnswer
+from crdtcache.errors import JoinRefused, NoAnswer
 from crdtcache.process.steps import Poll, StepsTo, block
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import now
@@ -60,7 +60,7 @@ class Scans:
         raise NoAnswer(f"a scan has covered only the keys that this process knows, because {self._reason()}")
 
     def wait(self) -> StepsTo[bool]:
-        """Wait until this node knows all keys. Returns False if the time runs out."""
+        """Wait until this node knows all keys. Returns False if the time runs out, or its peers refuse it."""
         if not self._has_all_keys():
             if now() - self._last_s > TIMEOUTS.scan_outage_s:
                 self._first_s = now()
@@ -81,9 +81,21 @@ class Scans:
         self._last_s = now()
         is_joining = self._state.cluster.readiness() in _JOINING
         limit_s = TIMEOUTS.scan_join_s if is_joining else TIMEOUTS.scan_outage_s
-        return now() - self._first_s >= limit_s
+        return now() - self._first_s >= limit_s or bool(self._refusal())
+
+    def _refusal(self) -> str:
+        """Why the peers refuse this node, if `wait_ready` would give up for that."""
+        ready = self._state.cluster.ready(None, 1.0)
+        try:
+            if ready.step():
+                ready.result()
+        except JoinRefused as refusal:
+            return str(refusal)
+        return ""
 
     def _reason(self) -> str:
+        if refusal := self._refusal():
+            return refusal
         readiness = self._state.cluster.readiness()
         if readiness is Readiness.ALONE:
             return "it reaches no ready member; check peers= and secret="

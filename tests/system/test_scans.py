@@ -98,3 +98,12 @@ def test_a_node_that_was_never_started_clears_its_own_copy_and_warns(options, ca
     assert "never started" in caplog.text
     assert "price:eu:1" not in node
     assert node.status()["state"] == "new"
+
+
+@pytest.mark.parametrize("follow", [False, True])
+def test_a_refused_node_does_not_wait_for_keys(service, follow, monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "scan_join_s", 3_600)
+    monkeypatch.setattr(TIMEOUTS, "scan_outage_s", 3_600)
+    job = Node([service.status()["address"]], listen=None, follow=follow, cluster="another")
+    with job, pytest.raises(NoAnswer, match="refused"):
+        prices(job).cache_clear()
