@@ -18,10 +18,11 @@ from __future__ import annotations
 import hashlib
 import re
 from bisect import bisect_left
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, cast
+from typing import Any, Final, cast
 
-from crdtcache.core.entry import Key, key_bytes
+from crdtcache.core.entry import Key, is_key, key_bytes
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.size_precheck import least_size
@@ -30,7 +31,9 @@ from crdtcache.values.subclasses import plain_key
 # A key that is too long is replaced by this many of its first bytes, followed by a hash of the whole key.
 _BEGINNING: Final = 200
 _DIGEST_BYTES: Final = 16
-_MOST_BYTES: Final = 64 << 20  # hashing a key takes up to eight times its size in memory
+_PIECE: Final = 1 << 16  # the characters or bytes that are hashed at a time
+_MOST_BYTES: Final = 1 << 32  # tuples that repeat each other may have no end in practice
+_ESCAPED: Final = b"\\\x7f" + bytes(range(32))
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""
 SHORT_TEXT: Final = re.compile(r"\.\.\.[0-9a-f]{32}$")
@@ -59,10 +62,10 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
     """`key` itself if it has at most `limit` bytes, else the short key that stands for it.
 
     `seed`: 64 bits that all nodes of the cluster share. Raises `KeyTypeError`, the caller's fault, for other types,
-    and for a key that is larger than a value may be by default.
+    and for a key above 4 GB.
     """
-    if least_size(key, _MOST_BYTES, lambda _: None) > _MOST_BYTES:
-        raise KeyTypeError(f"a key of more than {_MOST_BYTES >> 20} MiB; use a hash of it")
+    if _exceeds(key, _MOST_BYTES):
+        raise KeyTypeError("a key of more than 4 GB; use a hash of it")
     try:
         if _fits(key, limit):
             return key
@@ -78,10 +81,12 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         return short_key(plain, limit, seed)
     # Hash the key's `ascii()` form. It exists even for text that UTF-8 cannot encode, and is the same in every version
     # of Python.
-    digest = hashlib.blake2b(ascii(key).encode(), digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
+    digest = hashlib.blake2b(digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
+    for piece in _ascii_pieces(key):
+        digest.update(piece)
     kept = min(_BEGINNING, limit // 2)
     if isinstance(key, str):
-        return f"{key.encode('utf-8', 'replace')[:kept].decode('utf-8', 'ignore')}...{digest.hexdigest()}"
+        return f"{key[:kept].encode('utf-8', 'replace')[:kept].decode('utf-8', 'ignore')}...{digest.hexdigest()}"
     if isinstance(key, tuple):
         # Keep as many leading items of the tuple as fit beside the hash. Each takes at least a byte, so no more than
         # `limit` need to be tried.
@@ -91,7 +96,43 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
     return cast("bytes", key)[:kept] + b"..." + digest.digest()
 
 
+def _ascii_pieces(key: Any) -> Iterator[bytes]:
+    """`ascii(key)` in pieces, because the whole may take several times the memory of a huge key."""
+    if not _exceeds(key, _PIECE):
+        yield ascii(key).encode()
+    elif isinstance(key, tuple):
+        for index, part in enumerate(key):
+            yield b", " if index else b"("
+            yield from _ascii_pieces(part)
+        yield b",)" if len(key) == 1 else b")"
+    elif isinstance(key, bytes):
+        yield b"b"
+        yield from _quoted(key, has_double_quotes=b"'" in key and b'"' not in key)
+    else:
+        yield from _quoted(key, has_double_quotes="'" in key and '"' not in key)
+
+
+def _quoted(text: str | bytes, *, has_double_quotes: bool) -> Iterator[bytes]:
+    quote = b'"' if has_double_quotes else b"'"
+    yield quote
+    for start in range(0, len(text), _PIECE):
+        piece = text[start : start + _PIECE]
+        if isinstance(piece, bytes):
+            piece = piece.decode("latin-1")
+        plain = piece.encode("ascii", "backslashreplace")
+        has_escapes = any(byte in plain for byte in _ESCAPED)  # the search is much faster than escaping
+        escaped = piece.encode("unicode_escape") if has_escapes else plain
+        yield escaped.replace(quote, b"\\" + quote)
+    yield quote
+
+
+def _exceeds(key: Key, size: int) -> bool:
+    return least_size(key, size, lambda _: None) > size
+
+
 def _fits(key: Key, limit: int) -> bool:
+    if _exceeds(key, limit) and is_key(key):
+        return False  # without making a copy
     try:
         return len(key_bytes(key)) <= limit
     except EncodeError:

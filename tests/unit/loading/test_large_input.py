@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import tracemalloc
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache import Node, register
+from crdtcache.cache.long_keys import short_key
 from crdtcache.loading import argument_bytes, call_keys
 from crdtcache.values.format import encode_tree
 from tests.extras import needed
@@ -113,6 +115,20 @@ def test_parts_that_hold_each_other_twice_are_refused(twice, monkeypatch):
         Node().cached(ttl=60)(lambda rows: 1)(argument)
 
 
-def test_a_huge_key_is_refused_before_it_is_copied():
-    with pytest.raises(TypeError, match="more than 64 MiB"):
-        Node().set(("x" * 1_000_000,) * 300, 1)
+def test_an_endless_key_is_refused():
+    with pytest.raises(TypeError, match="more than 4 GB"):
+        Node().set(("x" * 1_000_000,) * 5_000, 1)
+
+
+def test_a_huge_key_is_not_copied():
+    key = "x" * 70_000_000
+    assert peak_of(lambda: short_key(key, 1_024, 0)) < 1_000_000
+
+
+@pytest.mark.parametrize("quotes", ["", "'", '"', "\\'\""])
+def test_a_huge_key_keeps_the_digest_of_earlier_releases(quotes):
+    text = "".join(chr(code) for code in range(70_000) if chr(code) not in "'\"") + "x" * 70_000 + quotes
+    raw = text.encode("utf-8", "replace")
+    for key in ((text,), (raw,), ("a", (text, (), -1), raw)):
+        whole = hashlib.blake2b(ascii(key).encode(), digest_size=16, key=bytes(8))
+        assert short_key(key, 1_024, 0)[-1] == whole.digest()
