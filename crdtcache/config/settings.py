@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import argument_checks
 from crdtcache.config.host_defaults import beyond_limit, default_name, memory_limit, own_cluster
-from crdtcache.config.names import bare_name
+from crdtcache.config.names import bare_name, bare_region
 from crdtcache.config.overflow_url import read_overflow, shown_url
 from crdtcache.config.ports import PortAddress, read_http, read_redis
 from crdtcache.config.security import TLS, exposed, read_secrets
@@ -94,7 +94,7 @@ class Settings:
 
     peers: list[str] | Callable[[], Iterable[str]] | None = argument(argument_checks.peers, none=None)
     cluster: str = argument(argument_checks.label)
-    region: str = argument(argument_checks.label, read=bare_name)
+    region: str = argument(argument_checks.label, read=bare_region)
     zone: str = argument(argument_checks.label, read=bare_name, none="")
     # If no name is given, `Settings.of` makes one from the host's name.
     name: str = argument(argument_checks.label, read=bare_name, none="")
