@@ -39,7 +39,7 @@ class Outcome(NamedTuple):
 
 def draw(scenario: str, seed: int, nodes: int | None = None) -> Plan:
     """The plan of a named scenario, or of a user's file (`userfile`). Raises `PlanError`."""
-    if not scenario.endswith(".toml"):
+    if not scenario.lower().endswith(".toml"):
         return find(scenario).draw(seed, nodes)
     if nodes is not None:
         raise PlanError(f"{scenario} says how many nodes there are: change it there")

@@ -80,3 +80,7 @@ def test_the_list_begins_with_five_and_has_each_scenario_once(capsys):
     groups = [re.findall(r"^[\w-]+", group, re.MULTILINE) for group in capsys.readouterr().out.split("\n\n")]
     assert len(groups[0]) == 5
     assert sorted(name for group in groups for name in group) == sorted(SCENARIOS)
+
+
+def test_the_extension_of_a_file_may_be_in_capitals(split):
+    assert main(["run", str(split.rename(split.with_suffix(".TOML")))]) == 0
