@@ -120,7 +120,8 @@ def _some(names: list[str]) -> str:
 
 def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     """The warnings that `replica` exceeds its memory, or has lately had to drop data. The caller holds the lock."""
-    budget, since_ms = replica.table.budget, wall_ms - replica.tuning.min_dead_age_ms
+    budget = replica.table.budget
+    since_ms = wall_ms - replica.tuning.min_dead_age_ms
     lately = [cause for cause, at_ms in replica.report.journal.last_loss_ms.items() if at_ms > since_ms]
     found = []
     if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
@@ -138,10 +139,17 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     if "late followers" in lately:
         text = "writes of a follower came too late and were dropped, because a later delete may be forgotten"
         found.append(Condition("late-follower", "", text))
-    if budget.max_bytes is None:
-        return found
-    limit = f"max_bytes={budget.max_bytes}"
-    far_above = budget.bytes > shares.OVERRUN * budget.max_bytes
+    if budget.max_bytes is not None:
+        found += _index_pressure(replica, budget.max_bytes, lately)
+    return found
+
+
+def _index_pressure(replica: Replica, max_bytes: int, lately: list[str]) -> list[Condition]:
+    """The warnings that keys, tombstones or counters do not fit. `lately` has the causes of recent losses."""
+    budget = replica.table.budget
+    found = []
+    limit = f"max_bytes={max_bytes}"
+    far_above = budget.bytes > shares.OVERRUN * max_bytes
     if far_above and not budget.evicts() and not has_many_counters(budget):
         text = (
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "
@@ -154,7 +162,7 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     if "tombstones" in lately:
         text = f"{limit} has no room for all tombstones: the oldest are dropped early"
         found.append(Condition("tombstones", "", text))
-    counters_exceed = budget.sizes[COUNT] > shares.COUNTERS * budget.max_bytes
+    counters_exceed = budget.sizes[COUNT] > shares.COUNTERS * max_bytes
     if "counters" in lately:
         text = f"{limit} has no room for all counters: those written longest ago are deleted"
         found.append(Condition("counters", "deleted", text))
