@@ -77,6 +77,15 @@ def test_a_flood_spares_pages_and_the_sessions_in_use_and_is_reported(limit):
     assert site.cache.stats()["bytes"] < 1.25 * limit.get("max_bytes", 1e6)
 
 
+def test_a_session_does_not_make_a_node_without_max_bytes_keep_all_tags_for_ever():
+    site = Site(Node(maxsize=20, max_bytes=None))
+    tokens = site.log_in(3)
+    for number in range(500):
+        site.cache.set(number, "page", tags=[f"product:{number}"])
+    assert site.cache.stats()["bytes"] < 10_000
+    assert site.found(tokens) == 3
+
+
 def test_the_record_of_a_log_out_lasts_as_long_as_a_session_without_the_tag_of_its_user():
     site = Site(Node(maxsize=20))
     site.cache.namespace("session", ttl="30m", sliding=True).set("token", {"user": 7})

@@ -82,8 +82,14 @@ def needs_no_ghost(lwwmap: LWWMap, key: Key, entry: Entry) -> bool:
     """Whether a replica that has never met a peer may forget `key` with its value.
 
     An idle session outlasts its tags in memory, and needs their versions. Key GC finds those that none needs (F2).
+    Without `max_bytes` there is no key GC, so only tags that expire stay, as those of sessions do.
     """
-    return only_here(lwwmap, entry) and not (lwwmap.table.budget.sessions and is_shared(key, entry))
+    budget = lwwmap.table.budget
+    if budget.sessions and is_shared(key, entry):
+        goes_later = budget.max_bytes is not None or entry[EXPIRES] > 0
+        if goes_later:
+            return False
+    return only_here(lwwmap, entry)
 
 
 def only_here(lwwmap: LWWMap, entry: Entry) -> bool:
