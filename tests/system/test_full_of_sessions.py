@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.contrib.sessions import Sessions
-from crdtcache.testing import Simulation, sleep
+from crdtcache.testing import FakeClock, Simulation, sleep
 
 LIMITS = pytest.mark.parametrize("limit", [{"maxsize": 200}, {"max_bytes": 200_000}], ids=str)
 
@@ -84,6 +84,17 @@ def test_a_session_does_not_make_a_node_without_max_bytes_keep_all_tags_for_ever
         site.cache.set(number, "page", tags=[f"product:{number}"])
     assert site.cache.stats()["bytes"] < 10_000
     assert site.found(tokens) == 3
+
+
+def test_an_unstarted_node_forgets_the_evicted_tags_of_expired_sessions():
+    clock = FakeClock()
+    site = Site(Node(maxsize=20, clock=clock))
+    for _ in range(40):
+        clock.tick("1h")
+        tokens = site.log_in(8)
+        site.crawl(20)
+    assert site.cache.stats()["ghost_bytes"] < 10_000
+    assert site.found(tokens) == 8
 
 
 def test_the_record_of_a_log_out_lasts_as_long_as_a_session_without_the_tag_of_its_user():

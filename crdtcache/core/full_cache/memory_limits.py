@@ -6,7 +6,7 @@ from itertools import islice
 
 from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
-from crdtcache.core.entry import GHOST
+from crdtcache.core.entry import GHOST, STATE
 from crdtcache.core.full_cache.evicted_keys import Rounds
 from crdtcache.core.full_cache.last_use import LastUse
 from crdtcache.core.map import eviction, expiry, forgetting
@@ -41,9 +41,7 @@ class MemoryLimits:
         most = max(lwwmap.tuning.step_entries, lwwmap.tuning.frame_bytes // 32)
         alone = self.is_alone()
         if table.expiring.may_be_due(reading.wall_ms) and not is_restoring:
-            hidden, _ = expiry.hide_due(lwwmap, reading, most)
-            if alone:
-                expiry.drop_unshared(lwwmap, hidden, reading)
+            self._expire_due(reading, most, alone=alone)
         crowded = table.budget.crowded()
         if crowded:
             self._free_expired(reading, most, alone=alone)
@@ -58,6 +56,15 @@ class MemoryLimits:
         if crowded or table.budget.sizes[GHOST] > shares.GHOSTS * (table.budget.max_bytes or NEVER):
             # Let each write advance the key GC round, so that writes cannot add ghosts faster than rounds remove them.
             self._rounds.step(reading)
+
+    def _expire_due(self, reading: Reading, count: int, *, alone: bool) -> None:
+        """E1: hide the entries that are due. A replica that is `alone` forgets them, since it may never sweep."""
+        table = self._map.table
+        due = table.due(reading.wall_ms, count)
+        hidden = expiry.hide(self._map, due, reading)
+        if alone:
+            ghosts = [key for key in due if table.entries[key][STATE] == GHOST]
+            expiry.drop_unshared(self._map, hidden + ghosts, reading)
 
     def _free_expired(self, reading: Reading, count: int, *, alone: bool) -> None:
         """E1: free the bytes of entries that have expired earlier."""

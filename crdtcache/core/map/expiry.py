@@ -42,23 +42,23 @@ def expire(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, count: int) 
     Each of the two steps handles about `count` entries. Returns the keys that were hidden, and whether more work may be
     due.
     """
-    hidden, more_are_due = hide_due(lwwmap, reading, count)
+    due = lwwmap.table.due(reading.wall_ms, count)
+    hidden = hide(lwwmap, due, reading)
     more = _settle_recent(lwwmap, reading, cutoff, 2 * count)
     if len(lwwmap.expired_entries.overdue) > len(lwwmap.expired_entries.recent):
         more = _settle_waiting(lwwmap, reading, cutoff, count) or more
     if lwwmap.table.budget.crowded():
         free_overdue(lwwmap, reading, count, unmet=cutoff is None)
-    return hidden, more or more_are_due
+    return hidden, more or len(due) >= count
 
 
-def hide_due(lwwmap: LWWMap, reading: Reading, count: int) -> tuple[list[Key], bool]:
-    """Hide about `count` entries that have expired by our clock. Returns their keys, and whether more may be due."""
+def hide(lwwmap: LWWMap, due: list[Key], reading: Reading) -> list[Key]:
+    """Hide the entries that the table has given as `due`. Returns the keys that had a value until now."""
     table = lwwmap.table
     entries = table.entries
     expired_entries = lwwmap.expired_entries
     overdue = expired_entries.overdue
     hidden: list[Key] = []
-    due = table.due(reading.wall_ms, count)
     for key in due:
         entry = entries[key]
         reported = overdue.get(key)
@@ -87,7 +87,7 @@ def hide_due(lwwmap: LWWMap, reading: Reading, count: int) -> tuple[list[Key], b
     expired_entries.valued += due
     if len(expired_entries.valued) > 2 * len(overdue) + 1_000:  # most listed keys have died since, so rebuild the list
         expired_entries.valued = list(overdue)
-    return hidden, len(due) >= count
+    return hidden
 
 
 def drop_unshared(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> None:
