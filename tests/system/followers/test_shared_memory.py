@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import ExitStack
 
 import pytest
@@ -136,3 +137,21 @@ def test_no_value_is_stale_and_no_absence_false_beside_deletes_clears_and_a_kill
     seen = stress(seconds=0)
     assert not any(seen[fault] for fault in FAULTS), seen
     assert min(seen["misses without a question"], seen["confirmed keys found"]) > 50, seen
+
+
+def test_a_worker_decides_on_its_own_writes_while_its_replica_is_stalled(host):
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        assert worker("cache.wait_ready(60)")
+        replica("[cache.set_many(dict.fromkeys('abc', 1)), cache.wait_replicated(to='all')] and None")
+        worker("setattr(sys.modules['crdtcache.process.timeouts'].TIMEOUTS, 'upstream_ns', 10**8)")
+        replica.freeze()
+        try:
+            worker("setattr(cache._state.backend, 'lease_ms', int(1_000 * time.time()) + 60_000)")
+            worker("cache.set_many(dict.fromkeys('abc', 10)) and None")
+            seen = worker("[cache.touch('a', 600), cache.get('a'), cache.incr('b'), cache.pop('c', None)]")
+        finally:
+            replica.process.send_signal(signal.SIGCONT)
+        assert seen == [True, 10, 11, 10]
+        eventually(lambda: replica("cache.get_many('a b c'.split())") == {"a": 10, "b": 11})
+        assert replica("cache.delete('a') and cache.wait_replicated(to='all', timeout=30).ok")
+        assert worker("cache.get('a')") is None
