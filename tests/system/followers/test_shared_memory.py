@@ -39,7 +39,7 @@ def test_what_one_worker_has_asked_for_is_local_in_all(host):
         assert second(ASKED) - before < 50  # keys whose hashes collide
         first("cache.invalidate_tags('b') or cache.wait_replicated(to='region', timeout=30).ok")
         assert second("cache.get('tagged')") is None
-        assert second("[cache.incr('n'), cache.set('k1', 5) and cache['k1']]") == [1, 5]
+        assert second("[cache.incr('n'), cache.set('k1', 5) and cache.evict('k1') and cache['k1']]") == [1, 5]
         assert second("[cache.clear(), cache.get(0)]") == [None, None]
 
 
@@ -155,3 +155,12 @@ def test_a_worker_decides_on_its_own_writes_while_its_replica_is_stalled(host):
         eventually(lambda: replica("cache.get_many('a b c'.split())") == {"a": 10, "b": 11})
         assert replica("cache.delete('a') and cache.wait_replicated(to='all', timeout=30).ok")
         assert worker("cache.get('a')") is None
+
+
+def test_a_closed_worker_keeps_what_it_wrote_and_has_not_evicted(host):
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        assert worker("cache.wait_ready(60)")
+        replica("[cache.set_many(dict.fromkeys('ab', 1)), cache.wait_replicated(to='all')] and None")
+        worker("cache.set_many(dict.fromkeys('ab', 2)) and None")
+        assert worker("[cache.evict('a'), cache.evict('a')]") == [True, False]
+        assert worker("[cache.close(), cache.get('a'), cache.get('b')][1:]") == [None, 2]

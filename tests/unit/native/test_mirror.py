@@ -303,3 +303,12 @@ def test_a_tombstone_is_not_shown_once_it_may_be_outdated(outdate):
     assert change(host, "n:k", dead_entry(STAMP + 64, 7)) is not None
     outdate(host)
     assert host.follower.table.shared_version("n:k", NOW_MS) is None
+
+
+def test_a_full_queue_spares_the_latest_small_writes_although_they_are_not_cached():
+    host = Host()
+    host.follower.queue.most_bytes = 50_000
+    for number in range(500):
+        host.follower.write(number, "v", 0, NOW_MS)
+        assert host.read(number)[VALUE] == "v"
+    assert host.follower.queue.lost
