@@ -164,3 +164,12 @@ def test_a_closed_worker_keeps_what_it_wrote_and_has_not_evicted(host):
         worker("cache.set_many(dict.fromkeys('ab', 2)) and None")
         assert worker("[cache.evict('a'), cache.evict('a')]") == [True, False]
         assert worker("[cache.close(), cache.get('a'), cache.get('b')][1:]") == [None, 2]
+
+
+def test_a_replica_that_may_lack_entries_vouches_for_no_absence(host):
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        misses_at_once = f"[len(cache), {ASKED} == (cache.get(time.time_ns()) or {ASKED})][1]"
+        eventually(lambda: worker(misses_at_once))
+        replica("setattr(type(cache._assembly.roles), 'update_upstream', lambda _: None)")
+        replica("setattr(cache._assembly.roles.upstream, 'authoritative', False) or time.sleep(0.2)")
+        assert not any(worker(misses_at_once) for _ in range(5))
