@@ -85,7 +85,10 @@ class Site:
             assert {name: host.ask("page", name=name)["text"] for name in self.pages} == self.pages, self.steps
 
 
-@pytest.mark.parametrize(("framework", "module"), [("django", "app_moving"), ("flask", "app_moving_flask")])
+@pytest.mark.parametrize(
+    ("framework", "module"),
+    [("django", "app_moving"), pytest.param("flask", "app_moving_flask", marks=pytest.mark.long)],
+)
 def test_no_step_and_no_rollback_logs_a_user_out_revives_a_cookie_or_hides_an_edit(framework, module, tmp_path):
     with RedisServer() as redis, ExitStack() as stack:
         site = Site(framework, module, redis, tmp_path, stack)
