@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from crdtcache import Node
 from crdtcache.config.env_and_url import from_url
 from crdtcache.contrib.text_options import from_text
 
@@ -22,8 +23,10 @@ def test_they_change_no_setting(form):
 def test_names_and_secrets_stay_as_running_nodes_have_them(form, caplog):
     typed = {"cluster": form.format("quoted-shop"), "pickle_key": form.format("hidden")}
     assert from_text(typed) == from_text(typed) == typed
+    for _ in range(2):
+        Node(cluster=typed["cluster"])
     [warning] = caplog.messages
-    assert warning.endswith("if you mean quoted-shop, write only that")
+    assert warning.endswith("if you mean 'quoted-shop', write only that")
 
 
 def test_a_folder_that_was_made_with_its_quotes_keeps_its_data(tmp_path, monkeypatch, caplog):
