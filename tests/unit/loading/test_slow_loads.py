@@ -124,9 +124,12 @@ def test_a_run_that_was_overtaken_does_not_make_callers_more_patient(monkeypatch
     assert report.functions[0]._loader.pace.patience_s < 10
 
 
-def test_one_long_run_among_quick_ones_is_believed():
+def test_a_long_run_among_quick_ones_is_believed_only_if_the_next_is_long_too():
     pace = SourceStats()
-    for took_s in (0.001, 100):
-        pace.note(took_s)
-        pace.note_success(took_s)
-    assert (pace.took_s, pace.patience_s) == (100, 200)
+    pace.note_success(0, 0.001)
+    quick_s = pace.patience_s
+    for began_s, took_s in [(1, 100), (2, 99), (200, 0.001), (300, 100)]:
+        pace.note_success(began_s, took_s)
+        assert pace.patience_s == quick_s
+    pace.note_success(400, 100)
+    assert pace.patience_s == 200
