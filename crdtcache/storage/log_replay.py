@@ -154,6 +154,8 @@ class Replay:
                 persistence.clear_step(self._clock.reading())
         with self._lock:
             adopted = persistence.account(saved, whole=self._whole)
+            if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
+                persistence.note_older_tags(self._clock.reading())
         self._mark_older_sessions()
         if not self._whole:
             raise Unreadable("a part of it is damaged")

@@ -114,6 +114,15 @@ def test_the_saving_process_obeys_the_invalidation_of_another(saver, reader):
         assert badge("ada") == "tin"
 
 
+@pytest.mark.parametrize("delete", [Node.delete, lambda cache, key: cache.pop(key, None)])
+def test_the_delete_of_a_tags_entry_is_an_invalidation(delete):
+    cache = Node()
+    badge = adding_badge_of(cache, ["tin"])
+    badge.put("gold", "ada")
+    delete(cache, "__tag__:levels")
+    assert badge("ada") == "tin"
+
+
 def test_a_later_put_does_not_bring_an_invalidated_one_back():
     cache = Node()
     badge = cache.cached(key="badge:{name}")(lambda name: cache.get_or_set("level", "tin", tags=["levels"]))
