@@ -171,7 +171,9 @@ messages = st.one_of(
     st.builds(End, sessions, words64, st.booleans()),
     st.builds(Answered, sessions, words64, st.booleans()),
     st.builds(Gone, st.lists(st.tuples(keys, stamps, origins), max_size=4)),
-    st.builds(Claims, st.lists(st.builds(Statement, origins, words64, words64, st.integers(0, 5), ..., ...))),
+    st.builds(
+        Claims, st.lists(st.builds(Statement, origins, words64, words64, st.integers(0, 5), *[st.booleans()] * 2))
+    ),
     st.builds(Probe, origins),
     st.builds(Heard, origins, words64),
     st.builds(Ack, origins, origins, words64, words64),
