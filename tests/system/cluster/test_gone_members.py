@@ -18,7 +18,7 @@ from tests.waiting import LIMIT_S, eventually
 def test_a_node_that_starts_alone_serves_no_old_value_from_its_disk(tmp_path):
     with Node(listen="127.0.0.1:0", path=tmp_path) as node:
         node["role:ada"] = "admin"
-    seed = f"127.0.0.1:{free_port()}"
+    seed = f"127.0.0.2:{free_port()}"  # for a seed on localhost, it would not wait, but found a cluster
     with Node(seed, listen="127.0.0.1:0", path=tmp_path) as node:
         roles = node.namespace("role", partition_ttl="1ms")
         assert (node.fetch("role:ada"), roles.fetch("ada")) == ("admin", None)
