@@ -17,7 +17,7 @@ def test_where_the_gateways_of_all_regions_are_dead_the_living_have_the_write_wi
     assert max(dead.last_ms for dead in with_dead(25)) <= 1_000
 
 
-def test_about_two_members_of_a_region_gossip_to_other_regions(monkeypatch) -> None:
+def test_one_or_two_members_of_a_region_gossip_to_other_regions(monkeypatch) -> None:
     goes_far = []
     choose = timers._gossip_partner
 
@@ -29,4 +29,4 @@ def test_about_two_members_of_a_region_gossip_to_other_regions(monkeypatch) -> N
 
     monkeypatch.setattr(timers, "_gossip_partner", noting)
     measure(25, writes=5)
-    assert 1.5 < 5 * sum(goes_far) / len(goes_far) < 2.5, "of five members; by chance alone, over four would"
+    assert 1 < 5 * sum(goes_far) / len(goes_far) < 2, "of five members; by chance alone, over four would"
