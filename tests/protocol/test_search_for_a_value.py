@@ -123,3 +123,11 @@ def test_the_answers_to_a_batch_share_a_frame() -> None:
     world.pump("b", "a")
     world.deliver("b", "a")
     assert [world.get("a", key) for key in "012345"] == ["value"] * 6
+
+
+def test_a_search_that_no_caller_awaits_asks_few_members_of_other_regions(monkeypatch) -> None:
+    monkeypatch.setattr("crdtcache.core.value_transfer.fetches._MOST_FAR", 1)
+    world = evicted(but="y")
+    assert "".join(search(world, None)) == NEAR + "x"
+    search(world, NEVER)
+    assert world.get("a", "k") == "value"
