@@ -3,9 +3,10 @@
 `core.shares` divides the memory, and `table.lru` has the order of eviction.
 
 - A limit is reached: `memory_limits` evicts values.
-- Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds`, `spared_keys` and `needed_tags`.
+- Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds` and `needed_tags`.
+- A member is absent meanwhile: `spared_keys` chooses the keys that stay for it.
 - There is room again: `refetch` gets values back.
 - A session is stored: `session_marks` has all replicas keep it. `older_sessions` finds those of earlier releases.
-- A replica leaves: `handover` waits for a successor, and `drain` gives away the values that `last_use` ranks first.
+- A replica leaves: `handover` waits for a successor, and `drain_sender` gives away values, by their `last_use`.
 - A replica joins with an empty disk: `warm_up` copies the evicted values.
 """
