@@ -163,8 +163,8 @@ class TestValues:
 
     def test_a_client_can_connect_and_wait_while_the_node_is_being_filled(self):
         port = free_port()
-        missing, listen = (f"127.0.0.1:{free_port()}" for _ in range(2))
-        with Node([missing], listen=listen, resp=f"127.0.0.1:{port}"), Peer(port) as client:
+        missing = f"127.0.0.2:{free_port()}"
+        with Node([missing], listen="127.0.0.1:0", resp=f"127.0.0.1:{port}"), Peer(port) as client:
             assert str(client.ask("GET", "a")).startswith("LOADING ")
             assert client.ask("CLIENT", "SETNAME", "web") == b"OK"
             assert b"\r\nloading:1\r\n" in client.ask("INFO")
