@@ -36,7 +36,7 @@ def alive(pid):
     return bool(listed.strip()) and not listed.strip().startswith("Z")
 
 
-@pytest.mark.slow
+@pytest.mark.long  # CI begins with the README's whole demo
 def test_a_short_run_holds(tmp_path):
     # The demo must not import modules from the current directory.
     (tmp_path / "json.py").write_text("raise SystemExit('imported from the current directory')\n")

@@ -87,8 +87,9 @@ class Site:
 
 @pytest.mark.parametrize(
     ("framework", "module"),
-    [("django", "app_moving"), pytest.param("flask", "app_moving_flask", marks=pytest.mark.long)],
+    [("django", "app_moving"), ("flask", "app_moving_flask")],
 )
+@pytest.mark.long  # contrib/test_bridge*.py have each step
 def test_no_step_and_no_rollback_logs_a_user_out_revives_a_cookie_or_hides_an_edit(framework, module, tmp_path):
     with RedisServer() as redis, ExitStack() as stack:
         site = Site(framework, module, redis, tmp_path, stack)

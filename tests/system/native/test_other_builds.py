@@ -23,6 +23,7 @@ def run(*command, **variables):
     return subprocess.run(command, cwd=TOP, env=inherited | variables, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.long
 def test_the_sanitizers_find_nothing():
     done = run("bash", ".ci/sanitizers", PYTHON=sys.executable)
     if done.returncode == NO_SANITIZERS:
