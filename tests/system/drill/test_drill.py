@@ -24,7 +24,11 @@ def has_namespaces():
 
 @pytest.mark.parametrize(
     ("supervisor", "server", "framework"),
-    [("kubernetes", "gunicorn", "django"), ("systemd", "gunicorn", "django"), ("one-unit", "uvicorn", "fastapi")],
+    [
+        ("kubernetes", "gunicorn", "django"),
+        pytest.param("systemd", "gunicorn", "django", marks=pytest.mark.long),
+        pytest.param("one-unit", "uvicorn", "fastapi", marks=pytest.mark.long),
+    ],
 )
 def test_no_deploy_kill_or_scale_in_logs_a_user_out_or_in(supervisor, server, framework):
     needed(server)

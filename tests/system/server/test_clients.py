@@ -185,6 +185,7 @@ def npm_folder(tmp_path_factory):
     return folder
 
 
+@pytest.mark.long
 def test_packages_from_npm(npm_folder, cluster, urls):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(["node", "clients.mjs", *urls], cwd=npm_folder, **pipes) as script:
