@@ -278,7 +278,7 @@ def client_of(kind, cache, query):
 
     if kind == "flask":
         app = needed("flask").Flask(__name__)
-        app.get("/")(view)
+        app.get("/")(lambda: {"prices": view()})  # Flask 2.1 takes no list
         return app.test_client()
     app = needed("fastapi").FastAPI()
     app.get("/")(async_view if kind == "async" else view)
