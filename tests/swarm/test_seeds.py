@@ -39,6 +39,8 @@ HINTS = {
     "dogpile-stores-invalidated-load": 3,
     "close-gives-up-in-an-outage": 371,
     "replaced-host-ends-doubt": 184,
+    "survivor-evicts-sessions": 374,
+    "key-gc-forgets-tags": 11,
 }
 
 
