@@ -8,6 +8,8 @@ import pytest
 import trio
 
 from crdtcache.cache.partition_ttl import PartitionTtl
+from crdtcache.contrib.django import CrdtCache
+from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.network import tcp_sockets
 from crdtcache.testing import Simulation, sleep
@@ -222,3 +224,29 @@ def test_a_tag_that_a_slow_load_adds_at_its_end_loses_to_an_invalidation_beyond_
         sim.settle()
         sleep(3)
         assert sim.call(price, at="node-2") == "new"
+
+
+SESSION = "django.contrib.sessions.cacheabc"
+
+
+def django_cache(node):
+    cache = CrdtCache("", {})
+    cache._first_use = FirstUse(node, 1)
+    return cache
+
+
+def crawl(cache):
+    cache.node.update({f"page:{number}": "text" for number in range(100)})
+
+
+@pytest.mark.parametrize(("sharing", "add"), [(False, "add"), (False, "aadd"), ("process", "add")])
+def test_a_new_session_of_django_outlasts_a_turnover_during_its_election(sharing, add):
+    with Simulation(django_cache, 2, one_copy_per_host=sharing, maxsize=20) as sim:
+        sim.fault("cut", "node-2", 5)
+        log_in = sim.request(getattr(CrdtCache, add), SESSION, {"user": 7}, at="node-2")
+        sleep(0.5)
+        sim.call(crawl, at="node-2")
+        sleep(2)
+        assert log_in.result
+        sim.call(crawl, at="node-2")
+        assert sim.call("get", SESSION, at="node-2") == {"user": 7}
