@@ -44,7 +44,7 @@ class HeldKeys:
         # A note is removed last, so that the next call goes on if a signal handler raises here.
         released = self._released[:]
         for holder in released:
-            for key in holder:
+            for key in sorted(holder, key=repr):
                 others = self._holders.get(key, set())
                 others.discard(id(holder))
                 if not others:
