@@ -71,7 +71,8 @@ def dies_with_its_knowledge(seed: int, nodes: int | None) -> Plan:
     Writer, remover, survivors: the survivors never met the writer's value. The writer returns after all others have
     stopped waiting for it.
     """
-    rng, count = rng_of("dies-with-its-knowledge", seed), max(nodes or 4, 3)
+    rng = rng_of("dies-with-its-knowledge", seed)
+    count = max(nodes or 5, 3)  # survivors without a majority would let no entry die (M5)
     writer, remover, *survivors = rng.sample(range(count), count)
     linked = rng.randrange(5_000, 5_400)
     dies = linked + rng.randrange(800, 1_600)  # its links are slow: the delete is there before what a session tells
