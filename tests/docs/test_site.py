@@ -34,6 +34,7 @@ def test_the_listed_adapters_are_those_that_the_manual_or_an_entry_point_names()
     project = tomllib.loads((TOP / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     named = re.findall(r"\bcrdtcache\.(contrib\.(?:bridge\.)?\w+)", MANUAL + str(project["entry-points"]))
     modules = {name for name in named if (TOP / "crdtcache" / f"{name.replace('.', '/')}.py").exists()}
+    modules |= {"contrib.responses"} & set(named)  # a package; that of the bridge is only a command
     returned = {name.rpartition(".")[0] for name in REFERENCE["returned"] if "." in name}
     assert {name for name in LISTED if name.startswith("contrib.")} == modules | returned
 
