@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Key
+from crdtcache.core.entry import EXPIRES, Key
 from crdtcache.core.full_cache.session_marks import SessionMarks
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.lwwmap import LWWMap
@@ -38,9 +38,15 @@ class OlderSessions:
         if self._keys is None:
             self._keys = self._map.table.snapshot(by_use=True)
         keys = list(islice(self._keys, self._map.tuning.step_entries))
-        for key in keys:
-            if isinstance(key, str) and _SESSION.search(key) and not is_tag(key):
-                self._marks.mark(key, reading)
+        for key in filter(self._is_session, keys):
+            self._marks.mark(key, reading)
         if not keys:
             self._keys = None
             self.is_due = False
+
+    def _is_session(self, key: Key) -> bool:
+        """Each adapter gives its sessions an expiry. A value without one only has a similar key."""
+        if not isinstance(key, str) or not _SESSION.search(key) or is_tag(key):
+            return False
+        entry = self._map.table.entries.get(key)
+        return entry is not None and entry[EXPIRES] != 0
