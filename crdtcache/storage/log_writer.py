@@ -59,6 +59,7 @@ class LogWriter:
         self._clear_mark = (0, 0)
         self._context = b""
         self._number = 0  # of the last checkpoint
+        keeper.room.begin(database.size)  # a migration may fill the disk before the first save
 
     @property
     def is_compacting(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -46,6 +47,8 @@ def test_a_file_that_cannot_shrink_waits_for_room(left_by, monkeypatch):
     folder = left_by("0.2.0")
     with Node(listen=None, path=folder, maxsize=20) as node:
         eventually(lambda: any("no room to move" in text for text in node.status()["conditions"]))
+        node["saved"] = "while the disk is full"
+        eventually(lambda: b"while the disk is full" in b"".join(map(Path.read_bytes, folder.glob("cache.db*"))))
         folder.with_name("other").unlink()
         eventually(lambda: not (folder / "evicted.db").exists())
         assert lost(node) == []
