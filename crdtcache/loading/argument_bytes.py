@@ -72,13 +72,8 @@ class LargeArgument:
             yield from self._of_object(part)
 
     def _check_size(self) -> None:
-        def instead(part: Any) -> object:
-            is_array = type(part) not in WRITERS and is_raw_array(part)
-            return None if is_array else substitute(part)[0]  # an array would be copied
-
-        with writing(None):
-            if least_size(self._argument, _MOST_BYTES, instead) > _MOST_BYTES:
-                raise _TooLarge("it takes more than 4 GB, since a part counts each time that it appears")
+        if is_endless(self._argument):
+            raise _TooLarge("it takes more than 4 GB, since a part counts each time that it appears")
 
     def _of_array(self, array: Any) -> Iterator[bytes]:
         self._format = RICH
@@ -128,6 +123,17 @@ class LargeArgument:
             yield cast("bytes", in_order(stored))[1 + len(head) :]
             if len(stored) < _PIECE // 8:
                 count *= 2
+
+
+def is_endless(argument: object) -> bool:
+    """Whether encoding `argument` would take more than 4 GB, as for parts that hold each other twice."""
+
+    def instead(part: Any) -> object:
+        is_array = type(part) not in WRITERS and is_raw_array(part)
+        return None if is_array else substitute(part)[0]  # an array would be copied
+
+    with writing(None):
+        return least_size(argument, _MOST_BYTES, instead) > _MOST_BYTES
 
 
 def encoded_argument(argument: object) -> Any:
