@@ -132,3 +132,9 @@ def test_a_huge_key_keeps_the_digest_of_earlier_releases(quotes):
     for key in ((text,), (raw,), ("a", (text, (), -1), raw)):
         whole = hashlib.blake2b(ascii(key).encode(), digest_size=16, key=bytes(8))
         assert short_key(key, 1_024, 0)[-1] == whole.digest()
+
+
+def test_a_small_argument_is_searched_for_rows_without_being_measured(monkeypatch):
+    measured = []
+    monkeypatch.setattr(call_keys, "is_endless", measured.append)
+    assert call_keys.rows_in([Upload("", [1])]) == measured == []
