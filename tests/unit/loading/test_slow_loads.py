@@ -133,3 +133,14 @@ def test_a_long_run_among_quick_ones_is_believed_only_if_the_next_is_long_too():
         assert pace.patience_s == quick_s
     pace.note_success(400, 100)
     assert pace.patience_s == 200
+
+
+@pytest.mark.parametrize(("second_s", "patience_s"), [(0.001, 5), (100, 160)])
+def test_an_overdue_first_run_is_believed_only_until_the_next(second_s, patience_s):
+    pace = SourceStats()
+    pace.note_success(0, 100)
+    pace.note_success(1, 100)
+    assert pace.patience_s == 200
+    pace.note_success(200, second_s)
+    pace.note_success(400, 0.001)
+    assert pace.patience_s == patience_s
