@@ -44,6 +44,8 @@ class LoadOrder:
         self._of_all = 0  # the latest forgotten change that may concern any key
         # The time of the latest change that was forgotten in bulk; it applies to all keys outside `loaded`.
         self._of_any = 0
+        # Until when any tag may have been invalidated, although the empty tag has no tombstone of that (`tags.ANY`).
+        self._of_tags = 0
         self.latest_forgotten = 0  # the time of the newest forgotten change of any key
         # Whether the last change of each forgotten key is recorded. A load uses that record to notice that its key
         # was invalidated meanwhile. It is off until a load may need it.
@@ -99,7 +101,9 @@ class LoadOrder:
     def changed(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes."""
         entry, forgotten = self._table.entries.get(key), self.loaded.get(key)
-        if forgotten is None:
+        if key == TAG:
+            forgotten = self._of_tags
+        elif forgotten is None:
             forgotten = self._forgotten(key)
         return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0], forgotten, self._of_all)
 
@@ -113,7 +117,10 @@ class LoadOrder:
 
     def forgot(self, key: Key, as_of: int) -> None:
         """Keep the time of a change whose entry is being forgotten, so that an older load of `key` is not stored."""
-        if not self.needed and key != TAG:  # the empty tag dates the last invalidation of any tag, which hits need too
+        if key == TAG:
+            lag = (self._tuning.max_drift_ms // 2) << COUNTER_BITS  # the clock of its writer may have been behind
+            self._of_tags = max(self._of_tags, as_of, min(as_of + lag, self._clock.last))
+        if not self.needed:
             return
         self.latest_forgotten = max(self.latest_forgotten, as_of)
         if space_of(key) is not None:
@@ -129,11 +136,15 @@ class LoadOrder:
         self._of_any = max(self._of_any, as_of)
         self.latest_forgotten = max(self.latest_forgotten, as_of)
 
+    def note_join(self, wall_ms: int) -> None:
+        """This replica begins to hear of changes. It will never see the tombstones that others have collected."""
+        self._of_tags = max(self._of_tags, (wall_ms - self._tuning.min_dead_age_ms) << COUNTER_BITS)
+
     def set_back(self, last: int) -> None:
         """After the clock was set back to `last`, treat every forgotten change as made at that time."""
         self._shares.clear()
         self.loaded.clear()
-        self._of_any = self._of_all = self.latest_forgotten = last
+        self._of_any = self._of_all = self._of_tags = self.latest_forgotten = last
 
     def _share_of(self, key: Key) -> int:
         return self._table.digest.keyhash64(key) >> _SHARE_SHIFT

@@ -157,3 +157,11 @@ def test_a_result_that_uses_a_function_with_a_saved_value_inherits_its_tags(save
     levels.append("tin")
     cache.invalidate_tags("levels")
     assert page() == "TIN"
+
+
+def test_keys_that_a_full_cache_forgets_are_no_invalidation():
+    with MemoryCluster(1) as cluster:
+        count = cluster[0].cached(key="count:{name}")(lambda name: 0)
+        version = count.put(5, "nails")
+        cluster[0]._state.replica.map.loads.forgot_many(version.stamp)
+        assert count("nails") == 5
