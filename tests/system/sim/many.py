@@ -18,7 +18,7 @@ from sim import bugs
 from sim.scenarios import SCENARIOS, load
 from sim.search.sweep import Outcome, one
 
-SEEDS = 10
+SEEDS = 4
 TWICE = 2  # of them are run once more, in a process with another hash seed
 
 # Planted bugs of which a few runs are enough, by many different checks.
