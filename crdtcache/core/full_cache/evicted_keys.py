@@ -493,12 +493,20 @@ class Rounds:
         return room_of(budget) // (2 * (budget.index_bytes + _KEY_BYTES)) if budget.max_bytes is not None else 1 << 63
 
     def _name_read_back(self, current: _Round, keys: Iterator[Key], reading: Reading) -> bool:
-        """Do one step of filling our share of the names with `keys`, which were evicted again. False at the end."""
+        """Do one step of filling our share of the names with `keys`, which were evicted again. False at the end.
+
+        While a member is absent, old and new keys have separate rounds (F4). Keys outside the span then count too,
+        or each kind would get a whole share.
+        """
         most = self._most_names()
+        if current.low:
+            most -= int(shares.SPARED_BESIDE_DISKS * most)
         share = min(most // (len(self._members(reading)) + 1), most - current.named.count)
         some = dict.fromkeys(islice(keys, max(0, min(share - len(current.new), self._map.tuning.step_entries))))
         entries = self._map.table.entries
-        ghosts = [key for key in some if self._is_at_stake(current, key) and entries[key][STATE] == GHOST]
+        ghosts = [key for key in some if (entry := entries.get(key)) and entry[STATE] == GHOST]
+        if not current.low:
+            ghosts = [key for key in ghosts if self._is_at_stake(current, key)]
         unnamed = filterfalse(current.named.__contains__, names_of(ghosts, current.version[0]))
         names = list(filterfalse(current.read_names.__contains__, unnamed))
         current.new.extend(names)
