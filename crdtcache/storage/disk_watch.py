@@ -51,6 +51,8 @@ class DiskWatch:
         self._forgotten = self._replica.report.journal.shed
         if has_forgotten and ghosts > 0 and values.held_bytes and 2 * self._most_held_bytes < most_bytes:
             keys = values.index.count * most_bytes / values.held_bytes
+            if keys < 2 * len(table.entries):  # the disk only lacks values of known keys, as after a deploy
+                return
             needed = keys * table.budget.sizes[GHOST] / ghosts / _KEY_SHARE
             text = (
                 f"evicted values are forgotten although {self._overflow.folder} has room, because their keys fill the "

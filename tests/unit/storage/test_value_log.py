@@ -12,9 +12,11 @@ from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
+from crdtcache.process.status_conditions import Conditions
 from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage import change_log_file, evicted_values, log_compaction
 from crdtcache.storage.change_log_file import Database
+from crdtcache.storage.disk_watch import DiskWatch
 from crdtcache.storage.segment_file import segments_in
 from crdtcache.storage.value_cleaner import Cleaner
 from crdtcache.storage.value_log import ValueLog
@@ -165,6 +167,18 @@ def test_the_memory_that_the_condition_names_fills_the_disk(tmp_path):
         fill(node)
         assert all(map(node.fetch, range(500, 6_000, 10)))
         assert kinds(node) == []
+
+
+@pytest.mark.parametrize(("keys", "expected"), [(50, ["disk-keys"]), (200, [])])
+def test_a_disk_that_is_still_filling_asks_for_memory_only_if_all_keys_would_not_fill_it(tmp_path, keys, expected):
+    with node_at(tmp_path / "old", maxsize=10) as node, closing(ValueLog(tmp_path, 200_000)) as new:
+        node.update(dict.fromkeys(range(keys), "x" * 1_000))
+        disk = assembly_of(node).roles.disk
+        new.add([(key, disk._replica.table.entries[key]) for key in node])
+        watch = DiskWatch(disk.overflow, new, disk._replica, conditions := Conditions())
+        disk._replica.report.journal.shed += 1
+        watch.check()
+        assert [each.kind for each in conditions.current()] == expected
 
 
 def test_key_gc_keeps_an_old_key_that_was_read_in_memory_until_lately(tmp_path):
