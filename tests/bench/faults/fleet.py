@@ -21,7 +21,8 @@ WHOLE = {"eu": 4, "us": 4, "ap": 4}
 SMALL = {"eu": 4, "ap": 2}
 
 _PRODUCTION = {"one_copy_per_host": "process", "path": "cache", "join_timeout": "1d", "close_timeout": "25s"}
-_LIMITS = {"maxsize": 150, "max_bytes": "200kB", "max_disk_bytes": "1MB"}
+# The memory could not index half of a much larger disk, and each new replica would warn of that.
+_LIMITS = {"maxsize": 150, "max_bytes": "200kB", "max_disk_bytes": "450kB"}
 
 
 class Fleet:
