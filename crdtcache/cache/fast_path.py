@@ -78,6 +78,7 @@ class Shortcuts:
             span_of=_span_ms,
             begin=self._begin,
             make_room=self._make_room,
+            sample=reader.sample,
             longest_key=LONGEST_KEY,
             # With a user's codec, the limit of -1 makes the C code leave every write to Python.
             largest_value=min(forms.largest, 1 << 62) if forms.exact else -1,

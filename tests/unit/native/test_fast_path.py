@@ -348,7 +348,7 @@ class TestLookups:
             node.get("hot"), node.get("absent", MISSING), "hot" in node
         assert node.cache_info()[:2] == (100, 100)
         assert node.stats()["hits"] == 100
-        assert 0 < assembly_of(node).state.hits < 100  # Python takes the samples, at random gaps
+        assert assembly_of(node).state.hits == 0  # sampled lookups stay in C, too
         assert dict(assembly_of(node).reader.hot_keys.top(5)).keys() == {"hot", "absent"}
 
     @pytest.mark.parametrize("lookup", [lambda node: node.get("k"), lambda node: node["k"], lambda node: "k" in node])
