@@ -15,6 +15,8 @@ _WAY_OUT = (
     'Give it one_copy_per_host="process" (CRDTCACHE_ONE_COPY_PER_HOST=process), or follow=True without resp= and '
     "http= and run `crdtcache serve` beside the application, or use it without start(), for this process alone"
 )
+_GUNICORN = ("gunicorn.workers.base", "Worker")
+_UVICORN = ("uvicorn.server", "Server")
 _VARIABLE_OF_SERVING_PROCESS = {"werkzeug._reloader": "WERKZEUG_RUN_MAIN", "django.utils.autoreload": "RUN_MAIN"}
 
 
@@ -26,12 +28,23 @@ def is_green() -> bool:
 def is_server_stopping() -> bool:
     """Whether gunicorn or uvicorn has told this worker to finish its requests and end. Any thread may ask.
 
-    Neither has a hook for that moment. Both handle SIGTERM in a method of the object that has the flag.
+    Neither has a hook for that moment.
     """
-    server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-    if _is_instance(server, "gunicorn.workers.base", "Worker"):
+    server = _server()
+    if _is_instance(server, *_GUNICORN):
         return bool(not server.alive and server.nr < server.max_requests)  # otherwise it is only recycled
-    return _is_instance(server, "uvicorn.server", "Server") and bool(server.should_exit)
+    return _is_instance(server, *_UVICORN) and bool(server.should_exit)
+
+
+def is_serving() -> bool:
+    """Whether gunicorn or uvicorn serves requests in this process."""
+    server = _server()
+    return _is_instance(server, *_GUNICORN) or _is_instance(server, *_UVICORN)
+
+
+def _server() -> Any:
+    """The object whose method handles SIGTERM. Under gunicorn and uvicorn, it has the state of the worker."""
+    return getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
 
 
 def only_restarts_a_server() -> bool:

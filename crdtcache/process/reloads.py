@@ -22,7 +22,7 @@ from functools import partial
 from types import CodeType, FrameType
 from typing import Final, Protocol
 
-from crdtcache.process.app_servers import only_restarts_a_server
+from crdtcache.process.app_servers import is_serving, only_restarts_a_server
 from crdtcache.process.threads import start_daemon
 
 log = logging.getLogger("crdtcache")
@@ -70,7 +70,7 @@ def close_former(node: Closable) -> None:
 def close_in_supervisor(node: Closable) -> None:
     """Close `node` as soon as this process turns out to be the one that only restarts a development server.
 
-    Watches for 20 s if `node` is started while the application is loaded.
+    Watches for up to 20 s if `node` is started while the application is loaded.
     """
     if _top_level() is not None or "django" in sys.modules:
         # If the system refuses a new thread, do without this check.
@@ -94,7 +94,7 @@ def _watch(found: weakref.ref[Closable]) -> None:
     for _ in range(_MOST_POLLS):
         time.sleep(_POLL_S)
         node = found()
-        if node is None or not node.running:
+        if node is None or not node.running or is_serving():
             return
         if only_restarts_a_server():
             log.info("this process only restarts another one that serves: its node is closed")

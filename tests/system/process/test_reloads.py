@@ -7,10 +7,14 @@ import os
 import signal
 import subprocess
 import sys
+import time
+import weakref
 
 import pytest
+import uvicorn
 
 from crdtcache import Node
+from crdtcache.process import reloads
 from tests.waiting import eventually
 
 SERVICE = """
@@ -103,6 +107,15 @@ def test_the_process_that_restarts_a_development_server_has_no_node(tmp_path, hu
 
 def test_a_production_process_keeps_its_node_and_dumps_no_stacks():
     assert subprocess.check_output([sys.executable, "-c", PRODUCTION], text=True, timeout=60) == "True []\n"
+
+
+def test_a_process_that_serves_stops_watching_for_a_reloader(monkeypatch, hub):
+    server = uvicorn.Server(uvicorn.Config("service:app", log_config=None))
+    monkeypatch.setattr(signal, "getsignal", lambda _: server.handle_exit)
+    began = time.monotonic()
+    reloads._watch(weakref.ref(hub))
+    assert time.monotonic() - began < 15
+    assert hub.running
 
 
 def connected(node: Node) -> list[str]:
