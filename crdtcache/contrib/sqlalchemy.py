@@ -78,6 +78,7 @@ def follow_sessions() -> None:
             for attribute in mapper.class_manager.values() if mapper.configured else ():
                 _watch(attribute)
     Session.delete = _entering(Session.delete)
+    Session.connection = _ending_reload(Session.connection)
 
 
 def _watch(attribute: Any) -> None:
@@ -98,6 +99,19 @@ def _entering(method: Callable[..., None]) -> Callable[..., None]:
         _enter(session)
 
     return entering
+
+
+def _ending_reload(method: Callable[..., object]) -> Callable[..., object]:
+    """Wrap `Session.connection`. Its caller may write through the driver, as for COPY, and no event would show that."""
+
+    @functools.wraps(method)
+    def ending_reload(session: Any, *args: Any, **kwargs: Any) -> object:
+        connection = method(session, *args, **kwargs)
+        if (transaction := _of(session)) is not None:
+            transaction.may_be_reload = False
+        return connection
+
+    return ending_reload
 
 
 def _attached(session: Any, obj: object) -> None:

@@ -6,6 +6,7 @@
 - A transaction that has written reads past the cache for the keys that it changed, and its loads are not stored.
 - A transaction may read from a snapshot. So its load is not stored if the key has changed since the transaction began.
 - A transaction that only reloads rows after a commit holds nothing back. The change belongs to that commit.
+  If it writes after all and rolls back, the values that were saved in it are deleted.
 
 Decision: a transaction that has only read uses the cache as usual. With Django's `ATOMIC_REQUESTS` or a session for
 each request, all code runs inside a transaction, and a rule that kept all loads out would switch the cache off.
@@ -66,9 +67,10 @@ class Transaction:
     def __init__(self, *, wrote: bool = False, follows_commit: bool = False) -> None:
         #: Whether it has changed the database.
         self.wrote = wrote
-        #: Whether a change of the cache suggests a write that its statements do not show.
-        self.may_have_written = False
-        self._may_be_reload = follows_commit
+        #: Whether it follows a commit of its session, and has given no sign of a write.
+        self.may_be_reload = follows_commit
+        #: The deletes of the values that were stored at once while it only reloaded. They may belong to a later write.
+        self.early_saves: list[Action] = []
         #: Whether no part of it has failed or was rolled back to a savepoint.
         self.intact = True
         self.ended = False
@@ -85,11 +87,12 @@ class Transaction:
 
     def is_dirty(self) -> bool:
         """Whether this transaction may have uncommitted writes, so that results read in it must not be cached."""
-        return self.wrote or self.may_have_written
+        # A change of the cache suggests a write that the statements do not show.
+        return self.wrote or (bool(self.changes) and not self.may_be_reload)
 
     def only_reloads(self) -> bool:
         """Whether it has run only plain queries since a commit of its session, as `session.refresh` does."""
-        return self._may_be_reload and self.began_s is not None and not self.is_dirty()
+        return self.may_be_reload and self.began_s is not None and not self.is_dirty()
 
     def is_broken(self, error: BaseException) -> bool:  # noqa: ARG002
         """Whether it cannot commit its writes any more, after a function that ran inside it has raised `error`."""
@@ -118,22 +121,29 @@ class Transaction:
             self.wrote = self.wrote or _may_write(str(statement))
         elif word not in _READING:
             self.wrote = True
-        if self._may_be_reload and (self.wrote or _calls_function(str(statement))):
-            self._may_be_reload = False
+        if self.may_be_reload and (self.wrote or _calls_function(str(statement))):
+            self.may_be_reload = False
 
     def end(self, *, committed: bool) -> None:
         """Make the cache changes that waited for this end. Errors are only logged, or the commit would seem to fail."""
         self.ended = True
         self.was_rolled_back = not committed
-        changes = self.changes
+        due = self._due_at_end(committed=committed)
         self.changes = {}
-        if not (committed or self.wrote or self.may_have_written):
-            return
-        for invalidate, write in list(changes.values()):
+        self.early_saves = []
+        for change in due:
             try:
-                (write if write is not None and committed and self.intact else invalidate)()
+                change()
             except Exception:
                 log.exception("a change of the cache at the end of a transaction failed")
+
+    def _due_at_end(self, *, committed: bool) -> list[Action]:
+        changes = list(self.changes.values())
+        if committed and self.intact:
+            return [write or invalidate for invalidate, write in changes]
+        if self.may_be_reload and not committed:
+            return []
+        return [*self.early_saves, *(invalidate for invalidate, _ in changes)]
 
 
 def _may_write(script: str) -> bool:
@@ -228,7 +238,7 @@ def at_end(
     if write is not None:
         transactions = tuple(each for each in transactions if each.is_dirty()) or transactions
     for each in transactions:
-        each.may_have_written = not each.only_reloads()
+        each.may_be_reload = each.only_reloads()
         each.changes[cache, key] = invalidate, write if len(transactions) == 1 else None
 
 

@@ -242,6 +242,27 @@ def test_add_commit_refresh_stores_each_row(sessions, cache):
     assert [cache[key].price for key in ("item:2", "item:3")] == [20, 30]
 
 
+def raise_by_the_driver(session):
+    session.connection().connection.cursor().execute("update item set price = 8")
+    return 8
+
+
+@pytest.mark.parametrize("way", ["put before the update", "writes", "invalidates"])
+def test_a_rollback_after_a_refresh_leaves_no_uncommitted_value(sessions, cache, price, way):
+    with sessions() as session:
+        create(session, Item(id=2))
+        if way == "writes":
+            cache.writes("price")(raise_by_the_driver)(session)
+        elif way == "invalidates":
+            cache.invalidates("another key")(raise_by_the_driver)(session)
+            assert price(session) == 8
+        else:
+            price.put(8, session)
+            session.execute(sa.update(Item).values(price=8))
+        session.rollback()
+        assert price(session) == 7
+
+
 @pytest.mark.parametrize("writes_later", [False, True])
 def test_an_invalidation_after_a_refresh_is_repeated_only_for_a_later_write(sessions, cache, price, writes_later):
     with sessions() as session:
