@@ -26,7 +26,7 @@ from crdtcache.loading import routing
 from crdtcache.loading.call_keys import KeyOf
 from crdtcache.loading.loader_api import Loads
 from crdtcache.loading.results import Rule
-from crdtcache.loading.route_inputs import RouteInputs
+from crdtcache.loading.route_inputs import RouteInputs, known_by_url
 from crdtcache.native import compiled
 
 _READING: Final = ("GET", "HEAD")
@@ -52,6 +52,15 @@ class _Terms(NamedTuple):
     requests: Sequence[str] = ()
     #: Those of `lacking` that a key function takes only by `**`.
     unnamed: Sequence[str] = ()
+    #: Whether a parameter may take the credentials. The key or `ignore=` then answers for them.
+    declares_credentials: bool = False
+
+    def is_personal(self, scope: dict[str, Any]) -> bool:
+        """Whether a request has undeclared credentials, or anything in its `state` besides the node of `lifespan`."""
+        if any(name != "crdtcache" for name in scope.get("state", ())):
+            return True
+        has_credentials = any(name in (b"cookie", b"authorization") for name, _ in scope["headers"])
+        return has_credentials and not self.declares_credentials
 
     def admits(self, method: str) -> bool:
         """Whether a request with this method may use the keys."""
@@ -108,7 +117,7 @@ class RouteGate:
 
     def _refuses_asgi(self, routed: _Routed, key: Hashable) -> bool:
         terms = self._terms(routed.route, lambda: self._asgi_terms(routed))
-        is_unsafe = terms.lacking or (terms.requests and _is_personal(routed.scope))
+        is_unsafe = terms.lacking or (terms.requests and terms.is_personal(routed.scope))
         if is_unsafe and (self.key_of.repeats or self._is_url(key, routed.scope)):
             self._report(terms)
             return True
@@ -147,14 +156,14 @@ class RouteGate:
         routes = [route, *routing.included_routes(routed.scope.get("router"))]
         methods = self._methods(route.path, routing.asgi_routes(routes))
         if not hasattr(route, "dependant"):  # a route of Starlette takes only the request
-            return _Terms(methods)
+            return _Terms(methods, requests=known_by_url(self.key_of, self.key_of.names))
         inputs = RouteInputs(route, routed.scope)
         if "method" in self.key_of.attributes_of(route.dependant.request_param_name):
             methods.clear()
         outside = inputs.outside_key if self.key_of.repeats else inputs.outside_url
         lacking = outside(self.key_of)
         unnamed = [name for name in lacking if not self.key_of.mentions(name)]
-        return _Terms(methods, lacking, inputs.unguarded_requests(self.key_of), unnamed)
+        return _Terms(methods, lacking, inputs.unguarded_requests(self.key_of), unnamed, bool(inputs.may_name_user()))
 
     def _methods(self, path: str, routes: Iterable[routing.Declared]) -> set[str]:
         """The methods of those `routes` that may make the same keys as this function does at `path`."""
@@ -182,19 +191,14 @@ class RouteGate:
         fault = "its key lacks the user of a request with a cookie, Authorization or request.state"
         if terms.lacking:
             fault = f"its key lacks {', '.join(terms.lacking)}, which FastAPI takes from the request"
+        ignored = [*sorted(self.key_of.ignored), *(terms.lacking or terms.requests)]
         self._cache.note_result(name, fault)
         self._cache.note_once(
             f"request {name}",
             f"the route {name} is not cached: {fault}; add that to key=, or write "
-            f"ignore={terms.lacking or terms.requests} if the answer does not depend on it, or use cached_response of "
+            f"ignore={ignored} if the answer does not depend on it, or use cached_response of "
             "crdtcache.contrib.responses",
         )
-
-
-def _is_personal(scope: dict[str, Any]) -> bool:
-    """Whether a request has credentials, or anything in its `state` besides the node of `lifespan`."""
-    has_credentials = any(name in (b"cookie", b"authorization") for name, _ in scope["headers"])
-    return has_credentials or any(name != "crdtcache" for name in scope.get("state", ()))
 
 
 def _may_collide(one: KeyOf, other: KeyOf, *, at_one_path: bool) -> bool:

@@ -67,15 +67,16 @@ class RouteInputs:
         """As `outside_key`, for a key function that has returned the bare URL."""
         return self._outside(key_of, _HELD_BY_ATTRIBUTE["url"], ())
 
+    def may_name_user(self) -> set[str]:
+        """The parameters that take more from the request than its URL."""
+        inputs = self.by_parameter()
+        return {name for name in inputs if any(each.part not in ("path", "query") for each in inputs[name])}
+
     def unguarded_requests(self, key_of: KeyOf) -> list[str]:
-        """The parameters that take the request, if the key may be its bare URL and no parameter can name the user."""
-        if any(each.part not in ("path", "query") for inputs in self.by_parameter().values() for each in inputs):
+        """The parameters that take the request, if the key may be its bare URL and holds no user by another one."""
+        if not self.may_name_user() <= key_of.ignored:
             return []
-        names = (self._dependant.request_param_name, self._dependant.http_connection_param_name)
-        requests = [name for name in names if name in key_of.names and name not in key_of.ignored]
-        if not key_of.repeats:
-            return requests
-        return [name for name in requests if _are_of_url(key_of.attributes_of(name))]
+        return known_by_url(key_of, [self._dependant.request_param_name, self._dependant.http_connection_param_name])
 
     def _outside(self, key_of: KeyOf, held: Collection[Input], known: Collection[object]) -> list[str]:
         inputs = self.by_parameter(known)
@@ -105,6 +106,14 @@ class RouteInputs:
         if self._overrides and (override := self._overrides.get(dependency.call)):
             describe = sys.modules["fastapi.dependencies.utils"].get_dependant
             yield from self._of_dependency(describe(path=dependency.path, call=override), [*known, dependency.call])
+
+
+def known_by_url(key_of: KeyOf, requests: Collection[str]) -> list[str]:
+    """Those of the parameters `requests` that are not ignored, and of which the key may hold only the URL."""
+    names = [name for name in requests if name in key_of.names and name not in key_of.ignored]
+    if not key_of.repeats:
+        return names
+    return [name for name in names if _are_of_url(key_of.attributes_of(name))]
 
 
 def _are_of_url(attributes: list[str]) -> bool:

@@ -198,6 +198,42 @@ def test_a_url_does_not_cover_the_state_of_a_request(options, expected, hits, ca
     assert caplog.text.count("its key lacks the user") == (hits == 0)
 
 
+@pytest.mark.parametrize("path", ["/of-starlette", "/with-database"])
+def test_nor_does_it_in_starlette_or_beside_an_ignored_dependency(path):
+    app = FastAPI()
+
+    @app.middleware("http")
+    async def log_in(request, call_next):
+        request.state.user = request.headers["x-user"]
+        return await call_next(request)
+
+    @Node().cached(key="{request.url}")
+    def of_starlette(request):
+        return JSONResponse(request.state.user)
+
+    def database_of(request: Request): ...
+
+    @Node().cached(key="{request.url}", ignore=["db"])
+    def with_database(request: Request, db: Annotated[None, Depends(database_of)]):
+        return request.state.user
+
+    app.add_route("/of-starlette", of_starlette)
+    app.add_api_route("/with-database", with_database)
+    assert [TestClient(app).get(path, headers={"X-User": user}).json() for user in USERS] == USERS
+
+
+def test_a_route_that_ignores_its_credentials_is_shared_by_its_url():
+    app = FastAPI()
+
+    @app.get("/")
+    @Node().cached(key="{request.url}", ignore=["authorization"])
+    def news(request: Request, authorization: Annotated[str, Header()]):
+        return "news"
+
+    assert [TestClient(app).get("/", headers={"Authorization": user}).json() for user in USERS] == ["news"] * 3
+    assert news.cache_info().hits == 2
+
+
 @pytest.mark.parametrize("header", ["Cookie", "Authorization"])
 def test_a_route_with_its_url_as_key_serves_only_strangers(header, caplog):
     app = FastAPI()
