@@ -88,8 +88,10 @@ class Cleaner:
         entries = self._replica.table.entries
         with values.lock:
             for key, entry in saved.items() if values.index.count else ():
-                for position in values.index.versions(key_id(key)):
-                    if not _names(position.id, key, entry) and not _names(position.id, key, entries.get(key)):
+                needed = _record_id(key, entry)
+                for position in values.index.versions(key_id(key), but=needed):
+                    current = entries.get(key)
+                    if current is entry or position.id != _record_id(key, current):
                         values.discard(values.segments[position.segment], position)
 
     def free_step(self) -> bool:
@@ -258,6 +260,6 @@ class Cleaner:
         return _Need.LOOKUP if entry[STATE] == GHOST else _Need.RESTART
 
 
-def _names(record_id: bytes, key: Key, entry: Entry | None) -> bool:
-    """Whether that record has the value of `entry`."""
-    return entry is not None and entry[STATE] != DEAD and id_of(key, entry) == record_id
+def _record_id(key: Key, entry: Entry | None) -> bytes | None:
+    """The id of the record with the value of `entry`, if it has a value."""
+    return None if entry is None or entry[STATE] == DEAD else id_of(key, entry)

@@ -49,13 +49,14 @@ class ValueIndex:
         at = bucket.rfind(record_id)
         return None if at % _ITEM.size else Position(*_ITEM.unpack_from(bucket, at))
 
-    def versions(self, key_id: bytes) -> list[Position]:
-        """The positions of all records of one key."""
+    def versions(self, key_id: bytes, *, but: bytes | None) -> list[Position]:
+        """The positions of all records of one key, except for those with the id `but`."""
         bucket = self._buckets[self._bucket_of(key_id)]
         found = []
         at = -1
         while (at := bucket.find(key_id, at + 1)) >= 0:
-            if not at % _ITEM.size:
+            is_excepted = but is not None and bucket.startswith(but, at)
+            if not (at % _ITEM.size or is_excepted):
                 found.append(Position(*_ITEM.unpack_from(bucket, at)))
         return found
 
