@@ -22,6 +22,10 @@ from crdtcache.core.entry import GHOST, ORIGIN, Key
 from crdtcache.core.replica_state import ReplicaState
 
 _SAMPLE_NS: Final = 10 * MS  # the least time between two samples
+_ROOMY_SAMPLE_NS: Final = 250 * MS  # the same while the cache is far from full, so that no value displaces another
+# It is far from full with room for so many more values and bytes, which ordinary traffic does not fill in that time.
+_ROOMY_VALUES: Final = 10_000
+_ROOMY_BYTES: Final = 32_000_000
 _HEAD: Final = 16  # a sample consists of so many of the most recently used keys
 _AGING_NS: Final = 500 * MS  # the interval at which young values age with time
 _MOST_MARKS: Final = 2_048
@@ -85,13 +89,24 @@ class LastUse:
         if len(head) != len(self._head) or not all(map(is_, head, self._head)):
             self._mark(head)
         self._limit_marks(reading.wall_ms)
-        self._head, self._sampled_ms, self.due_ns = head, reading.wall_ms, reading.mono_ns + _SAMPLE_NS
+        self._head = head
+        self._sampled_ms = reading.wall_ms
+        self.due_ns = reading.mono_ns + (_ROOMY_SAMPLE_NS if self._is_far_from_full() else _SAMPLE_NS)
         if self._journal.evicted != self._evicted:
             self._age()
         if reading.mono_ns >= self._aging_ns:
             self._aging_ns = reading.mono_ns + _AGING_NS
             if self._links and self._table.budget.sizes[GHOST]:
                 self._table.age(4 * self.step)
+
+    def _is_far_from_full(self) -> bool:
+        """Whether nothing is evicted, and both limits leave much room."""
+        budget = self._table.budget
+        if budget.sizes[GHOST]:
+            return False
+        if budget.maxsize is not None and budget.maxsize - budget.live < _ROOMY_VALUES:
+            return False
+        return budget.max_bytes is None or budget.max_bytes - budget.bytes >= _ROOMY_BYTES
 
     def _mark_promoted(self, count: int, head: list[Key], reading: Reading) -> None:
         """Mark some of the `count` values that have moved to the head, which may look just as before.
