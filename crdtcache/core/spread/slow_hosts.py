@@ -97,6 +97,8 @@ class SlowHosts:
 
     def suspect(self, awaited: Sequence[MemberRow], waited_ms: float, now_ns: int) -> None:
         """Tell the `awaited` members of this region that they are late, if most others were much quicker."""
+        if waited_ms < self._state.tuning.slow_ms:
+            return
         near = self._excuse.near()
         origins = {member.origin for member in awaited}
         late = [self._state.links[link.number] for link in near if link.hello.origin in origins]
