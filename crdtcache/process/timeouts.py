@@ -81,7 +81,7 @@ class Timeouts:
     """How long they wait for a replica that is silent or being replaced, as an adapter does."""
 
     first_election_s: float = 10.0
-    """How long a lock or a confirmed `add` waits for a node that it has started, or for its slow host to catch up."""
+    """How long a lock or a confirmed `add` waits for a node that it has started."""
 
     election_s: float = 2.0
     """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default.

@@ -125,6 +125,12 @@ def check_one_winner(sim):
     assert winners == {QUICK, SLOW}
 
 
+def check_a_timeout_bounds_the_catch_up(sim):
+    began = sim.now
+    assert not sim.call(lambda site: site.node.add("hasty", 1, confirm="region", timeout=0.05), at=SLOW)
+    assert sim.now - began < 0.11
+
+
 @pytest.mark.parametrize("sharing", [False, "process"])
 def test_a_late_host_pays_for_itself(sharing):
     with Simulation(Site, one_copy_per_host=sharing, shared_memory=native.extension is not None) as sim:
@@ -137,6 +143,7 @@ def test_a_late_host_pays_for_itself(sharing):
         check_plain_reads(sim)
         check_a_log_out_beats_a_save(sim)
         check_one_winner(sim)
+        check_a_timeout_bounds_the_catch_up(sim)
 
 
 @pytest.mark.parametrize(("kind", "by"), [("stutter", 0.45), ("loss", 0.05), ("delay", 0.75)])
