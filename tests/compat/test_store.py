@@ -9,6 +9,7 @@ from tests.compat.release import TOP, output
 from tests.redis_servers import RedisServer
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("secret", ["", "the secret of this test's cluster"])
 @pytest.mark.parametrize("is_rollback", [False, True])

@@ -167,6 +167,7 @@ def test_b03_what_comes_out_of_order_leaves_no_hole_that_is_called_equal(order: 
     assert world.agree()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("writer", "slow_ms"), [("a", 150), ("s", 150), ("s", 60_000)])
 @pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by session", "by log"])
 @pytest.mark.slow

@@ -30,6 +30,7 @@ SCALED = replace(
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log_records", [16, 10_000])
 @pytest.mark.slow
 def test_a_replica_that_was_away_720_times_as_long_as_it_was_waited_for(log_records: int) -> None:

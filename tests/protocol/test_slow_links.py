@@ -247,6 +247,7 @@ def test_a_touch_crosses_without_its_value(toucher):
     assert dict(ocean[3].table.entries) == dict(ocean[0].table.entries)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("log_records", [131_072, 100])
 @pytest.mark.parametrize("apart_ms", [0, 30, 400])
 def test_a_new_region_takes_one_copy(log_records, apart_ms):
@@ -341,6 +342,7 @@ def test_an_overload_of_the_way_back_does_not_slow_this_way():
     assert ocean.until(lambda: ocean.get(1, "k1499")) < 4_500 + 2_500
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("first_mbit", "second_mbit"), [(2, 20), (2, 2), (4, 2), (20, 2)])
 def test_versions_overtake_on_both_hops_of_a_detour(first_mbit, second_mbit):
     ocean = Ocean(6, mbit=first_mbit, regions=3)

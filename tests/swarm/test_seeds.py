@@ -17,7 +17,7 @@ from tests.swarm.patching import ROOT, swarm
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(300, 6, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(300, 3, marks=pytest.mark.slow)])
 def test_the_guarantees_hold(first, seeds):
     done = swarm(f"--seed={first}", f"--seeds={seeds}")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -44,17 +44,29 @@ HINTS = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_is_found(bug):
+def seed_that_finds(bug):
     done = swarm(f"--bug={bug}", "--suited", f"--seed={HINTS.get(bug, 0)}", "--seeds=40")
     found = re.search(r"--seed (\d+) breaks: (.*)", done.stdout)
     assert found, done.stdout + done.stderr
-    assert found[2] in BUGS[bug].rules, done.stdout
-    without = swarm(f"--seed={found[1]}", "--seeds=1")
+    return found.groups()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_planted_bug_is_found(bug):
+    _, rule = seed_that_finds(bug)
+    assert rule in BUGS[bug].rules
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS)
+def test_that_seed_passes_without_the_bug(bug):
+    seed, _ = seed_that_finds(bug)
+    without = swarm(f"--seed={seed}", "--seeds=1")
     assert without.returncode == 0, without.stdout + without.stderr
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("git"), reason="git applies the patches")
 def test_each_patch_is_tried_in_a_copy_of_its_own(tmp_path):

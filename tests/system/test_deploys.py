@@ -50,6 +50,7 @@ class Pod(ExitStack):
             list(pool.map(Service.stop, self.workers))
 
 
+@pytest.mark.long
 def test_rolling_deploys_lose_no_key():
     secret, pods, keys = new_secret(), [], 0
     with ExitStack() as stack:

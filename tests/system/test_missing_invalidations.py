@@ -92,6 +92,7 @@ def test_a_revocation_that_is_lost_with_its_host_holds_on_new_replicas_and_after
         assert granting(sim) == list(sim.hosts)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ends_unseen", [False, True])
 def test_a_host_that_has_left_and_starts_behind_a_cut_counts(mode, ends_unseen):
     with hosts_with_a_grant(mode) as sim:

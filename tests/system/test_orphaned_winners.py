@@ -45,7 +45,8 @@ def assert_taken_until_released(sim, hosts):
     assert sim.call(take, "next", at=hosts[-1])
 
 
-@pytest.mark.parametrize("sharing", [False, "process"])
+@pytest.mark.sampled
+@pytest.mark.parametrize("sharing", ["process", False])
 @pytest.mark.parametrize("fault", ["crash", "deploy"])
 def test_the_successor_on_the_same_disk_keeps_the_lock_taken(fault, sharing):
     with hosts(2, path="cache", one_copy_per_host=sharing) as sim:
@@ -55,6 +56,7 @@ def test_the_successor_on_the_same_disk_keeps_the_lock_taken(fault, sharing):
         assert_taken_until_released(sim, sim.hosts)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["crash", "power", "deploy", "pause"])
 def test_a_neighbour_keeps_the_lock_taken(fault):
     with hosts(3) as sim:
@@ -120,6 +122,7 @@ def test_a_host_that_was_away_for_minutes_does_not_undo_the_release_by_a_success
         assert sim.call(take, "third", at="eu-2")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_the_expired_reservation_of_a_stand_in_is_no_release_of_a_renewed_lock(seed):
     def hold(node):

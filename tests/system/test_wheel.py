@@ -68,6 +68,7 @@ def test_without_a_compiler_it_is_pure_python(wheel, tmp_path):
     assert "(Python table: " in version_of(wheel, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(not CAN_COMPILE, reason="needs a C compiler and a Python with the GIL")
 def test_with_a_compiler_the_source_distribution_gives_a_wheel_for_this_python(tmp_path):

@@ -83,6 +83,7 @@ async def guard(node, prefix):
     assert answer["rounds"] > 10
 
 
+@pytest.mark.long
 async def test_a_cluster_that_never_stops_restarting_collects(crew, figure):
     """Each process lives about as long as the dead are held, so each takes over some from the one before it."""
     restarts, each = sized(6, 60), 100

@@ -13,6 +13,7 @@ from tests.system.chaos.crew import agreed, sized
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
 
+@pytest.mark.long
 async def test_twenty_that_join_at_once_hold_up_nobody(crew, figure):
     """All know one seed, which is not the writer's only peer."""
     new, rate = sized(6, 20), 200

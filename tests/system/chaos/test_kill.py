@@ -12,6 +12,7 @@ from tests.system.chaos.crew import NO_COMPARISONS, agreed, eventually, sized
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mode", ["trio", "thread"])
 async def test_one_of_three_is_killed_while_all_write_and_comes_back_empty(crew, mode, nursery, figure):
     count = sized(5_000, 20_000)
@@ -46,6 +47,7 @@ async def test_one_of_three_is_killed_while_all_write_and_comes_back_empty(crew,
     await complete((a, b, c), "c:")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("round_", range(sized(3, 10)))
 async def test_what_had_left_a_killed_writer_is_on_all_others(crew, round_, figure):
     """Nothing is written by anybody else, so nothing but the survivors' own rows can tell what is missing."""

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 _LOG = 131_072  # Tuning.log_records
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["trio", "thread"])
 async def test_a_live_neighbour_has_all_keys(crew, mode, figure):
     count = 200_000 if mode == "trio" else sized(50_000, 200_000)

@@ -36,6 +36,7 @@ async def test_eviction_is_private(crew, figure):
 _ROUNDS = sized(3, 4)
 
 
+@pytest.mark.long
 async def test_keys_that_come_and_go_leave_nothing_behind(crew, figure):
     """Memory is that of a full log and of the digest's buckets, however many keys there were.
 

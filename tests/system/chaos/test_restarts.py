@@ -12,6 +12,7 @@ from tests.system.chaos.crew import agreed, sized
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
 
+@pytest.mark.long
 async def test_nodes_that_restart_all_the_time_settle(crew, figure):
     """Three are killed again and again without waiting for anything, one stays: it loses nothing and nobody."""
     kills = sized(9, 30)

@@ -20,6 +20,7 @@ def test_no_follower_shows_a_session_after_a_confirmed_logout():
     assert logouts(sized(30, 1_000), kills=sized(2, 20), seed=1, say=print) == []
 
 
+@pytest.mark.long
 def test_hosts_with_faults_undo_no_logout_and_agree():
     if (reason := unavailable()) is not None:
         pytest.skip(reason)

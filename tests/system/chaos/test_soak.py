@@ -15,6 +15,7 @@ from tests.system.chaos.soak import NAMES, Soak, soak
 _OLD, _NEW = "0000000000000001-000000000000000a", "0000000000000002-000000000000000a"
 
 
+@pytest.mark.long
 @pytest.mark.chaos
 @pytest.mark.slow
 async def test_six_nodes_with_faults_lose_nothing_and_bring_nothing_back():

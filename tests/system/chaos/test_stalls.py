@@ -17,6 +17,7 @@ def p50_ms(nanoseconds):
     return statistics.median(nanoseconds) / 1e6
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("given_up", [False, True])
 async def test_a_stalled_peer_costs_a_cursor(crew, given_up, figure):
     """4 KB values over 500 keys: far more is written than any buffer may keep for the one that does not read.

@@ -148,6 +148,7 @@ class Operator:
 TOOLS = [name for name in vars(Operator) if not name.startswith("_")]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("state", FAILING)
 def test_exit_status_0_means_what_the_tool_has_printed(state, capsys, monkeypatch):
     with ExitStack() as stack:

@@ -64,6 +64,7 @@ def test_a_stalled_node_delays_one_wait_and_is_awaited_again_when_it_answers():
         assert stalled["k"] == 3
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_all_of_twenty_four_confirm_a_write() -> None:
     """In one thread and one process, which is more work at once than any of them would have alone."""

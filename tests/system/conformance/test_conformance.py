@@ -138,7 +138,8 @@ RESTART = make(
 )
 
 
-@pytest.mark.parametrize("plan", [PLAIN, MIXED, SPLIT, RESTART], ids=lambda plan: plan.scenario)
+@pytest.mark.sampled
+@pytest.mark.parametrize("plan", [SPLIT, PLAIN, MIXED, RESTART], ids=lambda plan: plan.scenario)
 def test_the_same_reads_and_the_same_end(plan):
     one, other = simulated(plan), really(plan)
     assert one.verdict == ""
@@ -148,7 +149,8 @@ def test_the_same_reads_and_the_same_end(plan):
     assert differences(one, other) == []
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
 def test_a_plan_drawn_from_a_seed_comes_to_the_same_end(seed):
     plan = real_part(only_replicas(seed, None))
     one, other = simulated(plan), really(plan)

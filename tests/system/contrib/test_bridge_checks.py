@@ -224,6 +224,7 @@ def test_the_copy_back_deletes_a_value_that_only_redis_still_has_only_on_request
     assert "--evicted keep" in capsys.readouterr().err
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("filler", ["page", SESSION])
 def test_a_rollback_to_a_full_redis_keeps_all_active_users(bridge, monkeypatch, capsys, filler):

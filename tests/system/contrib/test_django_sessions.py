@@ -221,6 +221,7 @@ def test_an_engine_with_a_prefix_of_its_own_is_known_once_it_is_imported():
     assert said.split() == ["False", "True", "True", "False"]
 
 
-@pytest.mark.parametrize("one_copy_per_host", [False, "process"])
+@pytest.mark.sampled
+@pytest.mark.parametrize("one_copy_per_host", ["process", False])
 def test_no_log_out_is_undone_by_workers_that_keep_saving(one_copy_per_host):
     assert undone(30, one_copy_per_host) == 0

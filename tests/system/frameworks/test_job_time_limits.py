@@ -46,6 +46,7 @@ def rq_workers(broker, role):
 WORKERS = {"SoftTimeLimitExceeded": celery_workers, "JobTimeoutException": rq_workers}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("role", ["replica", "follower"])
 @pytest.mark.parametrize("limit", WORKERS, ids=["celery", "rq"])
 def test_every_limit_is_heard_no_lock_stays_and_the_used_values_do(limit, role):

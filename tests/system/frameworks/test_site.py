@@ -140,6 +140,7 @@ for number, line in enumerate(sys.stdin):
 """
 
 
+@pytest.mark.long
 def test_one_of_four_processes_wins_each_add():
     address = f"127.0.0.1:{free_port()}"
     command = [sys.executable, "-c", ADDER, f"crdtcache://{address}/adders?listen={address}"]

@@ -31,6 +31,7 @@ def test_the_sanitizers_find_nothing():
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_the_tests_of_the_cache_pass_on_the_python_table():
     tests = "tests/unit/cache", "tests/protocol/test_order_of_use.py", "-m", "not slow", "-k", "not follower"
     done = run(sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *tests, **{SWITCH: "1"})

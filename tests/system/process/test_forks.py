@@ -210,6 +210,7 @@ def test_a_child_that_is_only_asked_how_it_is_starts_and_one_that_was_closed_doe
     assert [(each["before"], each["running"]) for each in reported] == [(True, True), (True, True), (True, False)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "first_use",
     [
@@ -474,6 +475,7 @@ def test_workers_forked_without_hooks_lose_no_write():
     assert reported == [{"keys": 100}]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "first_use",
     [

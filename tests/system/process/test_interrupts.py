@@ -70,6 +70,7 @@ CALLS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("running", [False, True], ids=["alone", "running"])
 @pytest.mark.parametrize("calls", CALLS)
 @pytest.mark.slow

@@ -176,6 +176,7 @@ document.querySelector("#measured").textContent = [...wrong, "measured"].join("\
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on this machine: the pictures are not measured in a browser")
 @pytest.mark.parametrize("which", ["recording", "failed", "rough"])
 def test_a_browser_draws_all_of_it(which, request, tmp_path):

@@ -267,6 +267,7 @@ def test_a_forked_worker_finds_the_values(server, sharing):
     """)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_twenty_times_the_memory_outlives_a_deploy_and_an_old_snapshot_gives_no_old_value(is_cluster):

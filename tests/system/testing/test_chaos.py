@@ -186,6 +186,7 @@ def transcripts(order):
     return found[0] + found[1]
 
 
+@pytest.mark.long
 def test_a_seed_repeats_in_another_process_with_another_hash_seed_and_the_other_table():
     other = subprocess.run(
         [sys.executable, "-c", f"from {__name__} import transcripts; print(transcripts(-1), end='')"],

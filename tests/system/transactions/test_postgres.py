@@ -22,7 +22,8 @@ def contend(kind, folder, seconds, *more, program="contention"):
     return report
 
 
-@pytest.mark.parametrize("kind", ["django", "sqlalchemy"])
+@pytest.mark.sampled
+@pytest.mark.parametrize("kind", ["sqlalchemy", "django"])
 def test_the_cache_equals_the_database_and_shows_no_row_that_was_rolled_back(postgres, kind):
     report = contend(kind, postgres, os.environ.get("CONTENTION_SECONDS", "3"))
     assert (report["wrong"], report["dirty"], report["not_own"]) == (0, 0, 0)
@@ -34,6 +35,7 @@ def test_the_checks_fail_if_the_cache_does_not_see_the_transactions(postgres):
     assert report["wrong"] + report["dirty"] > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["django", "sqlalchemy"])
 def test_each_request_that_succeeds_beside_timeouts_has_its_row(postgres, kind):
     report = contend(kind, postgres, os.environ.get("CONTENTION_SECONDS", "1"), program="timeouts")

@@ -49,6 +49,7 @@ class BothTables(RuleBasedStateMachine):
 TestBothTables = BothTables.TestCase
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("policy", POLICIES_IN_C)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TABLE_SEEDS", "4"))))
 def test_a_long_life_with_thousands_of_keys(seed, policy):

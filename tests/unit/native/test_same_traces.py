@@ -16,6 +16,7 @@ from tests.tables import needs_native, same_size
 pytestmark = [needs_native, pytest.mark.slow]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("scenario", ["kitchen-sink", "full-cache", "followers"])
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRACE_SEEDS", "1"))))
 def test_a_seed_gives_the_same_trace(scenario, seed, monkeypatch):

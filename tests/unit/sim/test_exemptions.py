@@ -147,6 +147,14 @@ EXEMPTIONS = {
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
 def test_a_bug_is_found_although(exemption):
     arguments, check, bug = EXEMPTIONS[exemption]
+    found = run_that_finds(plan_of(**arguments), check, bug)
+    assert found.violation.invariant.startswith(check.name)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("exemption", EXEMPTIONS)
+def test_that_run_passes_without_the_bug(exemption):
+    arguments, check, bug = EXEMPTIONS[exemption]
     assert_found(plan_of(**arguments), check, bug)
 
 
@@ -171,13 +179,18 @@ def test_a_lone_full_replica_must_beat_a_load_until_its_write_expires():
     assert_found(plan, FreshLoads, "loads-ordered-by-their-end")
 
 
-def assert_found(plan, check, bug):
-    assert run(plan, (Prunes, check)).violation is None
+def run_that_finds(plan, check, bug):
     # Any change of the core shifts the delays that a seed draws. So the bug may need another timing of the same plan.
     with planted(bug):
         results = (run(plan.but(seed=plan.seed + shift), (Prunes, check)) for shift in range(8))
         found = next((result for result in results if result.violation), None)
     assert found is not None
+    return found
+
+
+def assert_found(plan, check, bug):
+    assert run(plan, (Prunes, check)).violation is None
+    found = run_that_finds(plan, check, bug)
     assert found.violation.invariant.startswith(check.name)
     if found.plan.seed != plan.seed:
         assert run(found.plan, (Prunes, check)).violation is None

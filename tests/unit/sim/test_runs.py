@@ -40,6 +40,7 @@ def test_a_replay_says_where_it_parts(tmp_path):
     assert f"between {at} s and {at + 1} s" in diverged(plan.but(expect=result.expect()), other)
 
 
+@pytest.mark.long
 def test_leaving_out_an_operation_changes_nothing_before_it():
     plan = find("kitchen-sink").draw(5, 3)
     whole, less = run(plan), run(plan.but(ops=plan.ops[:-30]))

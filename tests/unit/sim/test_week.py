@@ -20,6 +20,7 @@ def test_the_week_has_the_default_tuning_daily_deploys_and_a_split_of_two_hours(
     assert [fault.end_ms - fault.start_ms for fault in plan.faults if fault.kind == "cut"] == [120 * MINUTE_MS]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_seven_short_days_with_the_default_tuning():
     # The first two days must outlast the first tombstones, or these would count as growth.

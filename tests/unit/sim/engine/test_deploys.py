@@ -11,6 +11,7 @@ from sim.scenarios import find
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_no_worker_is_ready_without_the_keys():
     """In the last seed, all old workers leave just after one of them has written a large value."""
     results = [run(find("rolling-deploy").draw(seed, None)) for seed in (*range(12), 386)]

@@ -20,6 +20,7 @@ def small(ops, wrong=(N2_ALONE,), **more):
     return make("test", 0, nodes=3, calm_ms=10_000, count=0, ops=ops, faults=wrong, **more)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "seed"), [("kitchen-sink", 3), ("lost-middle", 1)])
 def test_recording_changes_nothing(name, seed):
     plan = find(name).draw(seed, None)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdtcache.core import timers
 from sim.studies.traffic import measure, with_dead
 
 
+@pytest.mark.long
 def test_a_write_is_sent_once_to_everybody_and_is_there_after_little_more_than_the_slowest_way() -> None:
     found = measure(25, writes=50)
     assert found.copies <= 1.05
