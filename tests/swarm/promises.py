@@ -94,8 +94,23 @@ class Promises:
         return [
             host
             for host in self.hosts
-            if host != deploy.place and any(others.connected(host, deploy.place, at, at + SPREAD_S) for at in moments)
+            if host != deploy.place and not self._is_unknown_to(deploy, host)
+            if any(others.connected(host, deploy.place, at, at + SPREAD_S) for at in moments)
         ]
+
+    def _is_unknown_to(self, deploy: Trouble, host: str) -> bool:
+        """Whether `host` has left in order, and its successor has been behind a cut for all its life.
+
+        Only a short `join_timeout` lets the next deploy begin then (core/RULES.md, "Two faults at once").
+        """
+        if self.set_up.join_timeout is None:
+            return False
+        formers = [each for each in self._troubles if each.kind == "deploy" and each.strikes(host)]
+        cuts = [each for each in self._troubles if each.kind == "cut" and each.separates(host, deploy.place)]
+        return any(
+            former.began < cut.began <= former.ended - self.set_up.join_timeout < deploy.began <= cut.ended
+            for former, cut in product(formers, cuts)
+        )
 
     # ---- writes ---------------------------------------------------------------------------------------------------
 

@@ -103,3 +103,31 @@ assert run(plan).violation.rule == "a call succeeds, except in an outage"
 @pytest.mark.parametrize(("killed", "unready_s"), [("eu-1", "30"), ("all", "50")])
 def test_a_killed_host_that_does_not_get_ready_is_found(killed, unready_s):
     subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN, killed, unready_s], cwd=ROOT, timeout=600, check=True)
+
+
+TWO_DEPLOYS_AND_A_CUT = """
+import math
+from tests.swarm.bugs import planted
+from tests.swarm.plan import Fault, Plan, Request, SetUp
+from tests.swarm.running import run
+
+def outcome(cut_at):
+    steps = (
+        Fault(1, "deploy", "eu-1", 3),
+        Fault(cut_at, "cut", "eu-1", 13 - cut_at),
+        Request(7, "eu-2", 0, "node", "put", ("node-value-0", 1, None, "one")),
+        Fault(10, "deploy", "eu-2", 1),
+        Request(math.inf, "eu-1", 0, "node", "get", ("node-value-0", "one")),
+    )
+    return run(Plan(0, SetUp(n=2, join_timeout=2), tuple(sorted(steps, key=lambda step: step.at))))
+
+assert outcome(cut_at=2).violation is None
+assert outcome(cut_at=5).violation is None
+with planted("close-gives-up-in-an-outage"):
+    assert outcome(cut_at=5).violation is not None
+"""
+
+
+@pytest.mark.slow
+def test_a_closing_host_must_wait_for_a_new_one_that_it_has_met():
+    subprocess.run([sys.executable, "-c", TWO_DEPLOYS_AND_A_CUT], cwd=ROOT, timeout=600, check=True)
