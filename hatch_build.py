@@ -97,6 +97,7 @@ class DescriptionHook(MetadataHookInterface):
         text = readme.partition("## Manual\n")[0]
         text = _PICTURE.sub("", text)
         text = _RELATIVE_LINK.sub(r"\1", text)
+        text = text.replace("a clone of this repository", "the unpacked source distribution")
         text += "## Manual\n\nThe source distribution has the manual in `docs/`, the simulator and the notebooks.\n"
         metadata["readme"] = {"content-type": "text/markdown", "text": text}
 
