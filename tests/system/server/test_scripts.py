@@ -15,8 +15,11 @@ import hiredis
 import pytest
 
 from crdtcache.testing import LocalCluster
+from tests.extras import needed
 from tests.system.server.support import Peer, door, port_of
 from tests.waiting import eventually
+
+needed("lupa")
 
 
 @pytest.fixture(scope="module")
