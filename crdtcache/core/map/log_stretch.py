@@ -47,7 +47,7 @@ class Stretch:
         self.size = 0  # the estimated bytes of the items
         self.cut = False  # whether the stretch ends before the end of the log
         self.since = UNLIMITED  # the stamp of the earliest write; a record may stand for several overwrites of its key
-        # The position of each item that is more than one plain write, such as a key that was overwritten or touched.
+        # The position of each item. Even a current write may have later records, if these writes were forgotten.
         self._positions: dict[Key, int] = {}
         self._deferred: set[Key] = set()  # keys whose values are left out until the record of their latest write
 
@@ -113,6 +113,7 @@ class Stretch:
         if size > self._budget and not self._is_empty():
             return False
         self.size = size
+        self._positions[key] = len(self.items.keys)
         self.items.keys.append(key)
         self.items.entries.append(entry)
         return True
@@ -126,11 +127,9 @@ class Stretch:
                 entry = without_value(entry)
             elif _crosses_apart(self._map, entry, self._origin, self._lo, record, self._overtaken):
                 entry = without_value(entry)
-        position = len(self.items.keys)
         if not self._add_item(key, entry):
             return False
-        self._positions[key] = position
-        self.items.odd[position] = max(since, self._lo + 1), stamp, base
+        self.items.odd[self._positions[key]] = max(since, self._lo + 1), stamp, base
         return True
 
     def _extend_item(self, key: Key, entry: Entry, record: Record) -> bool:
@@ -146,7 +145,7 @@ class Stretch:
             self.size = size
             self.items.entries[position] = entry
             self._deferred.remove(key)
-        first = self.items.odd[position][0]
+        first, _, _ = self.items.odd.get(position) or span_of(entry)
         self.items.odd[position] = first, stamp, base
         return True
 
