@@ -13,6 +13,7 @@ from tests.swarm.promises import SAVED_S, SPREAD_S, Promises
 _REPORT_S = 1.2  # a worker reports its hits once a second
 _DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
 _SPARE_PAGES = 80  # so many fit beside all keys of the workloads
+_INDEXED_PAGES = 380  # the keys of so many take half of `max_bytes`
 
 
 class Keeping:
@@ -37,9 +38,33 @@ class Keeping:
         for host in self._asked_by(read):
             if self._is_on_disk(host, write, read):
                 return True
-            if any(use.host == host and self._stays(host, write, use, read) for use in reversed(uses)):
+            own = [use for use in uses if use.host == host]
+            ranked = [use for use in own if use is write or not self._is_outranked_in_a_heal(use, own, read)]
+            if any(self._stays(host, write, use, read) for use in reversed(ranked)):
                 return True
         return False
+
+    def _is_outranked_in_a_heal(self, hit: Call, uses: list[Call], read: Call) -> bool:
+        """The order of eviction is approximate (docs/memory.md): a hit soon after another use may not change it.
+
+        That matters when a heal brings so many keys at once that values shrink to their quarter of `max_bytes`.
+        """
+        if not self._set_up.max_bytes:
+            return False
+        if not any(self._brings_many_keys(each, hit, read) for each in self._promises.of_hosts(hit.began, read.ended)):
+            return False
+        earlier = [use for use in uses if use.began < hit.began]
+        if not earlier:
+            return False
+        previous = max(earlier, key=lambda use: use.began)
+        return self._pages(previous, hit)[hit.host] <= _SPARE_PAGES < self._pages(previous, read)[hit.host]
+
+    def _brings_many_keys(self, trouble: Trouble, hit: Call, read: Call) -> bool:
+        """Whether a cut ends before `read`, beyond which others have written enough pages to fill the index."""
+        if trouble.kind != "cut" or trouble.ended > read.ended:
+            return False
+        crawls = [call for call in named(self._traffic, "crawl") if trouble.began <= call.began <= trouble.ended]
+        return sum(call.args[1] for call in crawls if trouble.separates(call.host, hit.host)) > _INDEXED_PAGES
 
     def _uses(self, write: Call, hits: list[Call]) -> list[Call]:
         """Key GC may forget an idle value before a follower has reported a hit on its copy (docs/guarantees.md)."""

@@ -181,6 +181,26 @@ def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(
     assert broken(calls, max_bytes=160_000) == ([] if is_excused else ["a value in use stays"])
 
 
+@pytest.mark.parametrize(
+    ("pages_before", "pages_beyond", "healed_at", "limit", "is_excused"),
+    [
+        (21, 381, 12, {"max_bytes": 160_000}, True),
+        (20, 381, 12, {"max_bytes": 160_000}, False),
+        (81, 381, 12, {"max_bytes": 160_000}, False),
+        (21, 380, 12, {"max_bytes": 160_000}, False),
+        (21, 381, 30, {"max_bytes": 160_000}, False),
+        (21, 381, 12, {"maxsize": 200}, False),
+    ],
+)
+def test_the_keys_of_a_heal_may_evict_a_value_by_its_previous_use(
+    pages_before, pages_beyond, healed_at, limit, is_excused
+):
+    crawls = [call(4, 1, "crawl", pages_before), call(4, 2, "crawl", pages_beyond), call(8, 1, "crawl", 60)]
+    calls = [PUT, *crawls, call(6, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
+    cut = Trouble("cut", "eu-2", 3, healed_at)
+    assert broken(calls, cut, **limit) == ([] if is_excused else ["a value in use stays"])
+
+
 @pytest.mark.parametrize("loses_disk", [False, True])
 def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
     calls = [PUT, call(2, 1, "crawl", 200), call(20, 2, "get", "one")]
