@@ -58,8 +58,9 @@ bool budget_evicts(const Table *table)
 {
     int64_t most = table->max_bytes;
     int64_t values = budget_value_bytes(table) - table->pin_bytes - Py_MIN(table->session_bytes, most / 4);
+    bool has_victim = evictable(table) > budget_sessions(table) || budget_evicts_sessions(table);
     return in_groups(table) > table->maxsize
-           || (table->bytes > most && ((evictable(table) > 0 && 4 * values > most) || budget_evicts_pins(table)));
+           || (table->bytes > most && ((has_victim && 4 * values > most) || budget_evicts_pins(table)));
 }
 
 bool budget_is_filled(const Table *table, int64_t eighths)

@@ -132,3 +132,15 @@ def test_idle_sessions_return_to_memory_after_a_power_cut_so_that_key_gc_spares_
         sim.settle()
         crawl()
         assert sim.call(Site.found, tokens) == 20
+
+
+def test_cleared_pages_that_wait_for_their_removal_end_no_session():
+    cache = Node(max_bytes=2_000_000)
+    carts = cache.namespace("cart", ttl="30m", sliding=True)
+    carts.set("ada", "tea")
+    pages = cache.namespace("page")
+    pages.set_many(dict.fromkeys(map(str, range(6_000)), "p" * 100))
+    pages.clear()
+    carts.set("bob", "c" * 300_000)
+    assert carts.get("ada") == "tea"
+    assert not Site(cache).complains()

@@ -112,6 +112,9 @@ class Budget(ABC):
 
         Values may always take a quarter of `max_bytes` beside `kept_bytes`, even if the total then exceeds it.
         Otherwise a large index would leave no room for any value (E3).
+
+        Cleared and expired values count until they are removed, but cannot be evicted. Sessions within their share
+        do not go in their place (V6).
         """
 
     def size_of(self, key: Key, entry: Entry) -> int:
@@ -255,10 +258,12 @@ class PythonBudget(Budget):
 
     def evicts(self) -> bool:
         young, old, unused = self.groups
-        live = len(young) + len(old) + len(unused) + len(self._new_sessions) + len(self._used_sessions)
+        others = len(young) + len(old) + len(unused)
+        live = others + len(self._new_sessions) + len(self._used_sessions)
         if self.maxsize is not None and live + len(self._pins) > self.maxsize:
             return True
         most = self.max_bytes
         if most is None or self.bytes <= most:
             return False
-        return (live > 0 and self.value_bytes - self.kept_bytes() > shares.VALUES * most) or self.evicts_pins()
+        has_victim = others > 0 or self.evicts_sessions()
+        return (has_victim and self.value_bytes - self.kept_bytes() > shares.VALUES * most) or self.evicts_pins()
