@@ -147,22 +147,12 @@ class Horizon:
             return False
         if self.once_covered.get(entry[ORIGIN], 0) < entry[STAMP] <= self.since:
             return False
-        return self._refusing_tick(key, entry[AS_OF]) > 0
-
-    def first_accepted(self, key: Key, as_of: int) -> int:
-        """`as_of`, or the first time after the horizon of `key` if a value as of then would be refused."""
-        tick = self._refusing_tick(key, as_of) if as_of <= self.latest else 0
-        return (self._zero + tick + 1) << _TICK_BITS if tick else as_of
-
-    def _refusing_tick(self, key: Key, as_of: int) -> int:
-        """The time of the share of `key`, if an entry of `key` since `as_of` may have been forgotten; else 0."""
         keyhash = self._table.digest.keyhash64(key)
         share = keyhash * len(self._ticks) >> 64
-        tick = self._tick_of(as_of)
+        tick = self._tick_of(entry[AS_OF])
         if self._ticks[share] < max(1, tick):
-            return 0
-        may_be_forgotten = tick <= self._unfiltered or self._may_have(share, keyhash)
-        return self._ticks[share] if may_be_forgotten else 0
+            return False
+        return tick <= self._unfiltered or self._may_have(share, keyhash)
 
     def _may_have(self, share: int, keyhash: int) -> bool:
         bits = _bits_of(keyhash)

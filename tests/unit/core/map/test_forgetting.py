@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.cache.local_add import bid_value
 from crdtcache.core.entry import GHOST
 from crdtcache.core.map import eviction, forgetting
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.table import merkle_digest
-from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, WALL_MS, World
 from tests.protocol.test_large_values import linked
 from tests.unit.core.map.test_checkpoint import Disk
@@ -145,26 +143,6 @@ def test_a_load_beats_a_write_that_a_round_has_forgotten():
     forgetting.forget_unnamed(lwwmap, ["k"], (0, version.stamp), None, 0, reading)
     assert world.held("a", "k") is None
     assert lwwmap.loads.began("k", reading) > version.stamp
-
-
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_an_unpinned_add_of_a_forgotten_key_is_accepted_but_loses_to_a_later_delete(is_deleted):
-    world = World("ab", tuning=Tuning())
-    world.link_all()
-    world.run(100)
-    world.delete("a", "k")
-    assert bid_value(world["a"].operations, "k", "old", 0, world.reading("a"), pin=False)
-    world.carry()
-    for name in "ab":
-        forgetting.forget_early(world[name].map, "k", world.held(name, "k"), world.reading(name))
-    world.now_ms += 100
-    if is_deleted:
-        world.delete("b", "k")
-    world.now_ms += Tuning().max_drift_ms + 100
-    assert bid_value(world["a"].operations, "k", "new", 0, world.reading("a"), pin=False)
-    world.carry()
-    assert [world.get(name, "k") for name in "ab"] == [None if is_deleted else "new"] * 2
-    assert world["b"].map.horizon.refused == 0
 
 
 def test_a_refused_late_write_is_noted_for_the_conditions():
