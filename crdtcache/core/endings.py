@@ -14,7 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from typing import Final
 
-from crdtcache.core.clock import MS
+from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.members.readiness import Joining
 from crdtcache.core.members.redial import host_of, machine_of
@@ -72,8 +72,10 @@ class Endings:
         span_ns = _TOGETHER * self._state.tuning.silent_ms * MS
         for member in missing:
             lost = bisect_right(losses_ns, member.down_ns + span_ns) - bisect_left(losses_ns, member.down_ns - span_ns)
-            is_recent = now_ns - member.down_ns < _LONGEST_MINORITY_MS * MS
-            member.may_be_majority = (is_recent and lost >= len(here)) or not linked
+            limit_ns = member.down_ns + _LONGEST_MINORITY_MS * MS if linked else NEVER
+            member.may_be_majority = now_ns < limit_ns and (lost >= len(here) or not linked)
+            if member.may_be_majority:
+                member.majority_until_ns = min(now_ns + span_ns, limit_ns)
 
     def _judge(self, missing: list[Member], now_ns: int) -> None:
         own = self._own_row()

@@ -9,6 +9,7 @@ import pytest
 
 from crdtcache.cluster.replica_conditions import isolation_of
 from crdtcache.core import endings
+from crdtcache.core.members.member_list import Standing
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Claims
 from sim.engine.manual import FAST, HOUR_MS, World
@@ -173,6 +174,24 @@ def test_a_minority_that_returns_after_the_hold_ends_no_session(has_joiner):
         world.link("n", "y")
     world.wait(2_000)
     assert world.get("x", "session") is None
+    world.join()
+    assert {world.get(name, "session") for name in world.nodes} == {"ada"}
+
+
+@pytest.mark.parametrize("heard", ["abc", "bc"])
+def test_nor_does_one_that_hears_of_the_majority_before_it_gets_its_writes(heard):
+    world = Hosts("abcxy", SHORT_HOLD)
+    world.put("a", "session", "ada", ttl_ms=3_000)
+    world.wait(100)
+    world.silence("xy")
+    world.touch("a", "session", HOUR_MS)
+    world.wait(4_000)
+    members = world["x"]._state.members
+    for name in heard:
+        member = members.known[world[name].origin]
+        members.believe(member, member.claim._replace(standing=Standing.ALIVE))
+        member.vouched_ns = world.reading("x").mono_ns
+    world.wait(300)
     world.join()
     assert {world.get(name, "session") for name in world.nodes} == {"ada"}
 

@@ -94,7 +94,8 @@ class Absences:
         alone = all(member.link is None for member in awaited)
         # M5: a death would spread after the heal, and end the sessions that the majority has extended meanwhile.
         hold_ns = now - tuning.gc_hold_ms * MS
-        awaited += [each for each in members.known.values() if each.down_ns <= hold_ns and members.outnumbers(each)]
+        long_gone = [each for each in members.known.values() if each.down_ns <= hold_ns]
+        awaited += [each for each in long_gone if members.outnumbers(each, now)]
         # Each replica hears of the members' frontiers at different moments. So delay the cutoff by the time within
         # which these reports usually arrive. All replicas then turn an expired entry into a tombstone at the same time,
         # and their digests stay equal.

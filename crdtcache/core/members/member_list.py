@@ -129,6 +129,7 @@ class Member:
     closed_for: dict[int, None] = field(default_factory=dict)
     is_given_up: bool = False  # it has been silent for so long that it counts as ended here, without evidence (M4)
     may_be_majority: bool = False  # as many hosts were lost with it as are still linked here (M5)
+    majority_until_ns: int = 0  # `outnumbers` outlasts that until then
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
@@ -236,11 +237,16 @@ class Members:
     def held(self, now_ns: int) -> list[Member]:
         """M5: the members in use, and those from which this replica may be cut off, however long they are away."""
         since = now_ns - self.tuning.gc_hold_ms * MS
-        return [member for member in self.known.values() if self.is_in_use(member, since) or self.outnumbers(member)]
+        return [each for each in self.known.values() if self.is_in_use(each, since) or self.outnumbers(each, now_ns)]
 
-    def outnumbers(self, member: Member) -> bool:
-        """M5: whether `member` may run on the other side of a cut, and that side is not the smaller one."""
-        return member.may_be_majority and not member.claim.ended and self.may_return(member)
+    def outnumbers(self, member: Member, now_ns: int) -> bool:
+        """M5: whether `member` may run on the other side of a cut, and that side is not the smaller one.
+
+        It stays so for a while after the heal, because the news that members are alive overtakes their writes.
+        """
+        if member.link is not None or member.claim.ended or not self.may_return(member):
+            return False
+        return member.may_be_majority or now_ns < member.majority_until_ns
 
     def former(self, hello: Hello) -> list[Member]:
         """The latest ended process whose name the peer has taken, if its generation is not below the peer's; else [].
