@@ -26,6 +26,7 @@
 #define CHUNKS_FREED 4            /* for one copy, besides its own size */
 #define POSITION_MASK (((uint64_t)1 << 52) - 1) /* a slot is a position in units of 8 bytes, below 12 bits of the hash */
 #define LEAST_WINDOW (16 * CHUNK)
+#define SMALL_TABLE (32u << 20) /* the bytes of values below which the ring gets slack */
 #define MOST_USED 4096 /* keys that a reader notes between two keepalives */
 #define LONGEST_KEY 4096
 #define COUNTS 32        /* of the filter, for each bucket */

@@ -229,6 +229,14 @@ def test_values_that_nobody_asks_for_take_little_memory_and_leave_the_filter_who
     assert sum(host.is_absent(-1 - key) for key in keys) > 9_500
 
 
+def test_the_changes_of_a_small_table_do_not_soon_push_out_the_copies_that_were_asked_for():
+    host = Host(10_000, 256_000_000)
+    entries = [host.share(key, bytes(4_000)) for key in range(1_000)]
+    for number in range(3_000):
+        change(host, "busy", live_entry(STAMP + 64 * number, 7, 0, bytes(4_000)))
+    assert [host.read(key) for key in range(1_000)] == entries
+
+
 def test_no_key_of_the_table_is_ever_absent_even_in_a_crowded_filter():
     rng = Random(1)
     host = Host(maxsize=1)
