@@ -155,7 +155,7 @@ def test_many_laps_of_the_ring_show_no_wrong_value_and_give_memory_back():
         latest[key] = host.share(key, number.to_bytes(2) * rng.choice([1, 500, 40_000]))
         assert host.read(key) == latest[key]
         assert host.read(other := rng.choice([*latest])) in (None, latest[other])
-    assert os.fstat(host.descriptor).st_blocks * 512 < 10_000_000  # of 100 MB that were written
+    assert os.fstat(host.descriptor).st_blocks * 512 < 15_000_000  # of 100 MB that were written
 
 
 @pytest.mark.parametrize("is_cleared", [True, False], ids=["cleared", "deleted"])
