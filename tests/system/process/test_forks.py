@@ -641,6 +641,9 @@ def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_ove
                     child.start()
                 for child in children:
                     child.join()
+                end = time.monotonic() + 10  # a link that came up during a child's goodbye may not be read yet
+                while len(cache) < len(children) and time.monotonic() < end:
+                    time.sleep(0.01)
                 print(sorted(cache))
                 cache.close()
         """)
