@@ -43,6 +43,7 @@ def damaged(intact, name, folder, place, bits):
     return folder
 
 
+@pytest.mark.long
 def test_no_damaged_byte_of_the_header_or_the_schema_stops_the_saving(tmp_path):
     with node(tmp_path / "intact") as cache:
         cache["old"] = 1

@@ -146,6 +146,7 @@ def test_a_late_host_pays_for_itself(sharing):
         check_a_timeout_bounds_the_catch_up(sim)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("kind", "by"), [("stutter", 0.45), ("loss", 0.05), ("delay", 0.75)])
 def test_a_host_is_out_while_it_is_slow(kind, by):
     with Simulation(Site) as sim:

@@ -55,6 +55,7 @@ async def test_a_clock_ten_minutes_fast_poisons_nobody(crew, figure):
     assert "median" in (await clock_of(fast, -_AHEAD_MS))["suspect"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", ["ab", "abc"])
 async def test_a_clock_that_goes_ten_minutes_fast_and_then_slow_harms_nothing(crew, names, figure):
     """The first one's clock is set while everybody writes; it is right again at the end, and so is its node."""
@@ -83,6 +84,7 @@ async def test_a_clock_that_goes_ten_minutes_fast_and_then_slow_harms_nothing(cr
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ahead_ms", [-_AHEAD_MS, _AHEAD_MS])
 async def test_a_clock_ten_minutes_off_makes_no_storm_of_links(crew, ahead_ms, figure):
     """To who is slow everybody else is fast, and is closed at each write: that may not become the main business."""

@@ -25,6 +25,7 @@ async def shows(node, prefix):
     return len((await node.ask("numbers", prefix=prefix))["numbers"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log_records", sized([100], [131_072, 100]))
 async def test_a_node_that_was_away_for_long_brings_nothing_back_and_loses_nothing(
     remote_crew, network, nursery, log_records, figure

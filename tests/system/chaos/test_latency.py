@@ -10,6 +10,7 @@ from tests.system.chaos.latency import measure, table
 pytestmark = pytest.mark.chaos
 
 
+@pytest.mark.long
 async def test_every_write_is_timed_at_every_peer(tmp_path, figure):
     writes = 2_000 if FULL else 200
     timed = await measure(writes, 200, "trio", tmp_path, rounds=10 if FULL else 2)

@@ -120,6 +120,7 @@ def test_counters_of_flask_live_as_long_as_on_redis(server, cluster, read):
 # ---- copy ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("own", [{"maxsize": 20}, {"maxsize": 1_000}, {"follow": True}])
 def test_a_copy_into_too_small_a_cache_fails_with_the_size_that_is_enough(bridge, capsys, own):
     def copy_into(**limits):

@@ -35,6 +35,7 @@ def two_clusters():
         yield {name: {"LOCATION": url_of(peer, name)} for name, peer in peers.items()}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first_use", ['cache.get("start")', 'asyncio.run(cache.aget("start"))', 'cache.node.get("a")'])
 def test_the_first_use_of_one_alias_fills_all(two_clusters, first_use):
     script(
@@ -94,6 +95,7 @@ def test_an_alias_with_wrong_settings_is_logged_and_fails_only_its_own_calls(wro
     assert printed.endswith("raised 1\n")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("role", ["listen=127.0.0.1:0", "follow=true"])
 @pytest.mark.parametrize("clear", ["caches[alias].clear()", "asyncio.run(caches[alias].aclear())"])
 def test_a_namespace_has_keys_and_a_clear_of_its_own_on_every_node(role, clear):
@@ -124,6 +126,7 @@ def test_a_namespace_has_keys_and_a_clear_of_its_own_on_every_node(role, clear):
         assert clears.mark_of(":1:key") > clears.mark_of("pages::1:key") > (0, 0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("more", "cause"),
     [
@@ -145,6 +148,7 @@ def test_a_name_that_would_mix_the_keys_of_two_aliases_is_refused(more, cause):
     assert printed.startswith(cause)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("options", "said"),
     [({"PICKLE": False}, "True"), ({"MAX_ENTRIES": 5}, "maxsize is ignored"), ({"listen": None}, "a second node")],

@@ -78,6 +78,7 @@ def test_it_joins_without_a_call_of_the_cache(application):
     assert script(application + REPORT) == "1\n"
 
 
+@pytest.mark.sampled
 @each_adapter
 def test_a_node_that_cannot_start_says_why_and_fails_nothing_that_does_not_use_it(application, monkeypatch):
     monkeypatch.setenv("CRDTCACHE_LISTEN", "0.0.0.0:0")  # which is refused without a secret

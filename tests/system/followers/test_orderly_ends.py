@@ -119,6 +119,7 @@ RELOADERS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("server", RELOADERS)
 def test_the_entries_outlive_a_reload_of_a_development_server(host, tmp_path, server):
     needed(server)

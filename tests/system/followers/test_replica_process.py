@@ -327,6 +327,7 @@ def test_the_end_of_a_container_loses_no_write_and_is_a_clean_leave(host):
         assert (len(far), [peer.standing for peer in far.peers]) == (1_000, ["left"])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sharing", [True, "process"])
 def test_metrics_inspect_and_the_commands_cover_all_workers(host, sharing, monkeypatch, capsys):
     monkeypatch.setattr(tempfile, "tempdir", str(host))

@@ -38,6 +38,7 @@ def serve(host, **settings):
                 process.terminate()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("end", ["terminate", "kill"])
 def test_the_replica_returns_to_a_restarted_command_with_all_values(host, end):
     address = f"127.0.0.1:{free_port()}"
@@ -79,6 +80,7 @@ def test_a_condition_names_the_old_settings_and_who_keeps_them(host, sharing):
             eventually(lambda: not web(NOT_IN_FORCE))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("variables", "warnings"), [({}, 1), ({"CRDTCACHE_LISTEN": "off"}, 0), ({"CRDTCACHE_PRIVATE": "1"}, 0)]
 )

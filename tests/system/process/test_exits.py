@@ -112,6 +112,7 @@ def run_job(script: str, address: str = "127.0.0.1:1") -> int:
     return done.returncode
 
 
+@pytest.mark.sampled
 @forks
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_a_fork_that_ends_by_os_exit_delivers_its_writes_and_leaves(ending):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from sim import bugs
-from sim.scenarios import SCENARIOS, load
+from sim.scenarios import load
 from sim.search.sweep import Outcome, one
 
 SEEDS = 4
@@ -46,7 +46,6 @@ FOUND_AT_ONCE = (
 class Many(NamedTuple):
     """Results to come."""
 
-    scenarios: dict[str, Future[Outcome]]  # seed 0 of each
     hunts: dict[str, Future[bugs.Detection | None]]
     elsewhere: list[Future[list[str]]]  # traces
     seeds: list[Future[Outcome]]  # of the kitchen sink
@@ -62,7 +61,6 @@ def handed_out(executor: Executor) -> Many:
     load()
     halves = range(TWICE // 2), range(TWICE // 2, TWICE)
     return Many(
-        {name: executor.submit(one, name, 0) for name in SCENARIOS if name != "kitchen-sink"},
         {name: executor.submit(bugs.hunt, name, seeds=40) for name in FOUND_AT_ONCE},
         [executor.submit(traces_elsewhere, half) for half in halves],
         [executor.submit(one, "kitchen-sink", seed) for seed in range(SEEDS)],

@@ -25,8 +25,11 @@ def outcomes(many: Many) -> list[Outcome]:
 
 
 @pytest.fixture(scope="module")
-def scenarios(many: Many, outcomes) -> list[Outcome]:
-    return [outcomes[0], *(run.result() for run in many.scenarios.values())]
+def scenarios(outcomes) -> list[Outcome]:
+    """Seed 0 of each, the kitchen sink first."""
+    with two_processes() as executor:
+        runs = [executor.submit(one, name, 0) for name in SCENARIOS if name != "kitchen-sink"]
+    return [outcomes[0], *(run.result() for run in runs)]
 
 
 def test_no_violation(outcomes):
@@ -56,12 +59,14 @@ def test_nearly_every_run_counts_and_everything_happens_in_them():
     }
 
 
+@pytest.mark.long
 def test_every_scenario_passes(scenarios):
     assert sorted(run.scenario for run in scenarios) == sorted(SCENARIOS)
     assert [f"python -m sim run {o.scenario} --seed 0: {o.violation}" for o in scenarios if o.violation] == []
     assert all(scenario.sentence.endswith(".") for scenario in SCENARIOS.values())
 
 
+@pytest.mark.long
 def test_every_branch_of_the_rules_is_seen_in_one_of_them(scenarios):
     never = {rule for rule in RULES if not any(run.coverage.get(f"rule {rule}") for run in scenarios[1:])}
     assert never <= RARE

@@ -74,6 +74,7 @@ def state_in(folder):
     return state
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_killed_writer_loses_nothing_that_it_has_confirmed(run_and_kill, tmp_path, seed):
     rng = random.Random(seed)

@@ -246,6 +246,7 @@ def test_a_wrong_url_is_refused_without_being_quoted(rest, monkeypatch):
     assert "sesame" not in str(caught.value)
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("sharing", [False, True, "process"])
 def test_a_forked_worker_finds_the_values(server, sharing):

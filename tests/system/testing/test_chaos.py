@@ -76,6 +76,7 @@ def test_the_defaults_find_a_classic_bug_and_pass_its_correction(bug):
     chaos(classic_bugs.Shop, seeds=[seed])(test)()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("handler", ["add", "aadd"])
 def test_a_stall_is_a_step_that_shrinking_keeps(handler):
     @chaos(Shop, 1, faults=["pause"])

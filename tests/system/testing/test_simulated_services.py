@@ -222,6 +222,7 @@ def test_a_django_site_under_its_own_runner():
     assert "Ran 5 tests" in output_of("django", "test", "site_of_carts", "--settings=site_of_carts.settings")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_django_with_drf_and_transactions(tmp_path):
     needed("rest_framework")

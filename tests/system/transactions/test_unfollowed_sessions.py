@@ -21,6 +21,7 @@ change = cache.invalidates(load)(lambda db, id: None)
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("calls", "warnings"),
     [

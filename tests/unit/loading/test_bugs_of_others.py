@@ -961,6 +961,7 @@ def test_a_large_namespace_is_cleared_while_other_tasks_run(node):
     assert not pages
 
 
+@pytest.mark.sampled
 @pytest.mark.thorough
 def test_threads_that_meet_at_an_expiry_get_values_not_key_errors():
     node = Node(listen=None, maxsize=50)

@@ -32,6 +32,7 @@ def decoded(data):
     return repr(found), [type(item.entry[-1]) for part in found[1] if type(part) is Slice for item in part.items]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("item", "flags"),
     [

@@ -47,6 +47,7 @@ def held_to_be_gone(world: PlannedWorld) -> list[tuple[int, int]]:
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["power", "crash"])
 def test_a_node_that_has_stopped_is_down_everywhere_within_fifteen_seconds(kind):
     count = 50 if FULL else 15

@@ -90,6 +90,7 @@ ACTS: dict[str, Callable[[Replica, Reading], object]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ACTS)
 @pytest.mark.slow
 def test_wherever_a_change_is_ended_the_map_is_whole_again_and_goes_on(name: str) -> None:

@@ -190,6 +190,7 @@ def test_what_each_kind_takes_is_what_its_sentence_says():
 EXAMPLE = Path(__file__).parents[4] / "sim" / "examples" / "three-regions.toml"
 
 
+@pytest.mark.long
 def test_the_example_runs(capsys):
     assert main(["run", str(EXAMPLE)]) == 0
     assert "no violation" in capsys.readouterr().out

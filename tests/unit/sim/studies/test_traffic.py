@@ -16,6 +16,7 @@ def test_a_write_is_sent_once_to_everybody_and_is_there_after_little_more_than_t
     assert found.last_most <= 1.6
 
 
+@pytest.mark.long
 def test_where_the_gateways_of_all_regions_are_dead_the_living_have_the_write_within_a_second() -> None:
     assert max(dead.last_ms for dead in with_dead(25)) <= 1_000
 
