@@ -101,7 +101,7 @@ class LoadOrder:
     def changed(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes."""
         entry, forgotten = self._table.entries.get(key), self.loaded.get(key)
-        if key == TAG:
+        if isinstance(key, str) and key == TAG:
             forgotten = self._of_tags
         elif forgotten is None:
             forgotten = self._forgotten(key)
@@ -117,7 +117,7 @@ class LoadOrder:
 
     def forgot(self, key: Key, as_of: int) -> None:
         """Keep the time of a change whose entry is being forgotten, so that an older load of `key` is not stored."""
-        if key == TAG:
+        if isinstance(key, str) and key == TAG:
             lag = (self._tuning.max_drift_ms // 2) << COUNTER_BITS  # the clock of its writer may have been behind
             self._of_tags = max(self._of_tags, as_of, min(as_of + lag, self._clock.last))
         if not self.needed:
