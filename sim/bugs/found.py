@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtcache.core import clock, outbox
+from crdtcache.core import clock
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Value, cleared
 from crdtcache.core.full_cache.refetch import Refetch
 from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absent_members import Absences
-from crdtcache.core.map import delta_slices, lwwmap
+from crdtcache.core.map import lwwmap
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.lwwmap import LWWMap, Verdict
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.catch_up import Gaps
-from crdtcache.core.wire.messages import Item
 from sim.bugs import Patch, bug
 
 _MS = 1_000_000
@@ -85,23 +84,6 @@ def collected_before_anybody_was_met() -> list[Patch]:
         return watermark(self, now_ns) if self.members.known else self.map.clock.last
 
     return [Patch(tombstones, "watermark", broken)]
-
-
-@bug("two-returners")
-def older_write_in_a_slice() -> list[Patch]:
-    """Slices: if an older write has replaced a forgotten delete, the slice has the write instead of the delete."""
-    make_slice = delta_slices.make_slice
-
-    def broken(lwwmap: LWWMap, *args: Any) -> Any:
-        part = make_slice(lwwmap, *args)
-        return part and part._replace(items=[_as_stored(lwwmap, item) for item in part.items])
-
-    return [Patch(outbox, "make_slice", broken)]
-
-
-def _as_stored(lwwmap: LWWMap, item: Item) -> Item:
-    entry = lwwmap.table.entries.get(item.key)
-    return item._replace(entry=entry) if entry is not None and entry[:2] < item.entry[:2] else item
 
 
 @bug("beside-a-load")
