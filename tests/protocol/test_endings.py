@@ -160,13 +160,18 @@ def test_a_member_of_an_earlier_release_is_awaited_in_spite_of_its_closed_port()
     assert world.awaited("a") == "o"
 
 
-@pytest.mark.parametrize("has_joiner", [False, True])
-def test_a_minority_that_returns_after_the_hold_ends_no_session(has_joiner):
+def with_a_session_that_the_majority_extends():
     world = Hosts("abcxy", SHORT_HOLD)
     world.put("a", "session", "ada", ttl_ms=3_000)
     world.wait(100)
     world.silence("xy")
     world.touch("a", "session", HOUR_MS)
+    return world
+
+
+@pytest.mark.parametrize("has_joiner", [False, True])
+def test_a_minority_that_returns_after_the_hold_ends_no_session(has_joiner):
+    world = with_a_session_that_the_majority_extends()
     world.wait(2_000)
     if has_joiner:
         world.add("n")
@@ -180,11 +185,7 @@ def test_a_minority_that_returns_after_the_hold_ends_no_session(has_joiner):
 
 @pytest.mark.parametrize("heard", ["abc", "bc"])
 def test_nor_does_one_that_hears_of_the_majority_before_it_gets_its_writes(heard):
-    world = Hosts("abcxy", SHORT_HOLD)
-    world.put("a", "session", "ada", ttl_ms=3_000)
-    world.wait(100)
-    world.silence("xy")
-    world.touch("a", "session", HOUR_MS)
+    world = with_a_session_that_the_majority_extends()
     world.wait(4_000)
     members = world["x"]._state.members
     for name in heard:
