@@ -28,6 +28,13 @@ class Keeping:
         pages = sum(call.args[1] for call in self._traffic if call.began <= read.ended)
         return self._set_up.fills and pages > _SPARE_PAGES
 
+    def may_forget(self, write: Call, read: Call) -> bool:
+        """Whether keys fill the memory, and so many have followed that of `write` that it may be gone by `read`."""
+        pages = sum(call.args[1] for call in named(self._traffic, "crawl") if call.began <= read.ended)
+        if not self._set_up.max_bytes or pages <= _INDEXED_PAGES:
+            return False
+        return sum(self._pages(write, read).values()) > _SPARE_PAGES
+
     def keeps(self, write: Call, hits: list[Call], read: Call) -> bool:
         """Whether `read` must find the value of `write`, which `hits` have returned."""
         if not self.is_full(read):

@@ -265,6 +265,34 @@ def test_nor_does_a_full_one_that_has_recovered():
     assert not broken(loads, Trouble("crash", "eu-1", 10.5, 11), maxsize=100)
 
 
+def reloads(*, entry_point="django", loader="get_or_set", first=1, pages=400, at=10, is_hit=False, limit="max_bytes"):
+    """The rules that are broken by a load, a flood of pages, and two more loads."""
+    queries = {first: first, at: at, at + 4: at + 4}
+    if is_hit:
+        queries[at + 2] = at
+    loads = [call(began, 1, "load", loader, result=(0, queried)) for began, queried in sorted(queries.items())]
+    loads = [replace(load, entry_point=entry_point) for load in loads]
+    return broken([call(2, 1, "crawl", pages), *loads], **{limit: 160_000})
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        {"entry_point": "node"},
+        {"loader": "function"},
+        {"first": 10},
+        {"pages": 300},
+        {"at": 62},
+        {"is_hit": True},
+        {"limit": "maxsize"},
+    ],
+    ids=str,
+)
+def test_only_djangos_get_or_set_may_repeat_the_query_of_a_key_that_was_just_forgotten(other):
+    assert not reloads()
+    assert reloads(**other) == ["a result is reused"]
+
+
 def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica_has_acknowledged():
     calls = [LOG_IN, call(2, 1, "save", 1, result=True), call(4, 2, "visit", result=0), call(30, 2, "visit", result=0)]
     stall = Trouble("stall", "eu-1", 2.02, 6, process=0)
