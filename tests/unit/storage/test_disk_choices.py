@@ -26,6 +26,12 @@ def store(node, keys, size=2_000):
     for first in range(0, len(keys), 10):
         node.update(dict.fromkeys(keys[first : first + 10], bytes(size)))
         save(node)
+        eventually(lambda: not is_overfull(node))  # the cleaner runs only after the save is confirmed
+
+
+def is_overfull(node):
+    values = assembly_of(node).roles.disk.overflow._values
+    return values is not None and values.size > values.most_bytes
 
 
 def lost(node, keys):
