@@ -1,0 +1,70 @@
+"""Each planted bug is run by some test. Those that no other test names are run here."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from sim.bugs import BUGS, planted
+from sim.engine.runs import run
+from sim.scenarios import find
+
+SEEDS = 20
+
+#: A scenario and a seed that find each bug. If the protocol changes, one of the next seeds may find it instead.
+FOUND_IN = {
+    "accusation-not-answered": ("who-is-alive", 0),
+    "accused-not-told": ("who-is-alive", 0),
+    "announced-now-not-issued": ("write-at-an-announced-row", 0),
+    "busy-off": ("clear-amid-a-session", 0),
+    "c3-rows-from-the-end": ("written-amid-a-session", 1),
+    "c3-some-rows-only": ("answered-late", 1),
+    "c8-each-origin-pulled": ("aged-cluster", 0),
+    "c8-no-first-pull": ("aged-cluster", 0),
+    "cap-within-a-slice": ("full-logs", 1),
+    "clear-mark-not-sent": ("kitchen-sink", 0),
+    "collected-before-anybody-was-met": ("born-apart", 0),
+    "correction-without-new-origin": ("wrong-clock", 2),
+    "d3-touch-revives": ("touch-meets-set", 0),
+    "d4-eviction-forgets": ("cache-pressure", 0),
+    "down-at-the-first-silence": ("short-pauses", 0),
+    "every-timer-is-late": ("waits", 0),
+    "f5-horizon-not-inherited": ("deploy-in-a-cut", 1),
+    "f5-horizon-not-saved": ("deploy-in-a-cut", 3),
+    "frame-age-off": ("stalled-link", 0),
+    "g3-lost-member-awaited-for-ever": ("waits", 0),
+    "gap-kept-for-ever": ("dies-with-its-write", 6),
+    "hearsay-never-watched": ("named-and-gone", 0),
+    "i17-no-time-between-two-stamps": ("beside-a-load", 0),
+    "i18-one-register-for-all": ("counting", 0),
+    "i7-late-touch-tells-the-end": ("late-touch", 0),
+    "o3-only-when-absent": ("two-returners", 0),
+    "parts-lost-with-their-link": ("large-values", 2),
+    "pruned-come-back-from-zero": ("older-than-the-mark", 1),
+    "pruned-without-agreement": ("back-while-others-prune", 0),
+    "receipt-when-sent": ("waits", 0),
+    "spaces-that-miss-what-comes-later": ("cleared-namespace", 0),
+    "stall-accuses": ("who-is-alive", 0),
+    "standing-before-incarnation": ("who-is-alive", 0),
+    "vouched-by-hearsay": ("who-is-alive", 3),
+    "w7-no-reminders": ("confirmed-writes", 0),
+    "watermark-ignored": ("away-across-collection", 1),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", FOUND_IN)
+def test_a_planted_bug_fails_a_run_that_passes_without_it(bug):
+    scenario, first = FOUND_IN[bug]
+    plans = (find(scenario).draw(seed, None) for seed in range(first, first + SEEDS))
+    with planted(bug):
+        failing = next((plan for plan in plans if run(plan).violation), None)
+    assert failing is not None, f"search further with `python -m sim canaries {bug}`"
+    assert run(failing).violation is None
+
+
+def test_each_planted_bug_is_named_by_a_test():
+    tests = Path(__file__).parents[2]
+    source = "".join(path.read_text(encoding="utf-8") for path in tests.rglob("*.py"))
+    assert [bug for bug in BUGS if f'"{bug}"' not in source] == [], "add them to FOUND_IN"
