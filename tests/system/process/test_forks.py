@@ -626,9 +626,12 @@ def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_ove
     main.write_text(
         textwrap.dedent("""
             import multiprocessing, sys, time
-            from crdtcache import Node
+            from crdtcache import Node, Tuning
+            from crdtcache.network import shutdown
 
-            cache = Node([sys.argv[1]] if len(sys.argv) > 1 else [], listen="127.0.0.1:0").start()
+            shutdown.GOODBYE_S = 10  # a busy parent may take seconds to answer a child's first call
+            patient = Tuning(redial_ms=10_000, dial_timeout_ms=10_000)
+            cache = Node(sys.argv[1:], listen="127.0.0.1:0", tuning=patient).start()
 
             def work(name):
                 cache[name] = 1
@@ -641,7 +644,7 @@ def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_ove
                     child.start()
                 for child in children:
                     child.join()
-                end = time.monotonic() + 10  # a link that came up during a child's goodbye may not be read yet
+                end = time.monotonic() + 10  # a child may have handed over to a sibling, or to the fork server
                 while len(cache) < len(children) and time.monotonic() < end:
                     time.sleep(0.01)
                 print(sorted(cache))
