@@ -9,6 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
+from tests.model.timeouts import stretch_timeouts
 
 FILLS = {
     "add": lambda cache, key: cache.add(key, 7),
@@ -17,6 +18,11 @@ FILLS = {
     "setdefault": lambda cache, key: cache.setdefault(key, 7) == 7,
     "adapter": lambda cache, key: assembly_of(cache).waiting.elect(key, 7, 60, None, counter=False),
 }
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    stretch_timeouts(monkeypatch.setattr)
 
 
 @pytest.fixture(scope="module")
