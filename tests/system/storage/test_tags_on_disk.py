@@ -36,11 +36,13 @@ def test_a_sliding_session_on_disk_keeps_its_tag(writer, tmp_path):
         sessions = cache.namespace("session", ttl="30m", sliding=True)
         sessions.set("ada", {"user": 1}, tags=["user:1"])
         assert cache.wait_replicated(to="all", timeout=LIMIT_S) or cache is disk  # before the burst evicts it
-        for request in range(12):
+        for request in range(40):
             for number in range(150):
                 cache[f"page:{request}:{number}"] = "<html>"
             assert cache.wait_replicated(to="all", timeout=LIMIT_S) or cache is disk
             eventually(lambda: ghosts_fit(disk))
             clock.tick("2m")
             assert sessions.fetch("ada", timeout=LIMIT_S) == {"user": 1}, f"request {request}"
-        assert disk.stats()["rounds"] >= 2
+            if disk.stats()["rounds"] >= 3:  # when a round begins depends on the node's random origin
+                break
+        assert disk.stats()["rounds"] >= 3
