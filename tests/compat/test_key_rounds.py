@@ -35,6 +35,7 @@ def violation_after_a_round_of_0_6_0():
         return run(plan.but(machines=machines)).violation
 
 
+@pytest.mark.long
 def test_a_release_may_forget_what_no_member_has_named():
     assert violation_after_a_round_of_0_6_0() is None
 

@@ -343,6 +343,7 @@ def test_a_node_becomes_partial_when_its_keys_alone_do_not_fit() -> None:
     world.check()
 
 
+@pytest.mark.long
 def test_many_partial_members_hear_of_each_write_without_a_pull() -> None:
     names = [f"p{number}" for number in range(30)]
     world = World("ab", tuning=QUIET)

@@ -9,6 +9,7 @@ from tests.compat.release import TOP
 from tests.compat.service import running
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("typed", ['"{}"', "{}\n"])
 def test_each_side_can_call_the_other(released, typed):

@@ -25,6 +25,7 @@ def test_everything_that_was_released_for_sqlalchemy_is_still_offered(not_offere
     assert [line for line in not_offered if line.startswith(OF_SQLALCHEMY)] == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_no_line_of_the_release_was_taken_off_the_list(each_release):
     assert missing(output(each_release, "surface").splitlines(), LIST.read_text().splitlines()) == []

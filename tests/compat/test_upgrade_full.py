@@ -45,6 +45,7 @@ class Cluster(ExitStack):
                 service(FOUND)
 
 
+@pytest.mark.long
 def test_the_hot_keys_of_a_full_cluster_survive_its_upgrade(released):
     with Cluster() as cluster:
         old = [cluster.add(released) for _ in range(3)]

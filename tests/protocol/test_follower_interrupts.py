@@ -103,6 +103,7 @@ class Job:
         self.drive()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_no_write_that_returned_is_lost():
     for place in count():

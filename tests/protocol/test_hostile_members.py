@@ -73,6 +73,7 @@ class Siege:
         world.carry()
 
 
+@pytest.mark.long
 @given(st.lists(steps, min_size=1, max_size=12), st.booleans())
 @pytest.mark.slow
 def test_honest_members_go_on_whatever_another_member_says(steps: list[tuple[str, object]], corrected: bool) -> None:

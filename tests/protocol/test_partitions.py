@@ -162,6 +162,7 @@ def slide(world, name, ms):
         world.run(200, 50)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("log_records", [16, 10_000])
 @pytest.mark.parametrize("deploy", [False, True])
 def test_sessions_in_use_survive_a_cut_of_many_ttls(deploy, log_records):

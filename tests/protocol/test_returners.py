@@ -124,6 +124,7 @@ def test_so_is_a_value_that_comes_behind_a_gap() -> None:
     assert world.get("y", "k") is None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("late_ms", [0, 30, 60])
 def test_so_is_a_value_that_only_the_prune_mark_covers(late_ms: int) -> None:
     """Its writer ended long ago, and p has pruned the row of that process."""

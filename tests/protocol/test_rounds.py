@@ -266,6 +266,7 @@ def test_a_small_node_is_outgrown_only_while_a_much_larger_one_is_there(limit):
     assert small.table.budget.bytes <= 40_800
 
 
+@pytest.mark.long
 def test_a_python_table_says_when_the_values_of_others_squeeze_its_own(monkeypatch):
     monkeypatch.setattr("crdtcache.core.table.TABLE", "python")
     world = Cluster("a", maxsize=460, max_bytes=2 * LIMIT)
@@ -314,6 +315,7 @@ def test_the_member_to_follow_is_the_nearest_larger_one_that_is_ready_and_stays(
     assert world["s"].report.outgrown() == "far:2738"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("other", [{"released": True}, {"advertise": ""}], ids=["0.2.0", "no address"])
 def test_the_limit_holds_beside_a_member_that_cannot_be_followed(other):
     world = Cluster("a", tuning=replace(TUNING, session_idle_ms=500))
@@ -344,6 +346,7 @@ def add(node: Replica, key, ttl_ms, world):
     node.operations.add(key, 1, world.wall_ms(node.name) + ttl_ms if ttl_ms else 0, world.reading(node.name))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["deletes", "brief counters", "counters with a ttl", "counters"])
 def test_tombstones_and_counters_leave_the_values_their_share(kind):
     world = Cluster("ab", tuning=replace(TUNING, min_dead_age_ms=120_000))

@@ -14,6 +14,7 @@ from crdtcache.core.map.internal_keys import TAG
 from tests.protocol.test_rounds import FLAGS, OTHERS, SMALL, TUNING, Cluster
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("gc_hold_ms", [TUNING.gc_hold_ms, 1_000], ids=["short", "five times gc_hold"])
 def test_both_halves_of_a_split_overflow_and_keep_the_keys_that_both_use(gc_hold_ms):
     world = Cluster("abcd", tuning=replace(TUNING, gc_hold_ms=gc_hold_ms))
@@ -49,6 +50,7 @@ def test_keys_from_beyond_a_split_wait_for_their_user_if_another_member_returns_
     assert world.values("d", FLAGS) == 10
 
 
+@pytest.mark.long
 def test_keys_from_beyond_a_split_wait_for_their_user_if_it_returns_to_another_member_first(monkeypatch):
     world = Cluster()
     world.stream("a", 400)
@@ -136,6 +138,7 @@ def stale_keys(seed):
     return stale
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_no_key_ends_with_an_older_write_after_random_partitions(seed):
     assert stale_keys(seed) == []
@@ -146,6 +149,7 @@ def test_random_partitions_leave_older_writes_without_f5(monkeypatch):
     assert any(map(stale_keys, range(3)))
 
 
+@pytest.mark.long
 def test_rounds_that_can_free_nothing_do_not_follow_each_other_without_end(monkeypatch):
     """A member is away for longer than `gc_hold`, and the ghosts cannot go, as when their dots have no room."""
     world = Cluster("ab", replace(TUNING, gc_hold_ms=1_000))

@@ -95,6 +95,7 @@ class Ocean:
         return next(peer for peer in peers if peer.name == f"n{other}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("count", "size"), [(650, 3_000), (40, 50_000), (2, 1_000_000)])
 def test_a_backlog_crosses_once_at_the_rate_of_the_link(count, size):
     ocean = Ocean(4)
@@ -103,6 +104,7 @@ def test_a_backlog_crosses_once_at_the_rate_of_the_link(count, size):
     assert ocean.crossed() < 1.07 * count * size
 
 
+@pytest.mark.long
 def test_two_writers_of_the_same_keys_send_each_latest_value_once():
     ocean = Ocean(4)
     for number in range(2_000):
@@ -114,6 +116,7 @@ def test_two_writers_of_the_same_keys_send_each_latest_value_once():
     assert ocean.crossed() < 2 * 200 * 3_000  # with the second in which they were written
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("count", "size", "buffer"),
     [(650, 3_000, 4_000_000), (650, 3_000, 48_000), (9_000, 100, 131_072), (20, 100_000, 131_072)],
@@ -177,6 +180,7 @@ def test_a_fetch_does_not_wait_for_the_backlog():
     assert ocean.until(lambda: ocean.get(1, "k649")) < 1_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("size", "mbit"), [(40_000, 100), (40_000, 2), (400_000, 12)])
 def test_a_hot_value_arrives_on_every_node(size, mbit, monkeypatch):
     monkeypatch.setattr(network, "BUFFER_BYTES", 4_000_000)  # as a kernel grows it on a long connection
@@ -407,6 +411,7 @@ def test_values_that_wait_at_a_gateway_block_no_others():
     assert ocean.crossed() < 1.07 * 44 * 50_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("size", "least_hits"), [(150_000, 1), (300_000, 0.2), (600_000, 0)])
 def test_a_hot_value_that_crosses_slowly_is_shown_as_long_as_it_may_be(size, least_hits):
     """These need 0.6, 1.2 and 2.4 s. None is shown two seconds after the next write."""
@@ -443,6 +448,7 @@ def test_a_joiner_does_not_fetch_the_values_of_a_backlog():
     assert ocean.crossed() < 1.1 * 650 * 3_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("seed", "until_ms"),
     [(82, 25_000), (178, 15_000), (7016, 16_000), (7198, 16_000)],
@@ -466,6 +472,7 @@ def test_the_backlog_of_a_killed_writer_does_not_wait_for_that_of_its_neighbour(
     assert ocean.until(lambda: ocean.get(1, "short99")) < 10_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("killed", [0, 2])
 @pytest.mark.parametrize("after_ms", [200, 900])
 def test_a_backlog_is_not_pulled_from_a_restarted_writer_that_has_no_log(killed, after_ms):
@@ -534,6 +541,7 @@ def test_the_lag_stays_visible_when_the_writer_is_killed():
     assert ocean.peer(1, 2).lag_ms == ocean.peer(3, 2).lag_ms == 0
 
 
+@pytest.mark.long
 def test_values_arrive_although_their_region_has_restarted_from_its_disks():
     """The disk keeps no replication log, so the far region has only the versions, and must fetch the values."""
     ocean = Ocean(4, mbit=1, machine=lambda each: dataclasses.replace(each, disk="good"))

@@ -163,6 +163,7 @@ def test_the_dead_without_room_for_their_dots_are_kept_and_do_not_stop_the_other
     world.check()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("log_records", [64, 10_000])
 @pytest.mark.slow
 def test_processes_that_live_hardly_longer_than_the_dead_collect_them_all_the_same(log_records: int) -> None:

@@ -186,6 +186,7 @@ def test_each_fault_fires_its_alert(tmp_path):
         assert fired() >= EXPECTED.items()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("prometheus")
 def test_a_rolling_deploy_fires_no_alert(tmp_path):
     with ExitStack() as running:

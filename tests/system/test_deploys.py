@@ -67,6 +67,7 @@ def test_rolling_deploys_lose_no_key():
             eventually(lambda keys=keys: all(worker("len(node)") == keys for each in pods for worker in each.workers))
 
 
+@pytest.mark.long
 def test_a_pod_with_a_wrong_secret_never_passes_its_probe():
     """It is watched for 2 s, and in a longer run for more than the 30 s after which silent seeds are given up."""
     with Pod([], new_secret()) as old, Pod([old.seed], new_secret()) as new:

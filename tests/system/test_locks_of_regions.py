@@ -53,6 +53,7 @@ def test_each_region_has_one_holder_who_keeps_and_renews_its_lock(mode):
     assert set(company) == {(1, 1), (1, 2)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ttl", [None, "1h"])
 @pytest.mark.parametrize("mishap", ["cancelled", "paused"])
 def test_an_add_that_is_taken_back_leaves_the_winner_of_another_region(mishap, ttl):

@@ -51,6 +51,7 @@ def assert_revoked_for(sim, seconds):
         sleep(0.25)
 
 
+@pytest.mark.sampled
 def test_a_rolling_deploy_keeps_the_hits(mode):
     with hosts_with_a_grant(mode) as sim:
         for host in sim.hosts:

@@ -13,6 +13,7 @@ def service(cache):
     return SimpleNamespace(cache=cache, badge=cache.cached(key="badge")(lambda: "loaded"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("tags", "process", "expected"),
     [([], 0, "saved"), (["levels"], 0, "loaded"), (["levels"], None, "loaded")],

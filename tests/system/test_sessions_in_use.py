@@ -27,6 +27,7 @@ def simulation(**limits):
     return Simulation(lambda cache: cache, 2, regions=["near", "far"], one_copy_per_host="process", **limits)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_heal_ends_only_the_session_that_was_logged_out(restarts):
     with simulation(path="disk", max_bytes=400_000) as sim:

@@ -131,6 +131,7 @@ def check_a_timeout_bounds_the_catch_up(sim):
     assert sim.now - began < 0.11
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sharing", [False, "process"])
 def test_a_late_host_pays_for_itself(sharing):
     with Simulation(Site, one_copy_per_host=sharing, shared_memory=native.extension is not None) as sim:
@@ -174,6 +175,7 @@ def all_are_busy(sim):
         sim.fault("stutter", host, 8, by=pause_s)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("trouble", [one_bad_link, one_pause, all_are_busy])
 def test_no_host_leaves_unless_it_is_slower_than_most(trouble):
     with Simulation(Site) as sim:

@@ -120,6 +120,7 @@ def test_it_works_elsewhere(wheel, tmp_path):
     assert helped.returncode == 0, helped.stderr.decode()
 
 
+@pytest.mark.long
 def test_the_live_view_is_found_inside_a_zip_file(wheel, tmp_path):
     program = "from crdtcache import Node; print(Node().web_app('UYSXvRbEYBgbIbGoXAxWv9tUkHj0lkNU'))"
     environment = {**os.environ, "PYTHONPATH": str(wheel)}

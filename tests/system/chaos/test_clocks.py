@@ -84,7 +84,7 @@ async def test_a_clock_that_goes_ten_minutes_fast_and_then_slow_harms_nothing(cr
     )
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.parametrize("ahead_ms", [-_AHEAD_MS, _AHEAD_MS])
 async def test_a_clock_ten_minutes_off_makes_no_storm_of_links(crew, ahead_ms, figure):
     """To who is slow everybody else is fast, and is closed at each write: that may not become the main business."""

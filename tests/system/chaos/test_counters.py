@@ -32,6 +32,7 @@ async def shows(nodes, total, within=20, last_words=0):
         shown = {node.name: (await node.ask("get", keys=["hits"]))["values"].get("hits") for node in nodes}
 
 
+@pytest.mark.long
 async def test_a_counter_of_three_regions_is_exact_after_a_cut_and_a_kill(remote_crew, network, figure):
     """Region c is one node. It is killed before the heal, so what it counts during the cut is lost.
 

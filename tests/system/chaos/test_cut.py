@@ -81,6 +81,7 @@ async def test_two_that_were_cut_apart_agree_and_nothing_deleted_returns(remote_
 _FORGETFUL = {"min_dead_age_ms": 1_000, "max_frame_age_ms": 400, "gc_hold_ms": 2_000, **NO_COMPARISONS}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log_records", sized([131_072], [131_072, 100]))  # `test_far_away` runs the short log
 async def test_a_delete_that_was_forgotten_during_the_cut_still_counts(
     remote_crew, network, nursery, log_records, figure

@@ -9,7 +9,7 @@ import pytest
 from tests.system.chaos import exclusion
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.parametrize("set_up", exclusion.SET_UPS)
 def test_a_burst_passes_no_strict_limit_and_neither_a_pause_nor_a_long_job_makes_a_second_holder(set_up):
     with ExitStack() as stack:

@@ -45,6 +45,7 @@ async def test_two_equal_idle_nodes_say_little(remote_crew, network, figure):
     )
 
 
+@pytest.mark.long
 async def test_a_thousand_expiries_a_second_move_no_entry(remote_crew, network, figure):
     """Both nodes let the same thousand go each second, each for itself."""
     seconds, rate = sized(4, 60), 1_000

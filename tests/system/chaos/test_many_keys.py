@@ -31,6 +31,7 @@ async def test_a_live_neighbour_has_all_keys(crew, mode, figure):
         assert state["stats"]["sessions"] == 0, "a neighbour that is there needs no repair"
 
 
+@pytest.mark.long
 async def test_a_neighbour_that_was_cut_off_gets_all_keys(remote_crew, network, figure):
     """Both sides hold keys of their own before the cut, so that there is something to compare."""
     count, own = 200_000, 2_000

@@ -44,6 +44,7 @@ async def test_nodes_that_restart_all_the_time_settle(crew, figure):
     )
 
 
+@pytest.mark.long
 async def test_a_rolling_restart_that_waits_for_ready_loses_nothing(crew, figure):
     """No process survives; each is killed once the one before says that it is ready."""
     count = sized(5_000, 50_000)

@@ -26,6 +26,7 @@ def test_a_node_that_starts_alone_serves_no_old_value_from_its_disk(tmp_path):
             eventually(lambda: roles.get("ada") == "admin")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("remedy", ["same port", "same host", "forget", "forget its host", "forget at a follower"])
 def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, capsys):
     by_host = remedy == "forget its host"

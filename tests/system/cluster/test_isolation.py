@@ -24,6 +24,7 @@ def worker(running, seeds, at):
     return running.enter_context(Node(seeds, listen=at, control=False, tuning=QUICK))
 
 
+@pytest.mark.long
 @on_linux
 @pytest.mark.slow
 def test_two_workers_of_a_cut_off_host_say_so_until_another_host_answers(caplog):

@@ -82,6 +82,7 @@ FIRST_REQUESTS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("host", FIRST_REQUESTS)
 def test_the_first_request_after_a_restart_finds_the_sessions_of_the_others(host):
     with Node(listen="127.0.0.1:0", cluster="shop") as peer:
@@ -102,6 +103,7 @@ COUNT = """
 """
 
 
+@pytest.mark.long
 def test_threads_that_count_in_one_process_lose_nothing():
     script(DJANGO + "    cache.set('hits', 0)\n    count = lambda: cache.incr('hits')\n" + COUNT)
     script(

@@ -73,6 +73,7 @@ def _peer(monkeypatch):
         yield
 
 
+@pytest.mark.sampled
 @each_adapter
 def test_it_joins_without_a_call_of_the_cache(application):
     assert script(application + REPORT) == "1\n"
@@ -112,6 +113,7 @@ def test_an_unready_node_does_not_vouch_for_a_session_from_its_old_disk(tmp_path
             assert Sessions(host).get(kept) == {"user": "bob"}
 
 
+@pytest.mark.long
 def test_each_simulated_process_of_django_joins_in_each_run(tmp_path, monkeypatch):
     (tmp_path / "quiet.py").write_text("from django.core.wsgi import get_wsgi_application")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)

@@ -132,6 +132,7 @@ def test_a_command_that_ctrl_c_cuts_off_is_no_failure():
     assert trio.run(_until_done_or_signalled, Sending()) == signal.SIGINT
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_reader_that_leaves_ends_the_demo_without_a_traceback(tmp_path):
     demo = subprocess.Popen(

@@ -22,6 +22,7 @@ def has_namespaces():
     return subprocess.run(probe, capture_output=True, check=False).returncode == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("supervisor", "server", "framework"),
     [

@@ -215,6 +215,7 @@ def entries(count):
     return {f"key {number}": number for number in range(count)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stall_s", [0, handover._SUCCESSOR_NS / 1e9 + 1], ids=["prompt", "stalled"])
 def test_a_small_node_follows_a_large_one_until_that_leaves(stall_s, monkeypatch):
     take_over = Roles._take_over

@@ -23,6 +23,7 @@ from tests.system.frameworks.stage import Host
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc"), pytest.mark.slow]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", None])
 def test_the_entries_outlive_the_container_that_started_the_replica(host, listen):
     container = [shutil.which("unshare") or "false", "--pid", "--kill-child", "--mount-proc"]
@@ -38,6 +39,7 @@ def test_the_entries_outlive_the_container_that_started_the_replica(host, listen
             assert second("[cache.fetch(key, None, 60) for key in range(100)]") == ["Ada"] * 100
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sharing", [True, "process"])
 def test_a_successor_without_a_port_waits_for_the_folder_and_not_for_a_link(host, sharing):
     settings = {"listen": None, "path": str(host / "saved"), "one_copy_per_host": sharing}

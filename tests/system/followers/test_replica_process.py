@@ -118,6 +118,7 @@ def delay_successor(host, former, seconds):
         os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("delay_s", [0, 4], ids=["at once", "slow to start"])
 def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host, delay_s):
     with worker(host, maxsize=100) as old:
@@ -133,6 +134,7 @@ def test_workers_with_new_settings_get_a_new_replica_that_has_the_entries(host, 
             assert len(replicas_in(host)) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sharing", [True, "process"])
 def test_no_evicted_value_is_missed_or_lost_while_the_folder_changes_hands(host, sharing):
     settings = {"path": str(host / "saved"), "one_copy_per_host": sharing, "listen": ANY}
@@ -156,6 +158,7 @@ def test_no_evicted_value_is_missed_or_lost_while_the_folder_changes_hands(host,
             assert new(f"[n for n in range({written}) if cache.fetch(n, None, 60) != str(n)]") == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("with_disk", [False, True], ids=["maxsize", "path"])
 def test_a_replica_without_a_port_peers_or_a_disk_passes_its_entries_on(host, with_disk):
     settings = {"path": str(host / "saved")} if with_disk else {"maxsize": 200}

@@ -66,6 +66,7 @@ def test_the_replica_returns_to_a_restarted_command_with_all_values(host, end):
             web("cache.close(60)")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sharing", ["process", True])
 def test_a_condition_names_the_old_settings_and_who_keeps_them(host, sharing):
     settings = {"listen": "127.0.0.1:0", "one_copy_per_host": sharing}

@@ -61,6 +61,7 @@ def test_a_worker_without_the_extension_asks_for_each_value_and_keeps_what_it_is
             assert plain(f"[len(cache.get_many(range(500))), {ASKED} >= 500]") == [500, True]
 
 
+@pytest.mark.long
 def test_no_worker_shows_the_old_value_after_a_wait_although_replicas_are_killed(host):
     (elsewhere := host / "elsewhere").mkdir()
     with ExitStack() as stack:

@@ -18,6 +18,7 @@ APP = "tests.system.frameworks.app_celery_django"
 WORKER = ("celery", "-A", APP, "worker", "-c", "2", "--max-tasks-per-child", "1", "-l", "error", "--without-mingle")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_child_delivers_its_writes_and_leaves(tmp_path):
     tasks = f"from {APP} import render; render.delay(0); render.delay(1)"

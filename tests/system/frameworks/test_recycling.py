@@ -72,7 +72,7 @@ def visit(server, requests, stall_s):
     return answers + meanwhile, meanwhile
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it finds replicas in /proc")
 @pytest.mark.parametrize("server", ["gevent", "uvicorn"])

@@ -34,6 +34,7 @@ SERVERS = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.sampled
 @SERVERS
 def test_a_write_in_one_worker_is_seen_in_all(command, workers, tmp_path):
     """All are given one port, and it as their seed."""
@@ -53,7 +54,7 @@ def test_a_write_in_one_worker_is_seen_in_all(command, workers, tmp_path):
         host.stop()
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @SERVERS
 def test_it_ends_soon_where_no_peer_can_be_reached(command, workers, tmp_path):
     """Compared with a server beside it that has no peers, because servers take their time as well."""

@@ -100,6 +100,7 @@ def answers(folder, **variables):
         return found
 
 
+@pytest.mark.long
 def test_the_site_answers_as_on_redis(tmp_path):
     if find_spec("wagtail") is None:
         missing("needs Wagtail and other packages: pip install -e '.[site]'")

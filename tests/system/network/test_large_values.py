@@ -45,6 +45,7 @@ def test_a_value_arrives_whole_although_its_link_is_cut_twice() -> None:
         assert us["film"] == film
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_small_values_arrive_at_once_while_nodes_with_other_limits_take_over() -> None:
     """A rolling deploy from small limits to large ones, and back. All nodes write small keys and pages of 400 KB."""

@@ -43,6 +43,7 @@ with Node(others, listen=own, name="small", max_bytes="4MB") as node:
 KEYS = 60_000  # with an index of 25 MB
 
 
+@pytest.mark.sampled
 @pytest.mark.skipif(sys.platform != "linux", reason="the resident size is read from /proc")
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.slow

@@ -139,6 +139,7 @@ AT_ONCE = {
 }
 
 
+@pytest.mark.sampled
 @forks
 @pytest.mark.parametrize("case", AT_ONCE)
 def test_os_exit_does_not_wait_for_a_call_that_hangs(case):

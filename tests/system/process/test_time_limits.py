@@ -175,6 +175,7 @@ def test_no_lock_is_renewed_after_its_block_although_its_object_is_kept(kind, is
         eventually(lambda: not node)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("policy", ["lru", "sieve"])
 @pytest.mark.parametrize("maxsize", [200, 1_200])
 def test_a_full_cache_keeps_its_used_values(policy, maxsize):

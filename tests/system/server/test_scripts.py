@@ -231,6 +231,7 @@ class TestLimits:
         assert sum("ended after" in str(reply) for reply in replies) == 1
         assert ("an earlier script" in str(replies[-2]), replies[-1]) == (True, 1)
 
+    @pytest.mark.long
     @pytest.mark.slow
     def test_a_pipeline_of_endless_scripts_costs_no_link(self):
         with LocalCluster(2, resp="127.0.0.1:0") as cluster, Peer(port_of(cluster[0])) as peer:

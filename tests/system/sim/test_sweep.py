@@ -78,6 +78,7 @@ def test_what_is_found_at_once_stays_so(many):
     assert all(hunt.invariant in str(hunt) for hunt in found.values())
 
 
+@pytest.mark.long
 def test_any_executor_gives_the_same(capsys):
     def sweeping(*more: str) -> list[str]:
         assert main(["sweep", "beside-a-load", "--seeds", "3", *more]) == 0
@@ -90,6 +91,7 @@ def test_any_executor_gives_the_same(capsys):
     )
 
 
+@pytest.mark.long
 def test_a_sweep_goes_on_where_its_file_ends(tmp_path, capsys, monkeypatch):
     def sweeping(seeds: int, *more: str) -> list[str]:
         assert main(["sweep", "beside-a-load", "--seeds", str(seeds), *more]) == 0

@@ -93,7 +93,7 @@ def test_a_killed_writer_loses_nothing_that_it_has_confirmed(run_and_kill, tmp_p
     assert steps > 40
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_kill_during_a_migration_loses_nothing(run_and_kill, tmp_path, seed):
     rng = random.Random(seed)

@@ -12,6 +12,7 @@ from crdtcache.contrib.sessions import Sessions
 ROWS = {f"row:{number}": b"%05d" % number * (200 if number % 100 else 20_000) for number in range(2_000)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hosts", [1, 2])
 def test_rows_and_idle_sessions_survive_a_deploy_and_a_restart(tmp_path, caplog, hosts):
     def start(folder):

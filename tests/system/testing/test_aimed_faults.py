@@ -114,6 +114,7 @@ def test_a_fault_can_fall_into_a_call_that_takes_no_time():
         assert request.ended == request.began
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("kind", "options", "message"),
     [

@@ -63,6 +63,7 @@ def test_a_failure_has_its_seed_few_steps_and_a_picture(tmp_path):
     assert "&lt;cart&gt;" in picture.read_text("utf-8")
 
 
+@pytest.mark.long
 @chaos(RepairedShop, seeds=5)
 def test_the_repaired_cart_passes_and_gets_fixtures(sim, tmp_path):
     assert Path.cwd() == tmp_path
@@ -76,7 +77,7 @@ def test_the_defaults_find_a_classic_bug_and_pass_its_correction(bug):
     chaos(classic_bugs.Shop, seeds=[seed])(test)()
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.parametrize("handler", ["add", "aadd"])
 def test_a_stall_is_a_step_that_shrinking_keeps(handler):
     @chaos(Shop, 1, faults=["pause"])
@@ -93,6 +94,7 @@ def test_a_stall_is_a_step_that_shrinking_keeps(handler):
     assert steps.count("add(") == 2
 
 
+@pytest.mark.long
 def test_faults_meet_a_test_that_makes_only_calls(capsys):
     def test(sim):
         added = {item for item in range(12) if sim.call("add", item)}

@@ -230,7 +230,7 @@ def test_django_with_drf_and_transactions(tmp_path):
     assert "Ran 4 tests" in output_of(*arguments, folder=tmp_path)
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("service", ["api_of_prices", "flask_of_prices"])
 def test_a_service_with_sqlalchemy_and_a_test_database(service, tmp_path):

@@ -236,6 +236,7 @@ def test_the_fixtures_of_pytest(tmp_path):
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_the_dials_into_a_cut_leave_a_larger_cluster_time_for_its_work():
     with LocalCluster(6, regions=["eu", "us"]) as cluster:
         counts, diallers = cluster._relay.counts, 2 * 3 * 3

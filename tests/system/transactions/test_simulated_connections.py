@@ -71,7 +71,7 @@ assert not left, left
 """
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.parametrize("library", SERVICES)
 def test_the_connections_of_a_service_end_with_their_run(postgres, tmp_path, library):
     needed(library)

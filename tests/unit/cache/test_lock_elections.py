@@ -94,6 +94,7 @@ def test_a_lock_that_waits_for_an_ordinary_value_says_so_once(caplog, value, pin
     assert caplog.text.count("ordinary value") == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("cut_s", [0, 3])
 @pytest.mark.parametrize("caller", [0, 1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -14,6 +15,7 @@ from tests.backends import checked
 from tests.node_clock import FakeClock
 
 
+@pytest.mark.long
 def test_threads_share_a_node():
     node = Node(maxsize=50)
     failures = []

@@ -148,6 +148,7 @@ def test_no_frame_is_larger_than_what_every_peer_accepts(kind: str) -> None:
     assert decode(data, Limits(1_024, DEFAULT.inline_bytes))[1] == [part]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_where_there_are_many_links_most_signs_of_life_say_nothing_and_a_lost_push_is_noticed_all_the_same() -> None:
     rare = replace(FAST, context_ms=60_000, compare_ms=60_000, star_members=40)

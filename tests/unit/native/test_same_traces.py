@@ -28,6 +28,7 @@ def test_a_seed_gives_the_same_trace(scenario, seed, monkeypatch):
     assert (found.trace, found.counts) == (expected.trace, expected.counts)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRACE_SEEDS", "1"))))
 def test_nodes_with_either_table_share_a_full_cluster(seed, monkeypatch):
     """Their entries take different memory, so they fill the same `max_bytes` at different times."""

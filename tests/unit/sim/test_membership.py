@@ -60,6 +60,7 @@ def test_a_node_that_has_stopped_is_down_everywhere_within_fifteen_seconds(kind)
     assert {gone for _, gone in held_to_be_gone(world)} == {origin}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [10, 70] if FULL else [6])
 def test_a_long_split_is_whole_again_within_ten_seconds(count):
     """Of 70, each is linked only with some: with others while they are apart, with the same again afterwards."""
@@ -86,6 +87,7 @@ def test_a_long_split_is_whole_again_within_ten_seconds(count):
     assert all((node.replica.members.mesh is None) is (count < 64) for node in world.nodes)
 
 
+@pytest.mark.long
 def test_many_that_join_at_once_hold_up_nobody():
     """No writer waits for a joiner, not even for its gateway, and no seed sends much more than the map."""
     old, new = 5, 200 if FULL else 12
@@ -123,6 +125,7 @@ def test_many_that_join_at_once_hold_up_nobody():
     assert held_to_be_gone(world) == []
 
 
+@pytest.mark.long
 def test_while_nothing_is_wrong_nobody_is_asked_about():
     world = world_of(make("idle", 1, nodes=20, calm_ms=60_000, count=0, regions=2, wan_ms=80.0))
     world.engine.run(8_000 * MS)

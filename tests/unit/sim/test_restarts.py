@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from sim.checks.base import Check
 from sim.checks.ending import ENDING
 from sim.checks.safety import SAFETY
@@ -24,6 +26,7 @@ class Held(Check):
         self.by_second[second] = max(self.by_second.get(second, 0), dead)
 
 
+@pytest.mark.long
 def test_restarts_without_end():
     plan = find("restarts-without-end").draw(1, None).but(quiet_ms=5_000)
     world = PlannedWorld(plan, (*SAFETY, *ENDING, Held))

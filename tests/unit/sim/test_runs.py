@@ -18,6 +18,7 @@ from sim.search.shrink import shrink
 from sim.search.sweep import diverged, one
 
 
+@pytest.mark.long
 def test_a_plan_survives_a_file(tmp_path):
     plan = find("kitchen-sink").draw(3, None)
     result = run(plan)
@@ -29,6 +30,7 @@ def test_a_plan_survives_a_file(tmp_path):
     assert diverged(again, run(again)) == ""
 
 
+@pytest.mark.long
 def test_a_replay_says_where_it_parts(tmp_path):
     plan = find("calm-sea").draw(1, 2)
     result = run(plan)

@@ -30,6 +30,7 @@ def test_seven_short_days_with_the_default_tuning():
     assert result.coverage["follower takes over"] > 3
 
 
+@pytest.mark.long  # shorter scenarios find the same bugs
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "seed", "away_minutes", "invariant"),

@@ -64,6 +64,7 @@ def test_the_folded_register_stands_for_all_that_were_last_written_until_then() 
 EXPIRY = None  # a step in which the time passes 100 ms
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("delete_ms", "touch_until", "expected"),

@@ -276,6 +276,7 @@ def test_a_frame_that_is_too_old_is_discarded_and_its_link_opened_anew() -> None
     assert world.get("b", "k") == 1
 
 
+@pytest.mark.long
 @pytest.mark.thorough
 def test_monotonic_clocks_may_differ_by_a_thousandth_for_as_long_as_they_like() -> None:
     world = World("ab")

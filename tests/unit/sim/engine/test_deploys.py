@@ -30,6 +30,7 @@ def test_a_broken_rule_is_found(bug):
     assert found.invariant == "R1"
 
 
+@pytest.mark.long
 def test_a_deploy_of_full_caches_keeps_the_values_in_use():
     assert [run(find("full-deploy").draw(seed, None)).violation for seed in (101, 106)] == [None, None]
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from sim.engine.userfile import read_toml
 from sim.reports.record import record
 from sim.reports.verdict import verdict
@@ -11,6 +13,7 @@ from sim.reports.verdict import verdict
 EXAMPLE = Path(__file__).resolve().parents[4] / "sim/examples/three-regions.toml"
 
 
+@pytest.mark.long
 def test_the_verdict_depends_on_the_target_and_names_regions():
     recording = record(read_toml(EXAMPLE, seed=1))
     good, late = verdict(recording, target_ms=5_000), verdict(recording, target_ms=1)

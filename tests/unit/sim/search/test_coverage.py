@@ -31,6 +31,7 @@ def test_counting_changes_nothing_and_leaves_nothing_behind():
     assert LWWMap.__dict__["offer"] is before
 
 
+@pytest.mark.long
 def test_what_makes_a_run_count(full_logs):
     assert rough(full_logs)
     short = full_logs.plan.but(faults=(Fault("cut", 2_000, 3_000, pairs=((0, 1),)),))

@@ -39,6 +39,7 @@ def two_calls(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.long
 def test_a_small_prefix_is_explored_to_its_end(two_calls: str) -> None:
     found = explore(two_calls)
     assert found.whole

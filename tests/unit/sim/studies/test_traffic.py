@@ -21,6 +21,7 @@ def test_where_the_gateways_of_all_regions_are_dead_the_living_have_the_write_wi
     assert max(dead.last_ms for dead in with_dead(25)) <= 1_000
 
 
+@pytest.mark.long
 def test_one_or_two_members_of_a_region_gossip_to_other_regions(monkeypatch) -> None:
     goes_far = []
     choose = timers._gossip_partner
