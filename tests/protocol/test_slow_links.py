@@ -181,7 +181,7 @@ def test_a_fetch_does_not_wait_for_the_backlog():
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(("size", "mbit"), [(40_000, 100), (40_000, 2), (400_000, 12)])
+@pytest.mark.parametrize(("size", "mbit"), [(40_000, 2), (40_000, 100), (400_000, 12)])
 def test_a_hot_value_arrives_on_every_node(size, mbit, monkeypatch):
     monkeypatch.setattr(network, "BUFFER_BYTES", 4_000_000)  # as a kernel grows it on a long connection
     ocean, behind = Ocean(4, mbit=mbit), []

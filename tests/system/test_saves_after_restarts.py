@@ -16,8 +16,8 @@ def service(cache):
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("tags", "process", "expected"),
-    [([], 0, "saved"), (["levels"], 0, "loaded"), (["levels"], None, "loaded")],
-    ids=["no tags", "new worker", "new host"],
+    [(["levels"], 0, "loaded"), ([], 0, "saved"), (["levels"], None, "loaded")],
+    ids=["new worker", "no tags", "new host"],
 )
 def test_the_tombstones_are_collected_before_the_restart(tags, process, expected):
     with Simulation(service, 2, workers=2, one_copy_per_host="process") as sim:
