@@ -16,8 +16,9 @@ from tests.system.chaos.crew import agreed, sized
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
 _HOLD_MS = 200
-# A member that stalls for half of `min_dead_age` forces tombstones out, which a busy machine must not cause.
-_TIMES = {"gc_hold_ms": _HOLD_MS, "min_dead_age_ms": 4_000, "max_frame_age_ms": _HOLD_MS, "context_ms": 50}
+# A member that stalls for half of `min_dead_age` forces tombstones out, which a busy machine must not cause. So does a
+# joiner that lacks writes for all that time: behind a short log it needs repairs, whose retries are not shortened here.
+_TIMES = {"gc_hold_ms": _HOLD_MS, "min_dead_age_ms": 10_000, "max_frame_age_ms": _HOLD_MS, "context_ms": 50}
 _SPREAD = 300
 
 
