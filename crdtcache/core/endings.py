@@ -35,8 +35,6 @@ class Endings:
         self._joining = joining
         #: The origin of the process whose host lock this one has taken over.
         self.former_lock_holder = 0
-        #: The origin of the process that last saved the folder of this one. The folder may be a copy.
-        self.former_folder_owner = 0
         self._due_ns = 0
         self._met = 0  # how many members had been met at the last review
 
@@ -94,7 +92,7 @@ class Endings:
     def _has_successor(self, member: Member, neighbours: list[MemberRow]) -> bool:
         """Whether a later process has the folder or address of `member`, or runs on its host beside its closed port."""
         row = member.row
-        if row.origin == self.former_folder_owner and not member.up_ns:
+        if self._members.is_predecessor(member):
             return True
         if not row.advertise:
             return False

@@ -27,9 +27,9 @@ def release(node, token):
     lock_of(node).do_release(token)
 
 
-def take_on_both_sides(sim):
+def take_on_both_sides(sim, cut_s=30):
     """Europe takes the lock and keeps it. America, which is cut off, takes it later and releases it."""
-    sim.fault("cut", "us", 30)
+    sim.fault("cut", "us", cut_s)
     assert sim.call(take, "of eu", at="eu-1")
     sleep(0.1)
     assert sim.call(take, "of us", at="us-1")
@@ -52,6 +52,16 @@ def test_the_successor_on_the_same_disk_keeps_the_lock_taken(fault, sharing):
     with hosts(2, path="cache", one_copy_per_host=sharing) as sim:
         take_on_both_sides(sim)
         sim.fault(fault, "eu-1", 1)
+        sim.settle()
+        assert_taken_until_released(sim, sim.hosts)
+
+
+def test_so_it_does_if_its_peer_still_takes_the_crashed_replica_for_alive():
+    with hosts(2, path="cache", one_copy_per_host="process") as sim:
+        take_on_both_sides(sim, cut_s=7)
+        sim.fault("kill", "us-1", 0.3, process="replica")  # its successor has not seen the link fall silent
+        sleep(2)
+        sim.fault("crash", "eu-1", 0.2)
         sim.settle()
         assert_taken_until_released(sim, sim.hosts)
 

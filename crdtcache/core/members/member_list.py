@@ -152,6 +152,7 @@ class Members:
     latest: dict[str, int] = field(default_factory=dict)  # the greatest generation of each name
     mesh: dict[int, None] | None = None  # the origins with which a link is useful; None: all
     met: int = 0  # how many members were ever met
+    former_folder_owner: int = 0  # the origin of the process that last saved the folder of this one
     # The members that are up, and those that have gone since `up` was last called. `up` reads only these, so that it
     # need not scan all members that ended long ago.
     _recent: dict[int, Member] = field(default_factory=dict)
@@ -224,6 +225,10 @@ class Members:
         if member.claim.standing != Standing.ALIVE or self.succeeded(member):
             return True
         return self.worth(member.row.origin) and member.vouched_ns <= member.lost_ns
+
+    def is_predecessor(self, member: Member) -> bool:
+        """Whether this replica has the folder of `member`. If the two were ever linked, that folder is a copy."""
+        return member.row.origin == self.former_folder_owner and not member.up_ns
 
     def may_return(self, member: Member) -> bool:
         """Whether this member may come back: it has not left, and no later process has taken its name."""
