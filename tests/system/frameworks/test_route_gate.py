@@ -2,6 +2,8 @@
 
 import functools
 import itertools
+import subprocess
+import sys
 from typing import Annotated
 
 import flask
@@ -16,6 +18,7 @@ from starlette.routing import Route
 
 from crdtcache import Node
 from crdtcache.contrib.fastapi import Cache, lifespan
+from tests.extras import needed
 
 
 def by_header(x_user: Annotated[str, Header()]):
@@ -325,3 +328,30 @@ def test_a_function_that_a_view_calls_is_no_route(caplog):
     assert [app.test_client().open(method=method).text for method in ("HEAD", "POST")] == ["", "7 euros"]
     assert price.cache_info().hits == 1
     assert not caplog.messages
+
+
+UNDER_A_TRACER = """
+import wrapt
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+
+@wrapt.patch_function_wrapper("fastapi.routing", "APIRoute.handle")
+def trace(handle, route, args, kwargs):
+    print(args[0]["method"], route.path)
+    return handle(*args, **kwargs)
+
+from crdtcache import Node
+
+app = FastAPI()
+app.get("/plain")(lambda: 1)
+app.get("/cached")(Node().cached(key="page")(lambda: 2))
+for path in "/plain", "/cached":
+    print(TestClient(app).get(path).text)
+"""
+
+
+def test_routes_answer_under_a_tracer_that_has_wrapped_them_first():
+    """Datadog wraps `handle` with wrapt, whose wrapper learns its route only if it is called as a bound method."""
+    needed("wrapt")
+    done = subprocess.run([sys.executable, "-c", UNDER_A_TRACER], capture_output=True, text=True, check=False)
+    assert done.stdout.splitlines() == ["GET /plain", "1", "GET /cached", "2"], done.stderr
