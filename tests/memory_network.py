@@ -11,7 +11,7 @@ from contextlib import suppress
 import trio
 
 from crdtcache.config.addresses import parse
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 
 __all__ = ["Network"]
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.state import State
+from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batch, Batches
 from crdtcache.core.entry import Version
@@ -59,11 +59,11 @@ def install(cls: type, slot: str) -> None:
 class Shortcuts:
     """Creates the `FastPath` of one node, and provides its callbacks into Python. It needs the extension."""
 
-    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
+    def __init__(self, state: NodeState, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
         self._state, self._forms = state, forms
         #: The part of the replica that gave the last permit. `_flush` reports the C code's writes to it.
         self._batches: Batches | None = None
-        #: The value of `State.writes` at the last housekeeping.
+        #: The value of `NodeState.writes` at the last housekeeping.
         self._kept_house = 0
         self._fast_path = compiled.FastPath(
             lock=state.lock,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from itertools import filterfalse
 from typing import Final, TypeAlias, TypeVar
 
-from crdtcache.cache.backend import Backend
+from crdtcache.cache.interfaces.backend import Backend
 from crdtcache.cache.presence import accept_all
 from crdtcache.cache.special_marks import is_shared
 from crdtcache.core.clock import Reading

@@ -15,13 +15,13 @@ from typing import Any, Final, TypeVar
 
 from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.state import State
+from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import AS_OF, STAMP, Entry, is_pinned
 from crdtcache.core.partitions import UNJOINED, Cuts
 from crdtcache.errors import ConfigError
-from crdtcache.process.conditions import Condition
+from crdtcache.telemetry.conditions import Condition
 
 T = TypeVar("T", bound="Seconds | Default | None")
 
@@ -47,7 +47,7 @@ def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
 class PartitionTtl:
     """Applies the rule on one node. Each method takes the caller's `limit_ms`, and does nothing if that is 0."""
 
-    def __init__(self, state: State, forms: ArgumentConverter, reader: Reader) -> None:
+    def __init__(self, state: NodeState, forms: ArgumentConverter, reader: Reader) -> None:
         #: Whether any caller has a limit. Only then does the node show the condition.
         self.is_used = False
         self._state = state

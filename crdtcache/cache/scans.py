@@ -13,13 +13,13 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, TypeVar
 
-from crdtcache.cache.cluster_view import Readiness
+from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.cache.reading import Reader
-from crdtcache.cache.state import State
+from crdtcache.cache.state.node_state import NodeState
 from crdtcache.errors import JoinRefused, NoAnswer
 from crdtcache.process.steps import Poll, StepsTo, block
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import now
+from crdtcache.timeouts import TIMEOUTS
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replic
 class Scans:
     """The scans of one node. They share their time limit, so a long outage does not delay each of them."""
 
-    def __init__(self, state: State, reader: Reader) -> None:
+    def __init__(self, state: NodeState, reader: Reader) -> None:
         self._state = state
         self._reader = reader
         # When scans have first and last found that this node lacks keys.

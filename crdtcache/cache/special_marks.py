@@ -15,7 +15,7 @@ Nothing invalidates it. It tells a function that uses the result, in any process
 """
 
 SHARED: Final = "__marks__"
-"""The key in a mark that stands for a whole list of marks (`loading.shared_marks`)."""
+"""The key in a mark that stands for a whole list of marks (`loading.misses.shared_marks`)."""
 
 NO_LIST: Final = (SHARED, 0, 0)
 """A shared mark that is never valid. Each stored list begins with it, so that lookups do not show the list."""

@@ -18,13 +18,13 @@ from crdtcache.cli.output import write_lines
 from crdtcache.config.env_and_url import from_env
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
-from crdtcache.storage.backup import Copies, back_up, clusters_in, restore
-from crdtcache.storage.backup_cluster import Copied
-from crdtcache.storage.backup_contents import Place
-from crdtcache.storage.backup_files import BadCopy, Progress
-from crdtcache.storage.backup_owner import named_owner, owner_name
-from crdtcache.storage.change_log_file import ENTRIES
-from crdtcache.usage.host_table import size_text
+from crdtcache.storage.backup.contents import Place
+from crdtcache.storage.backup.files import BadCopy, Progress
+from crdtcache.storage.backup.folders import Copies, back_up, clusters_in, restore
+from crdtcache.storage.backup.one_cluster import Copied
+from crdtcache.storage.backup.owner import named_owner, owner_name
+from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.telemetry.usage.host_table import size_text
 
 _REDRAW_S: Final = 0.1
 

@@ -10,18 +10,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from crdtcache.admin.commands.confirmation import Confirmation, confirmation_of
 from crdtcache.core.entry import Entry, Key
-from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
 from crdtcache.network.control_client import NotRunning, ask
 from crdtcache.process.platforms import is_root, lock_for_file, unix_user
 from crdtcache.process.socket_folder import directory
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import wait_until
-from crdtcache.storage.backup_cluster import Copied, unasked
-from crdtcache.storage.backup_contents import ANY_SIZE, Place
-from crdtcache.storage.change_log_file import ENTRIES
-from crdtcache.storage.disk_format import decode_accounted, decode_changes, encode_changes
+from crdtcache.storage.backup.contents import ANY_SIZE, Place
+from crdtcache.storage.backup.one_cluster import Copied, unasked
+from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.storage.change_log.disk_format import decode_accounted, decode_changes, encode_changes
 from crdtcache.storage.sqlite_file import is_of_cluster
+from crdtcache.timeouts import TIMEOUTS
 
 _ANSWER_S: Final = 600.0
 _AS_THE_SERVICE: Final = "run this as the user of the service and with its TMPDIR"

@@ -9,13 +9,13 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from crdtcache.admin.commands.confirmation import Confirmation, confirmation_of
 from crdtcache.cli.asking import Ask, asker, key_of, name_similar, parsed_json, print_answer
 from crdtcache.cli.output import beginning_line, group_line, text_of, write_lines
 from crdtcache.errors import ConfigError
-from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.process.tokens import CUT, without_tokens
 from crdtcache.process.wait import wait_until
+from crdtcache.telemetry.redaction import CUT, without_tokens
+from crdtcache.timeouts import TIMEOUTS
 
 _SCAN_S = 600.0  # the longest wait for a node that goes through all its keys, or saves them
 
@@ -51,7 +51,7 @@ def run_set(options: argparse.Namespace, ask: Ask) -> int:
 
 def run_del(options: argparse.Namespace, ask: Ask) -> int:
     """Delete a key. It fails if there was none, while Django has stored that name behind its prefix."""
-    from crdtcache.monitoring.similar_keys import is_djangos
+    from crdtcache.admin.similar_keys import is_djangos
 
     answer = ask(do="del", key=key_of(options))
     similar = name_similar(ask, key_of(options))

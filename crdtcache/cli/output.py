@@ -15,9 +15,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
-from crdtcache.process.log import harmless
-from crdtcache.usage.host_table import host_table, size_text
-from crdtcache.usage.overview import hot_keys_of
+from crdtcache.telemetry.log import harmless
+from crdtcache.telemetry.usage.host_table import host_table, size_text
+from crdtcache.telemetry.usage.overview import hot_keys_of
 
 
 def prepare_output() -> None:

@@ -15,7 +15,7 @@ from crdtcache.cli.worker_reports import WorkerReports
 from crdtcache.core.waits import Done, Until, Wait
 from crdtcache.errors import ConfigError
 from crdtcache.followers.host_settings import answer_settings
-from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.node import assembly_of
 from crdtcache.process.platforms import now
@@ -33,7 +33,7 @@ class HostService:
         self._lock = assembly_of(node).state.lock
         self._overridden = overridden
         self._reports = WorkerReports(node)
-        self._request: Call | None = None
+        self._request: UpstreamCall | None = None
         self._is_refused = False
         self._alone_since_s = inf
         services = {"join": self._join, "leave": self._leave, "settings": self._settings}

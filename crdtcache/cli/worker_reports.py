@@ -10,7 +10,7 @@ from crdtcache import Node
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.node import assembly_of
-from crdtcache.process.conditions import conditions_json
+from crdtcache.telemetry.conditions import conditions_json
 
 
 class WorkerReports:

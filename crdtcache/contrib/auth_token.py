@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
-from crdtcache.contrib.first_use import FirstUse, shared
-from crdtcache.contrib.text_options import from_text
-from crdtcache.process.timeouts import READY_S
+from crdtcache.contrib._shared.first_use import FirstUse, shared
+from crdtcache.contrib._shared.text_options import from_text
+from crdtcache.timeouts import READY_S
 
 __all__ = ["filter_factory"]
 

@@ -31,9 +31,9 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.celery needs Celery ({error}): pip install celery") from error
 
 from crdtcache import ConfigError, JoinRefused, Node
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.rewrites import forget_reads
-from crdtcache.process.timeouts import READY_S
+from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.contrib._shared.rewrites import forget_reads
+from crdtcache.timeouts import READY_S
 
 __all__ = ["use"]
 

@@ -24,10 +24,10 @@ except ImportError as error:
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import StateError
-from crdtcache.loading.cached import Cached
-from crdtcache.loading.route_gate import follow_frameworks
-from crdtcache.loading.routing import included_routes
-from crdtcache.process.timeouts import READY_S
+from crdtcache.loading.functions.cached import Cached
+from crdtcache.loading.routes.find_view import included_routes
+from crdtcache.loading.routes.gate import follow_frameworks
+from crdtcache.timeouts import READY_S
 from crdtcache.values.registry import expect_results
 
 __all__ = ["Cache", "current", "lifespan"]

@@ -17,8 +17,8 @@ from typing import Any, TypeAlias
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
-from crdtcache.contrib.request_writes import Writes
-from crdtcache.process.timeouts import WAIT_S
+from crdtcache.contrib._shared.request_writes import Writes
+from crdtcache.timeouts import WAIT_S
 
 __all__ = ["ReadYourWritesASGI", "ReadYourWritesWSGI"]
 

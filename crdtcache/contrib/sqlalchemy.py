@@ -28,8 +28,8 @@ except ImportError as error:
 
 from crdtcache.context_variables import assigned
 from crdtcache.errors import ConfigError
-from crdtcache.loading import changed_copies
-from crdtcache.loading.transactions import Transaction, entered, finders, warn_of_sessions
+from crdtcache.loading.transactions import changed_copies
+from crdtcache.loading.transactions.tracking import Transaction, entered, finders, warn_of_sessions
 from crdtcache.values.libraries import is_mapped
 
 __all__ = ["follow_sessions"]

@@ -16,7 +16,7 @@ from typing import Final
 
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.members.member_list import Member
-from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, machine_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.arrivals import last_heard_ms
@@ -29,7 +29,7 @@ _LONGEST_MINORITY_MS: Final = 86_400_000  # after so long, the other side was mo
 class Endings:
     """Weighs the evidence about absent members. It wakes no process: call `advance` with the other timers."""
 
-    def __init__(self, state: ReplicaState, joining: Joining) -> None:
+    def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         self._state = state
         self._members = state.members
         self._joining = joining

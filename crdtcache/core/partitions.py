@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.member_list import Member, Standing
-from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, is_localhost, machine_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.arrivals import Arrival, unix_ms
@@ -34,7 +34,7 @@ class Cuts(NamedTuple):
 class Partitions:
     """The partitions of one replica. It has no timer: call `review` about once a second while anyone relies on it."""
 
-    def __init__(self, state: ReplicaState, joining: Joining) -> None:
+    def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         self._state = state
         self._members = state.members
         self._book = state.directory.book

@@ -11,11 +11,11 @@ from typing import Any, Final
 from crdtcache.config.settings import Settings
 from crdtcache.core.waits import Done, Wait
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.process.platforms import now
-from crdtcache.process.status_conditions import Conditions
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.telemetry.condition_reports import Conditions
+from crdtcache.timeouts import TIMEOUTS
 
 _OF_THE_REPLICA: Final = (
     *("peers", "listen", "advertise", "secret", "tls", "compress", "join_timeout", "resp", "http"),
@@ -60,7 +60,7 @@ class SettingsCheck:
         self._connection = connection
         self._own = _compared(settings)
         self._replica = 0  # the origin of the replica that is compared
-        self._call: Call | None = None
+        self._call: UpstreamCall | None = None
         self._due_s = inf
 
     def review(self, conditions: Conditions) -> None:

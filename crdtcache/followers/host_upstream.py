@@ -16,9 +16,9 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.host_settings import SettingsCheck
-from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.process.platforms import now, other_user
-from crdtcache.process.status_conditions import Conditions
+from crdtcache.telemetry.condition_reports import Conditions
 
 FIRST_PAUSE_S: Final = 0.002
 """The pause between the first two attempts to connect. Later pauses are longer."""
@@ -27,7 +27,7 @@ _LONGEST_PAUSE_S: Final = 0.25
 _CONTEND_S: Final = 0.025  # the pause between attempts to get the host lock from a replica that is about to leave
 
 
-class Source:
+class UpstreamFinder:
     """Finds the upstreams of `connection`. The driver's loop calls `poll`, and no method that it calls may block."""
 
     #: How long `Node.start` waits for the first upstream. The first write can then use an origin that the upstream
@@ -68,7 +68,7 @@ class Source:
         """Whether the first attempt to find an upstream has ended."""
         return bool(self.failure) or self._connection.is_current()
 
-    def farewell(self, seconds: float) -> Call | None:
+    def farewell(self, seconds: float) -> UpstreamCall | None:
         """Begin the call whose reply tells a closing node that its writes are applied. None if they already are."""
         connection = self._connection
         return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
@@ -80,7 +80,7 @@ class Source:
         """Give up the attempts that are under way. `poll` may be called again later."""
 
 
-class HostSource(Source):
+class HostSource(UpstreamFinder):
     """Connects a follower to the replica of its host. If the follower gets the host lock, it becomes that replica."""
 
     def __init__(self, connection: Connection, lock: HostLock, settings: Settings) -> None:

@@ -26,7 +26,7 @@ from crdtcache.core.table.table import Table
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 _BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the mirror's index if there is no `maxsize`
 _UNLIMITED_BYTES: Final = 1 << 32

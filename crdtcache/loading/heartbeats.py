@@ -11,7 +11,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 log = logging.getLogger("crdtcache")
 

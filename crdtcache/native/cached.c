@@ -1,4 +1,4 @@
-/* The type `CachedCall`: the hit of a cached function. `crdtcache.loading.native_hits` describes its arguments.
+/* The type `CachedCall`: the hit of a cached function. `crdtcache.loading.functions.native_hits` describes its arguments.
  *
  * A call whose arguments do not make a usual key goes to the Python function that this object stands for.
  */

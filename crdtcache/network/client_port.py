@@ -7,7 +7,7 @@ from typing import Final, Protocol
 import trio
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.status_conditions import Conditions
+from crdtcache.telemetry.condition_reports import Conditions
 
 # How long `stop` waits for the ports' cancelled tasks to end. A task may still be waiting for a worker thread.
 _END_S: Final = 0.1

@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from crdtcache.process.platforms import now
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 _BURST: Final = 32  # so many pushes may follow each other without a wait
 MOST_HELD: Final = 64  # so many writes fill a frame well enough

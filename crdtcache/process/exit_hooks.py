@@ -29,7 +29,7 @@ from functools import partial
 from typing import Any, Final
 
 from crdtcache.process.platforms import now
-from crdtcache.process.timeouts import CLOSE_S, TIMEOUTS
+from crdtcache.timeouts import CLOSE_S, TIMEOUTS
 
 _LAST_S: Final = 1.0
 # The cleanup calls, each with the pid that registered it. They run in reverse order.

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from crdtcache.process.platforms import unix_user
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 
 def directory(user: int | None = None) -> Path:

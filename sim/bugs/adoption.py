@@ -7,8 +7,8 @@ from typing import Any
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.compat import PartialMembers
 from crdtcache.core.gc import tombstones
-from crdtcache.core.repair.anti_entropy import Sessions
-from crdtcache.core.repair.session import Session
+from crdtcache.core.repair.anti_entropy import AntiEntropy
+from crdtcache.core.repair.session import RepairSession
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Answer
 from sim.bugs import Patch, bug
@@ -17,12 +17,12 @@ from sim.bugs import Patch, bug
 @bug("answered-late")
 def c3_some_rows_only() -> list[Patch]:
     """C3: only the rows of origins whose log could not answer are adopted, not all rows of the peer in one step."""
-    adopt = Sessions.__dict__["_adopt"]
+    adopt = AntiEntropy.__dict__["_adopt"]
 
-    def broken(self: Sessions, link: Any, session: Session, rows: list[Any], reading: Reading) -> None:
+    def broken(self: AntiEntropy, link: Any, session: RepairSession, rows: list[Any], reading: Reading) -> None:
         adopt(self, link, session, [row for row in rows if row[0] in session.own.adopts], reading)
 
-    return [Patch(Sessions, "_adopt", broken)]
+    return [Patch(AntiEntropy, "_adopt", broken)]
 
 
 @bug("back-while-filled")
@@ -32,7 +32,7 @@ def c3_peer_not_asked() -> list[Patch]:
     def broken(*_: Any) -> None:
         return None
 
-    return [Patch(Session, "brought", broken)]
+    return [Patch(RepairSession, "brought", broken)]
 
 
 @bug("collected-amid-a-session")

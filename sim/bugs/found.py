@@ -12,7 +12,7 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map import lwwmap
 from crdtcache.core.map.clears import Clears
-from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.map.removal_queues import Cutoff
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.catch_up import Gaps
@@ -56,7 +56,7 @@ def cap_within_a_slice() -> list[Patch]:
     """O5: the dot cap stops contiguous slices too. If the dots belong to an origin that is gone, this never ends."""
     offer = LWWMap.offer
 
-    def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
+    def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> MergeResult:
         return offer(self, key, entry, *args, **{**kw, "capped": kw.get("capped", False) or "upto" in kw})
 
     return [Patch(LWWMap, "offer", broken)]
@@ -67,10 +67,10 @@ def gone_below_a_clear() -> list[Patch]:
     """O3: an entry that only a clear covers is answered GONE, even if the receiver's clock rejects that clear."""
     offer = LWWMap.offer
 
-    def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> Verdict:
+    def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> MergeResult:
         verdict = offer(self, key, entry, *args, **kw)
-        below = verdict is Verdict.BEATEN and entry[STATE] != DEAD and cleared(entry, self.context.clear_mark)
-        return Verdict.GONE if below and key not in self.table.entries else verdict
+        below = verdict is MergeResult.BEATEN and entry[STATE] != DEAD and cleared(entry, self.context.clear_mark)
+        return MergeResult.GONE if below and key not in self.table.entries else verdict
 
     return [Patch(LWWMap, "offer", broken)]
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from crdtcache.core.members.failure_detector import Detector
 from crdtcache.core.members.member_list import Claim, Member, Suspicion
-from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import AddressBook, Contact
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Heard, Probe
@@ -92,7 +92,7 @@ def r1_any_peer_fills() -> list[Patch]:
     def broken(self: Any) -> bool:
         return bool(self._links)
 
-    return [Patch(Joining, "has_source", broken)]
+    return [Patch(ReadinessState, "has_source", broken)]
 
 
 @bug("rolling-deploy")

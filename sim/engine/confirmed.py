@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol
 
-from crdtcache.cluster import confirmed_add, wait_replicated
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
+from crdtcache.runtime.waits import confirmed_add, wait_replicated
 from crdtcache.testing.engine.timeline import MS, SECOND, Engine, Rank
 from sim.checks.history import Call
 from sim.engine import released

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.storage.disk_format import encode_accounted, encode_changes
+from crdtcache.storage.change_log.disk_format import encode_accounted, encode_changes
 
 
 class Row(NamedTuple):

@@ -14,8 +14,7 @@ from crdtcache import Node
 from crdtcache.core.entry import GHOST, live_entry
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced
-from crdtcache.storage import segment_file
-from crdtcache.storage.disk_format import (
+from crdtcache.storage.change_log.disk_format import (
     decode_accounted,
     decode_changes,
     decode_row,
@@ -23,8 +22,9 @@ from crdtcache.storage.disk_format import (
     encode_changes,
     encode_horizon,
 )
-from crdtcache.storage.segment_file import encode_record, id_of
-from crdtcache.storage.value_log import ValueLog
+from crdtcache.storage.value_log import segment_file
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.segment_file import encode_record, id_of
 from sim.engine import released
 from tests.compat import contents
 from tests.compat.golden import SETTINGS, WRITTEN_AT, has_kinds_of_0_4_0
@@ -121,7 +121,7 @@ def test_a_rollback_misses_at_most_the_value_log_and_serves_nothing_wrong(each_r
         node.delete("deleted")
         node.incr("counter", 7)
         node.update(dict.fromkeys(["large", "overwritten", "changed there", "deleted there"], "new" * 99), small="new")
-    reads_value_log = (each_release / "crdtcache/storage/value_log.py").exists()
+    reads_value_log = any(each_release.glob("crdtcache/storage/value_log*"))
     large = "new" * 99 if reads_value_log else None
     with running(each_release, path=str(tmp_path), **SETTINGS) as rolled_back:
         assert rolled_back(f"[node.fetch(key) for key in {keys}]") == ["new", large, large, None, 7, large, large]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.compat.conftest import unpacked
 from tests.compat.many_evicted import VALUES
 from tests.compat.release import output

@@ -16,7 +16,7 @@ import pytest
 from prometheus_client import REGISTRY, generate_latest
 
 from crdtcache import Node
-from crdtcache.contrib import first_use
+from crdtcache.contrib._shared import first_use
 from sim.__main__ import main
 from sim.__main__ import parser as commandline
 from sim.engine.faults import KINDS, SHAPES

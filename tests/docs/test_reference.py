@@ -13,13 +13,13 @@ import pytest
 
 import crdtcache
 from crdtcache import Node
-from crdtcache.cache.events import KINDS
+from crdtcache.cache.events.event import KINDS
 from crdtcache.cli.commands import _parser
 from crdtcache.config.env_and_url import READABLE
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.process.conditions import KINDS as CONDITION_KINDS
 from crdtcache.server.http.host_metrics import HostMetrics
 from crdtcache.server.http.metrics import metrics
+from crdtcache.telemetry.conditions import KINDS as CONDITION_KINDS
 from tests.pages import PAGES, TOP, rows
 
 

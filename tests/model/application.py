@@ -17,9 +17,9 @@ from django.db import connection, transaction
 
 from crdtcache import MISSING
 from crdtcache.config.times_and_sizes import DEFAULT
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.loading.cached import Cached
+from crdtcache.loading.functions.cached import Cached
 from tests.model.arguments import SPANS
 from tests.model.reference.django import TIMEOUT
 from tests.waiting import LIMIT_S

@@ -14,9 +14,9 @@ import crdtcache.server.redis.listener  # noqa: F401 - it fills the table of com
 from crdtcache import Node
 from crdtcache.cache.counter import Counter
 from crdtcache.contrib.django import CrdtCache
-from crdtcache.loading.cached import Cached
-from crdtcache.loading.cached_many import CachedMany
-from crdtcache.loading.namespace import Namespace
+from crdtcache.loading.functions.cached import Cached
+from crdtcache.loading.functions.cached_many import CachedMany
+from crdtcache.loading.namespaces.namespace import Namespace
 from crdtcache.server.redis.commands import COMMANDS
 from tests.model.arguments import parameters
 from tests.model.reference import cache, django, functions, loading, redis

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crdtcache.core.entry import dead_entry, live_entry
-from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.wire.messages import Item, Slice
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.unit.core.repair import test_anti_entropy as sessions
@@ -21,10 +21,10 @@ def what_was_removed_in_a_gap_stays_removed() -> bool:
     stamp = now.wall_ms << 16
     value = live_entry(stamp, 77, 0, "old")
     dead = dead_entry(stamp + 5, 88, (stamp, 77))
-    assert stored.offer("k", value, now, None) is Verdict.TAKEN
-    assert stored.offer("k", dead, now, None) is Verdict.TAKEN
+    assert stored.offer("k", value, now, None) is MergeResult.TAKEN
+    assert stored.offer("k", dead, now, None) is MergeResult.TAKEN
     assert stored.forget("k", dead, now)
-    return stored.offer("k", value, now, None) is Verdict.GONE
+    return stored.offer("k", value, now, None) is MergeResult.GONE
 
 
 def a_slice_behind_a_gap_moves_no_frontier() -> bool:

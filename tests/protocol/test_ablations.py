@@ -20,12 +20,12 @@ from crdtcache.core.gc import tombstones
 from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.map import clock_rewind
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.map.replication_log import Log
 from crdtcache.core.members.clock_correction import Correction, offset_of
-from crdtcache.core.repair.anti_entropy import Sessions
-from crdtcache.core.repair.session import Session
+from crdtcache.core.repair.anti_entropy import AntiEntropy
+from crdtcache.core.repair.session import RepairSession
 from crdtcache.core.timers import Timers
 from crdtcache.core.wire.messages import Slice
 from tests.protocol import promises
@@ -81,30 +81,30 @@ def watermark_ignored(patch: Patch) -> None:
 # ---- offers ---------------------------------------------------------------------------------------------------------
 
 
-def after_offer(patch: Patch, change: Callable[[LWWMap, Key, Entry, Verdict], bool]) -> None:
+def after_offer(patch: Patch, change: Callable[[LWWMap, Key, Entry, MergeResult], bool]) -> None:
     """Where `change` says so, store what was offered after all."""
     offer = LWWMap.offer
 
-    def changed(self: LWWMap, key: Key, entry: Entry, reading: Any, *rest: Any, **named: Any) -> Verdict:
+    def changed(self: LWWMap, key: Key, entry: Entry, reading: Any, *rest: Any, **named: Any) -> MergeResult:
         verdict = offer(self, key, entry, reading, *rest, **named)
         if not change(self, key, entry, verdict):
             return verdict
         self.replace(key, entry, self.table.entries.get(key), reading, remote=True)
-        return Verdict.TAKEN
+        return MergeResult.TAKEN
 
     patch.setattr(LWWMap, "offer", changed)
 
 
 def o3_off(patch: Patch) -> None:
-    after_offer(patch, lambda held, key, entry, verdict: verdict is Verdict.GONE)
+    after_offer(patch, lambda held, key, entry, verdict: verdict is MergeResult.GONE)
 
 
 def o3_only_when_absent(patch: Patch) -> None:
-    after_offer(patch, lambda held, key, entry, verdict: verdict is Verdict.GONE and key in held.table.entries)
+    after_offer(patch, lambda held, key, entry, verdict: verdict is MergeResult.GONE and key in held.table.entries)
 
 
 def the_covered_dead_are_stored(patch: Patch) -> None:
-    after_offer(patch, lambda held, key, entry, verdict: verdict is Verdict.IGNORED and entry[STATE] == DEAD)
+    after_offer(patch, lambda held, key, entry, verdict: verdict is MergeResult.IGNORED and entry[STATE] == DEAD)
 
 
 # ---- slices and the context -----------------------------------------------------------------------------------------
@@ -146,25 +146,25 @@ def no_drift_guard(patch: Patch) -> None:
 
 
 def rows_of_the_last_message(patch: Patch) -> None:
-    settle = Sessions.settle
+    settle = AntiEntropy.settle
 
-    def settled(self: Sessions, link: Link, reading: Any) -> None:
+    def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
         if link.session is not None and link.session.rows is not None:
             link.session.rows = [(o, last, max(now, link.rows.get(o, 0))) for o, last, now in link.session.rows]
         settle(self, link, reading)
 
-    patch.setattr(Sessions, "settle", settled)
+    patch.setattr(AntiEntropy, "settle", settled)
 
 
 def partial_sessions_adopted(patch: Patch) -> None:
-    settle = Sessions.settle
+    settle = AntiEntropy.settle
 
-    def settled(self: Sessions, link: Link, reading: Any) -> None:
+    def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
         if link.session is not None:
             link.session.complete = True
         settle(self, link, reading)
 
-    patch.setattr(Sessions, "settle", settled)
+    patch.setattr(AntiEntropy, "settle", settled)
 
 
 def log_not_cut(patch: Patch) -> None:
@@ -172,22 +172,22 @@ def log_not_cut(patch: Patch) -> None:
 
 
 def the_dead_not_offered(patch: Patch) -> None:
-    patch.setattr(Session, "_dead", lambda self: iter(()))
+    patch.setattr(RepairSession, "_dead", lambda self: iter(()))
 
 
 def never_busy(patch: Patch) -> None:
-    on_open = Sessions.on_open
+    on_open = AntiEntropy.on_open
 
-    def opened(self: Sessions, *rest: Any) -> None:
+    def opened(self: AntiEntropy, *rest: Any) -> None:
         clearing, self._map.clears.pending = self._map.clears.pending, []
         on_open(self, *rest)
         self._map.clears.pending = clearing
 
-    patch.setattr(Sessions, "on_open", opened)
+    patch.setattr(AntiEntropy, "on_open", opened)
 
 
 def clears_do_not_end_sessions(patch: Patch) -> None:
-    patch.setattr(Sessions, "interrupt", lambda self: None)
+    patch.setattr(AntiEntropy, "interrupt", lambda self: None)
 
 
 # ---- ways to go, and links ------------------------------------------------------------------------------------------

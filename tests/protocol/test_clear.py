@@ -7,7 +7,7 @@ from dataclasses import replace
 from crdtcache.core.clock import Guard
 from crdtcache.core.entry import Key, live_entry
 from crdtcache.core.map.expiry import expire
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from sim.engine.manual import FAST, World
 
 
@@ -40,7 +40,7 @@ def test_a_cleared_version_that_is_offered_later_is_ignored_and_not_answered() -
     version = world.put("a", "k", 1)
     world["b"].map.raise_clear_mark((version.stamp + 5, 1))
     reading = world.reading("b")
-    assert world["b"].map.offer("k", live_entry(*version, 0, 1), reading, None) is Verdict.BEATEN
+    assert world["b"].map.offer("k", live_entry(*version, 0, 1), reading, None) is MergeResult.BEATEN
 
 
 def test_a_big_clear_is_made_in_steps_and_nothing_of_it_shows_meanwhile() -> None:

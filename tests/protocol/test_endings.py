@@ -7,11 +7,11 @@ from itertools import product
 
 import pytest
 
-from crdtcache.cluster.replica_conditions import isolation_of
 from crdtcache.core import endings
 from crdtcache.core.members.member_list import Standing
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Claims
+from crdtcache.runtime.views.replica_conditions import isolation_of
 from sim.engine.manual import FAST, HOUR_MS, World
 
 TUNING = replace(FAST, probe_ms=100, probe_remote_ms=100, probe_timeout_ms=50, suspect_ms=50)

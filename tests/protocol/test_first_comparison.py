@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.anti_entropy import AntiEntropy
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 from tests.protocol.repairs import watched
@@ -24,7 +24,7 @@ def linked_anew_with_a_difference() -> World:
 @pytest.mark.parametrize("obstacle", ["_taken", "_is_removing"])
 def test_it_is_tried_again_long_before_the_periodic_one(monkeypatch, obstacle):
     world = linked_anew_with_a_difference()
-    monkeypatch.setattr(Sessions, obstacle, lambda *_: True)
+    monkeypatch.setattr(AntiEntropy, obstacle, lambda *_: True)
     world.run(3_000, 50)
     assert not world.agree()
     monkeypatch.undo()

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.entry import live_entry
 from crdtcache.core.events import LinkBroken
-from crdtcache.core.repair.session import Phase, Session
+from crdtcache.core.repair.session import Phase, RepairSession
 from crdtcache.core.wire.messages import (
     ContextMessage,
     Item,
@@ -115,7 +115,7 @@ def test_large_entries_that_answer_a_slice_wait_as_keys() -> None:
     assert link.waiting == 0
 
 
-def comparing(world: World) -> Session:
+def comparing(world: World) -> RepairSession:
     """The session that b has opened, at a."""
     world.inject("b", "a", Open(2, 1, 0, (0, 0), 77, 2_000))
     [link] = world["a"]._state.links.values()

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.cluster.wait_replicated import AckWait
+from crdtcache.runtime.waits.wait_replicated import AckWait
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 

@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE, VALUE, Entry, dead_entry, live_entry
-from crdtcache.core.map.lwwmap import LWWMap, Verdict
+from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.wire.messages import Offer
 from crdtcache.tuning import Tuning
 from sim.engine.manual import WALL_MS, World
@@ -21,7 +21,7 @@ def a_map() -> LWWMap:
     return LWWMap(OWN, TUNING, 7)
 
 
-def offer(held: LWWMap, entry: Entry, **arguments: object) -> Verdict:
+def offer(held: LWWMap, entry: Entry, **arguments: object) -> MergeResult:
     return held.offer("k", entry, NOW, arguments.pop("cutoff_ms", None), **arguments)  # type: ignore[arg-type]
 
 
@@ -36,15 +36,15 @@ def test_o1_the_version_that_is_stored_is_merged_in_state_expiry_and_value() -> 
     stored = a_map()
     first = live(1)
     offer(stored, (*first[:STATE], GHOST, None))
-    assert offer(stored, first) is Verdict.MERGED
+    assert offer(stored, first) is MergeResult.MERGED
     assert stored.table.entries["k"] == first
     touched = (*first[:2], AT + 9, B, 77, first[0], GHOST, None)
-    assert offer(stored, touched) is Verdict.MERGED
+    assert offer(stored, touched) is MergeResult.MERGED
     assert stored.table.entries["k"] == (*first[:2], AT + 9, B, 77, first[0], LIVE, "v")
     assert stored.clock.last == AT + 9
-    assert offer(stored, dead_entry(AT + 1, A)) is Verdict.MERGED
+    assert offer(stored, dead_entry(AT + 1, A)) is MergeResult.MERGED
     assert stored.table.entries["k"][STATE] == DEAD
-    assert offer(stored, first) is Verdict.MERGED
+    assert offer(stored, first) is MergeResult.MERGED
     assert stored.table.entries["k"][STATE] == DEAD
     stored.check()
 
@@ -53,10 +53,10 @@ def test_o1_a_removed_version_that_is_learned_later_is_covered() -> None:
     """First the delete came as what was absent elsewhere, then as its writer made it."""
     stored = a_map()
     offer(stored, dead_entry(AT + 5, B))
-    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.MERGED
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is MergeResult.MERGED
     offer(stored, live(9, B))
     stored.gone("k", (AT + 9, B), NOW)
-    assert offer(stored, live(1)) is Verdict.GONE
+    assert offer(stored, live(1)) is MergeResult.GONE
 
 
 # ---- O2: beaten -----------------------------------------------------------------------------------------------------
@@ -65,7 +65,7 @@ def test_o1_a_removed_version_that_is_learned_later_is_covered() -> None:
 def test_o2_a_smaller_version_than_the_one_stored_is_ignored_and_covered() -> None:
     stored = a_map()
     offer(stored, live(5, B, "new"))
-    assert offer(stored, live(1)) is Verdict.BEATEN
+    assert offer(stored, live(1)) is MergeResult.BEATEN
     assert stored.table.entries["k"][VALUE] == "new"
     assert stored.context.covers(AT + 1, A)
     stored.check()
@@ -74,7 +74,7 @@ def test_o2_a_smaller_version_than_the_one_stored_is_ignored_and_covered() -> No
 def test_o2_a_delete_that_is_beaten_covers_what_it_removed_too() -> None:
     stored = a_map()
     offer(stored, live(9, B, "new"))
-    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.BEATEN
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is MergeResult.BEATEN
     assert stored.context.covers(AT + 1, A)
 
 
@@ -98,7 +98,7 @@ def test_o3_a_live_one_that_is_covered_but_not_stored_is_answered_gone(state: in
         offer(stored, live(1, B, "held"))
     stored.context.advance(A, AT + 9)
     entry = (*live(5)[:STATE], state, None)
-    assert offer(stored, entry) is Verdict.GONE
+    assert offer(stored, entry) is MergeResult.GONE
     assert (stored.table.entries["k"][VALUE] if smaller else stored.table.entries.get("k")) == (
         "held" if smaller else None
     )
@@ -112,7 +112,7 @@ def test_o3_a_node_that_receives_gone_forgets_exactly_that_version() -> None:
     assert not stored.gone("absent", (AT + 5, A), NOW)
     assert stored.gone("k", (AT + 5, A), NOW)
     assert stored.table.entries == {}
-    assert offer(stored, live(5)) is Verdict.GONE
+    assert offer(stored, live(5)) is MergeResult.GONE
     offer(stored, dead_entry(AT + 7, A))
     assert not stored.gone("k", (AT + 7, A), NOW)  # a dead one is nothing to forget
     stored.check()
@@ -141,7 +141,7 @@ def test_o3_gone_is_answered_with_what_is_stored_for_the_key() -> None:
 def test_o4_anything_else_is_stored() -> None:
     for entry in (live(1), dead_entry(AT + 1, A), (*live(1)[:STATE], GHOST, None), (*live(1)[:STATE], 9, b"?")):
         stored = a_map()
-        assert offer(stored, entry) is Verdict.TAKEN
+        assert offer(stored, entry) is MergeResult.TAKEN
         assert stored.table.entries["k"] == entry
         stored.check()
 
@@ -149,11 +149,11 @@ def test_o4_anything_else_is_stored() -> None:
 def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_stored() -> None:
     stored = a_map()
     stored.context.advance(A, AT + 9)
-    assert offer(stored, dead_entry(AT + 5, A, (AT + 3, B))) is Verdict.IGNORED
+    assert offer(stored, dead_entry(AT + 5, A, (AT + 3, B))) is MergeResult.IGNORED
     assert stored.table.entries == {}
     assert stored.context.covers(AT + 3, B)
     offer(stored, live(1, B))
-    assert offer(stored, dead_entry(AT + 5, A)) is Verdict.TAKEN
+    assert offer(stored, dead_entry(AT + 5, A)) is MergeResult.TAKEN
     assert stored.table.entries["k"][STATE] == DEAD
     stored.check()
 
@@ -161,7 +161,7 @@ def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is
 def test_o4_a_live_one_whose_expiry_has_passed_by_all_clocks_is_stored_dead() -> None:
     for slowest, state in ((WALL_MS, DEAD), (WALL_MS - 1, LIVE), (None, LIVE)):
         stored = a_map()
-        assert offer(stored, live(1, expires_at=WALL_MS), cutoff_ms=slowest) is Verdict.TAKEN
+        assert offer(stored, live(1, expires_at=WALL_MS), cutoff_ms=slowest) is MergeResult.TAKEN
         assert stored.table.entries["k"][STATE] == state
         assert stored.visible("k", NOW) is None
         stored.check()
@@ -176,8 +176,8 @@ def test_o5_what_was_replaced_stays_covered_also_after_its_replacement_is_gone()
     offer(stored, live(5, B))
     assert stored.context.covers(AT + 1, A)
     assert stored.gone("k", (AT + 5, B), NOW)
-    assert offer(stored, live(1)) is Verdict.GONE
-    assert offer(stored, live(5, B)) is Verdict.GONE
+    assert offer(stored, live(1)) is MergeResult.GONE
+    assert offer(stored, live(5, B)) is MergeResult.GONE
 
 
 def test_o5_what_an_own_write_replaces_stays_covered() -> None:
@@ -192,9 +192,9 @@ def test_o5_what_an_own_write_replaces_stays_covered() -> None:
 
 def test_o5_a_delete_covers_what_its_writer_could_see_where_it_arrives() -> None:
     stored = a_map()
-    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is Verdict.TAKEN
+    assert offer(stored, dead_entry(AT + 5, B, (AT + 1, A))) is MergeResult.TAKEN
     assert stored.forget("k", stored.table.entries["k"], NOW)
-    assert offer(stored, live(1)) is Verdict.GONE
+    assert offer(stored, live(1)) is MergeResult.GONE
 
 
 def test_o5_a_second_delete_still_answers_for_what_the_first_one_removed() -> None:
@@ -217,7 +217,7 @@ def test_o5_no_entry_is_forgotten_without_room_for_the_dots_that_it_needs() -> N
     assert stored.table.entries[last][STATE] == LIVE
     assert stored.gone(last, (AT + last + 1, A), NOW)  # but the value goes: the entry is kept dead instead
     assert stored.table.entries[last][STATE] == DEAD
-    assert stored.offer(last, live(last + 1), NOW, None) is Verdict.MERGED
+    assert stored.offer(last, live(last + 1), NOW, None) is MergeResult.MERGED
     assert stored.table.entries[last][STATE] == DEAD
     stored.check()
 
@@ -227,10 +227,10 @@ def test_o5_an_offer_behind_a_gap_that_would_need_a_dot_beyond_the_cap_is_not_ap
     stored.context.leave_dot(AT + 100, A)
     stored.context.leave_dot(AT + 101, A)
     offer(stored, live(1))
-    assert offer(stored, live(5, B), capped=True) is Verdict.FULL
+    assert offer(stored, live(5, B), capped=True) is MergeResult.FULL
     assert stored.table.entries["k"] == live(1)
-    assert offer(stored, live(0), capped=True) is Verdict.FULL  # beaten, and to be covered as well
-    assert offer(stored, live(5, B)) is Verdict.TAKEN
+    assert offer(stored, live(0), capped=True) is MergeResult.FULL  # beaten, and to be covered as well
+    assert offer(stored, live(5, B)) is MergeResult.TAKEN
     stored.check()
 
 
@@ -238,7 +238,7 @@ def test_o5_an_offer_behind_a_gap_that_would_need_a_dot_beyond_the_cap_is_not_ap
 
 
 def test_a_stamp_too_far_ahead_is_parked_or_rejected_and_leaves_no_trace() -> None:
-    for ahead, verdict in ((1_001, Verdict.PARKED), (60_000, Verdict.PARKED), (60_001, Verdict.REJECTED)):
+    for ahead, verdict in ((1_001, MergeResult.PARKED), (60_000, MergeResult.PARKED), (60_001, MergeResult.REJECTED)):
         far = AT + (ahead << 16)
         for entry in (live_entry(far, A, 0, "v"), (AT, A, far, B, 0, AT, LIVE, "v"), dead_entry(far, A)):
             stored = a_map()

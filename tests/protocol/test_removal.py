@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE, TOUCH, VALUE, live_entry
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from crdtcache.core.table.python_table import POLICIES
 from sim.engine.manual import FAST, HOUR_MS, World
 
@@ -304,7 +304,7 @@ def test_d3_where_a_touched_entry_is_absent_the_slice_says_dead_at_the_base_vers
     world.link("b", "c")
     world.run(200)
     assert world.get("c", "k") == "between base and touch"
-    assert world["c"].map.offer("k", live_entry(*version[:2], 0, 1), world.reading("c"), None) is not Verdict.TAKEN
+    assert world["c"].map.offer("k", live_entry(*version[:2], 0, 1), world.reading("c"), None) is not MergeResult.TAKEN
 
 
 # ---- D4, E2, E3: memory ---------------------------------------------------------------------------------------------
@@ -335,7 +335,7 @@ def test_d4_a_value_that_is_offered_again_fills_the_ghost() -> None:
     version = world.put("a", "k", "v")
     world.run(100)
     world["b"].operations.evict("k", world.reading("b"))
-    assert world["b"].map.offer("k", live_entry(*version[:2], 0, "v"), world.reading("b"), None) is Verdict.MERGED
+    assert world["b"].map.offer("k", live_entry(*version[:2], 0, "v"), world.reading("b"), None) is MergeResult.MERGED
     assert world.get("b", "k") == "v"
 
 

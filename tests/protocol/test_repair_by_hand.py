@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.cluster.repair_on_request import Repairing
 from crdtcache.core.clock import Reading
-from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.anti_entropy import AntiEntropy
+from crdtcache.runtime.waits.repair_on_request import Repairing
 from sim.engine.manual import FAST, World
 
 
@@ -52,7 +52,7 @@ def test_what_only_a_session_shows_is_repaired() -> None:
 
 def test_a_busy_peer_is_asked_again_and_others_have_their_turn_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     world, repairing = differing("abc")
-    monkeypatch.setattr(Sessions, "_taken", lambda self, *_: self is world["b"]._components.sessions)
+    monkeypatch.setattr(AntiEntropy, "_taken", lambda self, *_: self is world["b"]._components.sessions)
     assert not go_on(world, repairing, 1_000)
     assert repairing.result()[:2] == (False, 1)
     monkeypatch.undo()

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.cluster.replica_conditions import pressure_of
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LIVE, STATE
 from crdtcache.core.map.forgetting import forget_unnamed
 from crdtcache.core.replica import Replica
+from crdtcache.runtime.views.replica_conditions import pressure_of
 from sim.engine.manual import FAST, HOUR_MS, World
 
 TUNING = replace(FAST, log_records=128, dots_per_origin=512, window_entries=64, step_entries=64, session_leaves=128)

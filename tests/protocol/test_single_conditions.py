@@ -9,7 +9,7 @@ from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STAT
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.map import counter_writes, exception_recovery
 from crdtcache.core.map.delta_slices import make_slice
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from crdtcache.core.members.readiness import JoinStage
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.followers.protocol.calls import Calls
@@ -45,7 +45,7 @@ def test_a_tombstone_waits_for_a_load_that_began_before_it():
     world.run(3 * FAST.min_dead_age_ms)
     world.link("a", "b")
     world.inject("b", "a")
-    assert world["a"].map.offer("k", world.held("b", "k"), world.reading("a"), None) is Verdict.BEATEN
+    assert world["a"].map.offer("k", world.held("b", "k"), world.reading("a"), None) is MergeResult.BEATEN
 
 
 def test_the_touch_of_a_follower_concerns_only_the_version_that_it_saw():
@@ -67,7 +67,7 @@ def test_a_version_that_only_a_dot_covers_stays_removed_after_a_restart():
     assert world["a"].map.gone("k", stray[:2], now)
     disk.save()
     assert restarted(world, "a", disk)
-    assert world["a"].map.offer("k", stray, world.reading("a"), None) is Verdict.GONE
+    assert world["a"].map.offer("k", stray, world.reading("a"), None) is MergeResult.GONE
 
 
 def begun_round():

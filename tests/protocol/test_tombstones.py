@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import DEAD, STATE, live_entry
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
 QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a session
@@ -28,7 +28,7 @@ def test_a_dead_entry_is_forgotten_after_its_least_age_when_all_in_use_were_hear
         assert world.covers(name, version, "k")
         assert world.covers(name, removed, "k")
         offered = world[name].map.offer("k", live_entry(*removed, 0, 1), world.reading(name), None)
-        assert offered is Verdict.GONE
+        assert offered is MergeResult.GONE
     assert world.agree()
 
 
@@ -85,7 +85,7 @@ def test_a_replica_that_meets_no_member_keeps_its_deletes_only_for_gc_hold(forke
     world.run(200, 50)
     assert world.held("a", "k") is None
     assert world["a"].report.stats()["unsafe_gc"] == 0
-    assert world["a"].map.offer("k", live_entry(*removed, 0, 1), world.reading("a"), None) is Verdict.GONE
+    assert world["a"].map.offer("k", live_entry(*removed, 0, 1), world.reading("a"), None) is MergeResult.GONE
     world.check()
 
 

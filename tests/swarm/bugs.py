@@ -39,7 +39,7 @@ _LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed
 
 BUGS = {
     "release-frees-successor": Bug(
-        "crdtcache.cache.lock_entry.LockEntry._end",
+        "crdtcache.cache.locks.lock_entry.LockEntry._end",
         _delete_the_lock,
         _LOCKS,
         suited.outlives_a_lock,

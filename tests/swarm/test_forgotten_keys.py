@@ -34,10 +34,10 @@ def test_the_product_passes():
 
 
 def test_a_get_or_set_that_stores_nothing_is_found(monkeypatch):
-    monkeypatch.setattr("crdtcache.cluster.replica_view.bid_value", lambda *_, **__: None)
+    monkeypatch.setattr("crdtcache.runtime.views.replica_view.bid_value", lambda *_, **__: None)
     assert broken() == {("a result is reused", "new")}
 
 
 def test_an_invalidated_value_of_the_excused_key_is_found(monkeypatch):
-    monkeypatch.setattr("crdtcache.contrib.internals.Internals.has_changed", lambda *_: False)
+    monkeypatch.setattr("crdtcache.contrib._shared.internals.Internals.has_changed", lambda *_: False)
     assert broken() == {("an invalidation beats an older load", "old")}

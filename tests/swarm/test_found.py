@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from crdtcache.cache.partition_ttl import PartitionTtl
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
-from crdtcache.contrib.first_use import FirstUse
 from crdtcache.contrib.sessions import Sessions
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 from crdtcache.testing import Simulation, sleep
 
 pytestmark = pytest.mark.slow

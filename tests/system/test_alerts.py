@@ -22,7 +22,7 @@ from importlib.resources import files
 import pytest
 
 from crdtcache import Node, Tuning
-from crdtcache.process.conditions import KINDS
+from crdtcache.telemetry.conditions import KINDS
 from crdtcache.testing import LocalCluster
 from tests.extras import missing
 from tests.ports import free_port

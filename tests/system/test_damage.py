@@ -12,9 +12,9 @@ import threading
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage.change_log_file import Database
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -78,9 +78,9 @@ def test_a_damaged_file_of_evicted_values_is_replaced(tmp_path, place):
 
 
 def test_a_disk_that_hangs_is_a_condition_until_it_answers(tmp_path, monkeypatch):
-    answers, save = threading.Event(), Database.save
+    answers, save = threading.Event(), ChangeLogFile.save
     monkeypatch.setattr(TIMEOUTS, "hung_disk_s", 0.3)
-    monkeypatch.setattr(Database, "save", lambda *given, **named: answers.wait(60) and save(*given, **named))
+    monkeypatch.setattr(ChangeLogFile, "save", lambda *given, **named: answers.wait(60) and save(*given, **named))
     with node(tmp_path) as cache:
         cache["a"] = 1
         eventually(lambda: "the disk has not answered" in " ".join(cache.status()["conditions"]))

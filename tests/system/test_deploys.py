@@ -14,7 +14,7 @@ from crdtcache.config.security import new_secret
 from tests.compat.release import TOP
 from tests.compat.service import Service
 from tests.ports import free_port
-from tests.system.cluster.support import Relay
+from tests.system.runtime.support import Relay
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs the addresses 127.0.x.1")]

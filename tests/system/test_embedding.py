@@ -28,7 +28,7 @@ def script(code: str, *, limit_s: float = 120.0) -> str:
 
 def test_workers_of_one_host_share_what_they_have_though_only_one_has_the_port(monkeypatch):
     port = free_port()
-    for room in ("network.tcp_sockets", "config.addresses"):
+    for room in ("network.connecting.tcp_sockets", "config.addresses"):
         monkeypatch.setattr(f"crdtcache.{room}.DEFAULT_PORT", port)
     with Node(["localhost"]) as first, Node(["localhost"]) as second, Node(["localhost"]) as third:
         workers = [first, second, third]

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
 from crdtcache.testing import Simulation, sleep
 

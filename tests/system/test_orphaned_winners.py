@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
 from crdtcache.testing import Simulation, sleep
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from crdtcache import NoAnswer, Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 

@@ -9,7 +9,7 @@ from dogpile.cache import make_region
 
 from crdtcache import native
 from crdtcache.contrib import django, dogpile, flask  # noqa: F401 - dogpile registers its backend
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.middleware import ReadYourWritesWSGI
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.server.http.metrics import exposition

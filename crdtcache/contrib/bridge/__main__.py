@@ -15,10 +15,10 @@ from typing import Final
 
 from crdtcache import ConfigError, CrdtCacheError
 from crdtcache.contrib.bridge import copying, sample, verdict
-from crdtcache.contrib.bridge.both import Both
+from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
 from crdtcache.contrib.bridge.own_keys import OwnKeys
-from crdtcache.process.log import harmless
+from crdtcache.telemetry.log import harmless
 
 # The width of the progress bar, in characters.
 _BAR: Final = 30
@@ -80,7 +80,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, Both]]:
+def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, DualWriter]]:
     if options.flask:
         from crdtcache.contrib.bridge import flask
 
@@ -91,7 +91,7 @@ def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, Bo
 
 
 def copy(
-    caches: Mapping[str, Both],
+    caches: Mapping[str, DualWriter],
     *,
     back: bool = False,
     skipped: Sequence[str] = (),
@@ -119,7 +119,7 @@ def _own(title: str, own: OwnKeys, names: Iterable[str]) -> list[str]:
 
 
 def _from_redis(
-    caches: Mapping[str, Both], own: Mapping[str, OwnKeys], skipped: Sequence[str], evicted: str | None
+    caches: Mapping[str, DualWriter], own: Mapping[str, OwnKeys], skipped: Sequence[str], evicted: str | None
 ) -> Iterator[str]:
     """Copy from Redis, read the result back, and yield what has gone wrong."""
     present = {title: [name for name in both.ours.names() if name in own[title]] for title, both in caches.items()}
@@ -157,7 +157,7 @@ def _from_redis(
             both.evidence.history.end_copy(skipped)
 
 
-def _needed_room(small: Both, caches: Mapping[str, Both], names: Mapping[str, list[str]]) -> str:
+def _needed_room(small: DualWriter, caches: Mapping[str, DualWriter], names: Mapping[str, list[str]]) -> str:
     """Advice on the limits of the cluster of `small`, which must hold the keys of all its caches."""
     sharing = {
         both.ours.prefix: (both, names[title])
@@ -173,7 +173,7 @@ def _needed_room(small: Both, caches: Mapping[str, Both], names: Mapping[str, li
     )
 
 
-def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: str | None) -> Iterator[str]:
+def _to_redis(caches: Mapping[str, DualWriter], own: Mapping[str, OwnKeys], evicted: str | None) -> Iterator[str]:
     """Copy to Redis, read the result back, and yield what has gone wrong."""
     reads = {title: both.evidence.last_reads() for title, both in caches.items()}
     names = {
@@ -218,7 +218,7 @@ def _to_redis(caches: Mapping[str, Both], own: Mapping[str, OwnKeys], evicted: s
 
 
 def _run(
-    title: str, work: Callable[[Both, list[str]], Iterator[Counter[str]]], both: Both, names: list[str]
+    title: str, work: Callable[[DualWriter, list[str]], Iterator[Counter[str]]], both: DualWriter, names: list[str]
 ) -> Counter[str]:
     """Do `work`, with a progress bar on a terminal, and print its outcomes."""
     outcomes: Counter[str] = Counter()
@@ -235,7 +235,7 @@ def _run(
     return outcomes
 
 
-def report(caches: Mapping[str, Both], *, reset: bool = False) -> bool:
+def report(caches: Mapping[str, DualWriter], *, reset: bool = False) -> bool:
     """Print the reads and writes of each cache, and how far crdtcache agrees with Redis. Returns whether to switch."""
     sharing: defaultdict[object, list[str]] = defaultdict(list)
     for title, both in caches.items():
@@ -265,7 +265,7 @@ def report(caches: Mapping[str, Both], *, reset: bool = False) -> bool:
     return True
 
 
-def _present_objections(title: str, both: Both) -> Iterator[str]:
+def _present_objections(title: str, both: DualWriter) -> Iterator[str]:
     """Look at both caches as they are now, print the result, and yield the reasons not to switch."""
     own = OwnKeys(both.redis, both.ours, both.neighbours, both.evidence.history.skipped())
     if own.clashes:

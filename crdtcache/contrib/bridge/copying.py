@@ -11,13 +11,13 @@ from itertools import accumulate, pairwise
 from typing import Final
 
 from crdtcache import CrdtCacheError, EncodeError, ValueTooLarge
+from crdtcache.admin.commands.confirmation import Confirmation, confirmation_of
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.contrib.bridge.both import Both
+from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.own_keys import OwnKeys
 from crdtcache.contrib.bridge.sides import Record
-from crdtcache.monitoring.confirmation import Confirmation, confirmation_of
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.process.wait import wait_until
+from crdtcache.timeouts import TIMEOUTS
 
 _BATCH: Final = 100
 _BACK_BATCH: Final = 2_000
@@ -36,7 +36,7 @@ class CopyFailed(CrdtCacheError):
     """The copy cannot begin, or is incomplete. It may be run again."""
 
 
-def check(caches: Sequence[Both], *, back: bool, in_part: bool = False) -> None:
+def check(caches: Sequence[DualWriter], *, back: bool, in_part: bool = False) -> None:
     """Raise `CopyFailed` if a copy would overwrite keys that are in use, or would not reach all nodes of the site.
 
     With `in_part`, it need reach only those that are up.
@@ -55,7 +55,7 @@ def check(caches: Sequence[Both], *, back: bool, in_part: bool = False) -> None:
             )
 
 
-def _check_settings(both: Both, caches: Sequence[Both], *, back: bool) -> None:
+def _check_settings(both: DualWriter, caches: Sequence[DualWriter], *, back: bool) -> None:
     if both.reads_redis and back:
         raise CopyFailed("--back would overwrite Redis, which these settings read")
     if not both.reads_redis and not back:
@@ -74,7 +74,7 @@ def _check_settings(both: Both, caches: Sequence[Both], *, back: bool) -> None:
         )
 
 
-def _has_own_replica(both: Both) -> bool:
+def _has_own_replica(both: DualWriter) -> bool:
     """Whether this command has started the replica process that it follows, and is its only worker."""
     node = both.ours.node
     replica = (node.status()["host"] or {}).get("full_node", "")
@@ -82,19 +82,19 @@ def _has_own_replica(both: Both) -> bool:
     return is_starter and not any(peer.indirect and not peer.address for peer in node.peers)
 
 
-def reach(both: Both) -> Confirmation:
+def reach(both: DualWriter) -> Confirmation:
     """The nodes that this process reaches, once it has the entries of the cluster."""
     both.ours.node.wait_ready(_WAIT_S)
     wait_until(lambda: not both.ours.internals.unreachable(), TIMEOUTS.confirm_s)  # a brief stall is no partition
     return confirmation_of(both.ours.node.status(), both.ours.internals.unreachable())
 
 
-def _would_mix(one: Both, other: Both) -> bool:
+def _would_mix(one: DualWriter, other: DualWriter) -> bool:
     is_below = one.ours.is_in_cluster_of(other.ours) and one.ours.prefix.startswith(other.ours.prefix)
     return is_below and one.redis.database() != other.redis.database()
 
 
-def _confirm(both: Both) -> None:
+def _confirm(both: DualWriter) -> None:
     """Wait until all other nodes have the copied values, which would be lost if this process evicted them or ended."""
     result = both.ours.node.wait_replicated(to="all", timeout=_WAIT_S)
     if not result.ok:
@@ -103,7 +103,7 @@ def _confirm(both: Both) -> None:
         raise CopyFailed("this process has no peers: run it while the site is up, with the site's CRDTCACHE_ variables")
 
 
-def _shares_replica_process(both: Both) -> bool:
+def _shares_replica_process(both: DualWriter) -> bool:
     """Whether other processes use the replica process of this host, which is never among the acks of a wait.
 
     That replica is a peer in any case, because this command starts one if the site is down.
@@ -112,7 +112,7 @@ def _shares_replica_process(both: Both) -> bool:
     return has_process and sum(peer.connected for peer in both.ours.node.peers) > 1
 
 
-def doubtful_keys(both: Both, names: Sequence[str]) -> tuple[list[str], str]:
+def doubtful_keys(both: DualWriter, names: Sequence[str]) -> tuple[list[str], str]:
     """Those of `names` that `prune` would delete without evidence, and why there is none."""
     history = both.evidence.history
     if history.has_redis_lost_keys():
@@ -128,11 +128,11 @@ def doubtful_keys(both: Both, names: Sequence[str]) -> tuple[list[str], str]:
     return list(filter(both.ours.has, _lacking(both, names))), why
 
 
-def _lacking(both: Both, names: Sequence[str]) -> list[str]:
+def _lacking(both: DualWriter, names: Sequence[str]) -> list[str]:
     return [name for some in _batches(names, _BACK_BATCH) for name in both.redis.lacking(some)]
 
 
-def prune(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
+def prune(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Delete the keys that Redis no longer has: a process without a bridge has deleted them there."""
     for some in _batches(names, _BATCH):
         gone = [name for name, record in zip(some, both.redis.records(some), strict=True) if not record.data]
@@ -142,7 +142,7 @@ def prune(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
     _confirm(both)
 
 
-def copy(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
+def copy(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Copy these keys from Redis. A batch must fit into this process, which would else evict values unsent."""
     for some in _batches(names, max(1, min(_BATCH, (both.ours.node.maxsize or 2 * _BATCH) // 2))):
         outcomes = both.load(some)
@@ -150,7 +150,7 @@ def copy(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
         yield outcomes
 
 
-def read_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
+def read_back(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Look these keys up in the site's processes. A key is `LOST` if only Redis has it, although it could be stored."""
     ours, lost = both.ours, 0
     for some in _batches(names, _BACK_BATCH):
@@ -167,7 +167,7 @@ def read_back(both: Both, names: Sequence[str]) -> Iterator[Counter[str]]:
         yield Counter({"checked": len(some) - (lost - before), LOST: lost - before})
 
 
-def room_for(both: Both, names: Sequence[str]) -> Counter[str]:
+def room_for(both: DualWriter, names: Sequence[str]) -> Counter[str]:
     """The "keys" and "bytes" that the values of `names` in Redis take in crdtcache."""
     room: Counter[str] = Counter()
     for some in _batches(names, _BATCH):
@@ -176,7 +176,7 @@ def room_for(both: Both, names: Sequence[str]) -> Counter[str]:
     return room
 
 
-def _sizes(both: Both, names: Sequence[str]) -> dict[str, int]:
+def _sizes(both: DualWriter, names: Sequence[str]) -> dict[str, int]:
     """The size in crdtcache of each of these keys that Redis has, that can be stored, and that is not about to end."""
     sizes = {}
     for name, record in zip(names, both.redis.records(names), strict=True):
@@ -187,7 +187,7 @@ def _sizes(both: Both, names: Sequence[str]) -> dict[str, int]:
     return sizes
 
 
-def copy_back(both: Both, names: Sequence[str], evicted: str | None = None) -> Iterator[Counter[str]]:
+def copy_back(both: DualWriter, names: Sequence[str], evicted: str | None = None) -> Iterator[Counter[str]]:
     """Give these keys of Redis the values that they have in crdtcache, or delete them.
 
     A key without a value is deleted if its entry shows that it has ended, or if crdtcache has lost nothing since the
@@ -211,25 +211,25 @@ def copy_back(both: Both, names: Sequence[str], evicted: str | None = None) -> I
             _copy_back(both, again, [])
 
 
-def _may_have_lost(both: Both, unexplained: Sequence[str]) -> bool:
+def _may_have_lost(both: DualWriter, unexplained: Sequence[str]) -> bool:
     """Whether crdtcache may have lost keys. It has, if it still knows one of those for which it has no value."""
     has_lost_values = any(both.ours.has(name) and both.ours.value(name) is MISSING for name in unexplained)
     return has_lost_values or bool(both.evidence.history.doubt() or reach(both).problems)
 
 
-def missing_in_redis(both: Both, names: Sequence[str]) -> list[str]:
+def missing_in_redis(both: DualWriter, names: Sequence[str]) -> list[str]:
     """Those of `names` that have a value in crdtcache, but not in Redis."""
     return [name for name in _lacking(both, names) if both.ours.has(name) and both.ours.value(name) is not MISSING]
 
 
-def evicted_again(both: Both, names: Sequence[str]) -> list[str]:
+def evicted_again(both: DualWriter, names: Sequence[str]) -> list[str]:
     """As `missing_in_redis`, but without the keys that the site is deleting, which leave Redis first."""
     missing = missing_in_redis(both, names)
     time.sleep(TIMEOUTS.bridge_lag_s if missing else 0)
     return missing_in_redis(both, missing)
 
 
-def doubtful_numbers(both: Both, names: Sequence[str]) -> list[str]:
+def doubtful_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
     """Those of `names` that `copy_back` would change, although they may be the counters of another program.
 
     Django reads `shop:2026:invoices` as a key of version 2026. The other values of such a program are safe, because
@@ -249,7 +249,7 @@ def doubtful_numbers(both: Both, names: Sequence[str]) -> list[str]:
     return differing(found)
 
 
-def _copy_back(both: Both, names: Sequence[str], unexplained: list[str] | None) -> Counter[str]:
+def _copy_back(both: DualWriter, names: Sequence[str], unexplained: list[str] | None) -> Counter[str]:
     """Copy one batch. Changes that the site makes meanwhile must win.
 
     So the batch is read from Redis, and a pause lets the changes that Redis already has reach crdtcache too. Then each
@@ -284,7 +284,7 @@ def _copy_back(both: Both, names: Sequence[str], unexplained: list[str] | None) 
     return outcomes
 
 
-def _replace(both: Both, name: str, old: Record, new: Record, created: dict[str, Record]) -> str:
+def _replace(both: DualWriter, name: str, old: Record, new: Record, created: dict[str, Record]) -> str:
     """Change one key of Redis from `old` to `new`, and return the outcome. A key that it lacked goes to `created`."""
     if both.redis.replace(name, old, new):
         if not old.data:

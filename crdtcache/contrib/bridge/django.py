@@ -27,14 +27,14 @@ from django.utils.module_loading import import_string
 
 from crdtcache import ConfigError, Node
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.contrib.bridge.both import Both, introduce, reads_redis
+from crdtcache.contrib._django.aliases import namespace_of
+from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.contrib.bridge.both import DualWriter, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.lock import LockInBoth
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.contrib.django import CrdtCache
-from crdtcache.contrib.django_aliases import namespace_of
 from crdtcache.contrib.django_settings import is_session
-from crdtcache.contrib.first_use import FirstUse
 
 __all__ = ["Bridge"]
 
@@ -66,7 +66,7 @@ class Bridge(BaseCache):
         self._prefix = common if common.startswith(f"{self.key_prefix}:") else ""
         ours = CrdtCache(location, params)
         namespace = namespace_of(params.get("OPTIONS", {}))
-        self._both = Both(
+        self._both = DualWriter(
             old,
             _redis_side(old, self._prefix),
             NodeSide(ours, f"{namespace}:{self._prefix}" if namespace else self._prefix, _names_session),
@@ -256,14 +256,14 @@ def _redis_side(old: Any, prefix: str) -> RedisSide:
     return RedisSide(client.get_client(write=True), prefix, client.encode, client.decode, *keys, may_ignore_errors=True)
 
 
-def bridges_among(backends: Mapping[str, Any]) -> dict[str, Both]:
+def bridges_among(backends: Mapping[str, Any]) -> dict[str, DualWriter]:
     """The bridges among a site's `backends`, by alias, each with its neighbours."""
     found = {alias: each._both for alias, each in backends.items() if isinstance(each, Bridge)}  # noqa: SLF001
     return introduce(found, backends, lambda backend, key: str(backend.make_key(key)))
 
 
 @contextmanager
-def bridges(settings: str) -> Iterator[dict[str, Both]]:
+def bridges(settings: str) -> Iterator[dict[str, DualWriter]]:
     """The bridges of the site with this settings module, by alias."""
     os.environ["DJANGO_SETTINGS_MODULE"] = settings
     django.setup()

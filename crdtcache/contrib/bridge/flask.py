@@ -19,7 +19,7 @@ from flask_caching import Cache
 from flask_caching.backends.base import BaseCache
 
 from crdtcache import ConfigError, Node
-from crdtcache.contrib.bridge.both import Both, introduce, reads_redis
+from crdtcache.contrib.bridge.both import DualWriter, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.contrib.flask import CrdtCache
@@ -30,7 +30,7 @@ __all__ = ["Bridge"]
 class Bridge(BaseCache):
     """A backend that writes to Redis and to crdtcache, and reads one of them. Keys count as their text, as in Redis."""
 
-    def __init__(self, both: Both) -> None:
+    def __init__(self, both: DualWriter) -> None:
         super().__init__(both.old.default_timeout)
         self._both = both
         self.serializer = both.old.serializer  # Flask-Caching warns of CACHE_SERIALIZER if a backend has none
@@ -51,7 +51,7 @@ class Bridge(BaseCache):
         new = CrdtCache.factory(app, config, args, kwargs)
         redis = RedisSide(client, old.key_prefix, old.serializer.dumps, old.serializer.loads, old.key_prefix)
         ours = NodeSide(new, new._key(""), new._is_session)  # noqa: SLF001
-        return cls(Both(old, redis, ours, reads_redis=reads, share=share))
+        return cls(DualWriter(old, redis, ours, reads_redis=reads, share=share))
 
     @property
     def node(self) -> Node[str, Any]:
@@ -105,7 +105,7 @@ class Bridge(BaseCache):
         return self._both.clear()
 
 
-def bridges_among(backends: Iterable[Any]) -> dict[str, Both]:
+def bridges_among(backends: Iterable[Any]) -> dict[str, DualWriter]:
     """The bridges among an app's `backends`, each with its neighbours. They are numbered before the other caches."""
     ordered = sorted(backends, key=lambda backend: not isinstance(backend, Bridge))
     titled = {f"cache {number}": backend for number, backend in enumerate(ordered, 1)}
@@ -119,7 +119,7 @@ def _key_in_redis(backend: Any, key: str) -> str:
 
 
 @contextmanager
-def bridges(import_path: str) -> Iterator[dict[str, Both]]:
+def bridges(import_path: str) -> Iterator[dict[str, DualWriter]]:
     """The bridges of the app that `flask --app` would find, in its context."""
     app = ScriptInfo(import_path).load_app()
     with app.app_context():

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
 from crdtcache.core.entry import GUARD, STAMP, Version
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 _KEPT_S: Final = 400 * 86_400
 # The fields of the hash. Each other field is an origin, with the stamp of its last write.

@@ -8,15 +8,15 @@ from collections.abc import Iterable
 from typing import Final
 
 from crdtcache.contrib.bridge import copying
-from crdtcache.contrib.bridge.both import Both
+from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.process.fork_hooks import rng
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 SESSIONS: Final = "sessions"
 _SIZE: Final = 1_000  # of each kind
 
 
-def compared(both: Both, names: Iterable[str]) -> dict[str, Counter[str]]:
+def compared(both: DualWriter, names: Iterable[str]) -> dict[str, Counter[str]]:
     """For sessions and for other keys: how many there are in "all", and are "sampled", "missing" and "different"."""
     samples: dict[str, list[str]] = {SESSIONS: [], "other keys": []}
     counts = {kind: Counter[str]() for kind in samples}

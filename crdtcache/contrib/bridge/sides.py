@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from crdtcache import EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.adapter import Adapter, time_to_live
-from crdtcache.contrib.internals import Internals
 from crdtcache.core.entry import EXPIRES, GHOST, LIVE, LOADING, ORIGIN, STATE, Value, Version
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 

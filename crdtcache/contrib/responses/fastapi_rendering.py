@@ -14,7 +14,7 @@ from fastapi.routing import APIRoute
 from starlette.routing import Match
 from starlette.types import Scope
 
-from crdtcache.loading.routing import included_routes
+from crdtcache.loading.routes.find_view import included_routes
 
 _RESULT: Final = "crdtcache.result"
 _SETTINGS: Final = (

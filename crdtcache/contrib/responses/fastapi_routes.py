@@ -19,11 +19,11 @@ from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.page_cache import Options, PageCache, Visit
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Headers, Page, may_use_cache
 from crdtcache.contrib.responses.request_keys import RequestKey
-from crdtcache.loading import transactions
-from crdtcache.loading.cached import check_function, is_async
-from crdtcache.loading.caller_state import is_connection
-from crdtcache.loading.route_inputs import RouteInputs
-from crdtcache.loading.routing import layers_of
+from crdtcache.loading.functions.cached import check_function, is_async
+from crdtcache.loading.refresh.caller_state import is_connection
+from crdtcache.loading.routes.find_view import layers_of
+from crdtcache.loading.routes.inputs import RouteInputs
+from crdtcache.loading.transactions import tracking
 
 #: FastAPI gives each of these to one parameter only. So the endpoint adds a parameter if the function has none.
 _NEEDED: Final = (Request, Response, BackgroundTasks)
@@ -204,7 +204,7 @@ def _decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:
 
 async def _in_a_thread(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Run a plain function, and join the transactions that it leaves open, because its result may be uncommitted."""
-    result, left_open = await run_in_threadpool(lambda: (function(*args, **kwargs), transactions.still_open()))
+    result, left_open = await run_in_threadpool(lambda: (function(*args, **kwargs), tracking.still_open()))
     for transaction in left_open:
         transaction.enter()
     return result

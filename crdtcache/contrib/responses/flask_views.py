@@ -16,9 +16,9 @@ from crdtcache import Node
 from crdtcache.contrib.responses.page_cache import Options, PageCache, Visit
 from crdtcache.contrib.responses.pages import Page, may_use_cache
 from crdtcache.contrib.responses.request_keys import RequestKey
-from crdtcache.loading.cached import check_function
-from crdtcache.loading.routing import flask_view
-from crdtcache.loading.web_routes import flask_effects
+from crdtcache.loading.functions.cached import check_function
+from crdtcache.loading.routes.find_view import flask_view
+from crdtcache.loading.routes.side_effects import flask_effects
 
 
 class CachedView:

@@ -11,15 +11,15 @@ from typing import Any, TypedDict
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import MISSING, Seconds
-from crdtcache.contrib.internals import Internals
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.responses.miss_causes import MissCauses
 from crdtcache.contrib.responses.pages import Page
 from crdtcache.contrib.responses.request_keys import RequestKey, Vary, argument_item
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.loading import transactions
-from crdtcache.loading.call_keys import KeyOf, Tags, tag_maker
-from crdtcache.loading.failure_backoff import Errors
-from crdtcache.loading.web_routes import State
+from crdtcache.loading.keys.call_keys import KeyOf, Tags, tag_maker
+from crdtcache.loading.refresh.failure_backoff import Errors
+from crdtcache.loading.routes.side_effects import State
+from crdtcache.loading.transactions import tracking
 from crdtcache.values.registry import register_result
 from crdtcache.values.second_attempt import unless_failing
 
@@ -78,7 +78,7 @@ class Visit:
 
     def join_transactions(self) -> None:
         """Let the cache see the transactions of the sessions among the arguments, which other threads have begun."""
-        transactions.current((*self.args, *self.kwargs.values()))
+        tracking.current((*self.args, *self.kwargs.values()))
 
     def cache_status(self) -> tuple[str, str]:
         """The header of RFC 9211 that says whether the route has run."""

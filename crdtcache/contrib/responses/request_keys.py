@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.loading.call_keys import item_for
+from crdtcache.loading.keys.call_keys import item_for
 from crdtcache.values.format import encode_tree
 from crdtcache.values.registry import learning_classes
 

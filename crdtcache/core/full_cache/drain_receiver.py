@@ -21,7 +21,7 @@ from typing import Final
 from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Key
-from crdtcache.core.full_cache.last_use import LastUse, Run, merged
+from crdtcache.core.full_cache.last_use import LastUse, LastUses, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.replica_state import ReplicaState
@@ -76,7 +76,7 @@ class Selection:
         for_values = max(max_bytes - budget.bytes + displaceable, shares.VALUES * max_bytes)
         self._bytes = _Room(max(0, max_bytes - budget.bytes), int(shares.DRAINED * for_values))
 
-    def learn(self, run: Run) -> None:
+    def learn(self, run: LastUses) -> None:
         """Note the next of the values that are used here."""
         table = self._map.table
         self.own.update(zip(*run, strict=True))
@@ -293,7 +293,7 @@ class DrainReceiver:
         runs = []
         for keys in uses.used():
             times = [selection.last_use(key, self._now.wall_ms) for key in keys]
-            runs.append(Run(keys, times).sorted(latest_first=False))
+            runs.append(LastUses(keys, times).sorted(latest_first=False))
             yield 0
         order: list[Key] = []
         marks: dict[Key, int] = {}

@@ -28,7 +28,7 @@ from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, VALUE, Key
-from crdtcache.core.full_cache.last_use import LastUse, Run, merged
+from crdtcache.core.full_cache.last_use import LastUse, LastUses, merged
 from crdtcache.core.link_state import Link
 from crdtcache.core.repair.answers import offer_of
 from crdtcache.core.replica_state import ReplicaState
@@ -49,7 +49,7 @@ class _Share:
     """The keys for one receiver, the most recently used first, and how far it has come."""
 
     link: Link
-    run: Run = field(default_factory=lambda: Run([], array("q")))
+    run: LastUses = field(default_factory=lambda: LastUses([], array("q")))
     decided: int = 0  # the receiver has taken, or has no need of, the keys before this position
     named: dict[Key, int] = field(default_factory=dict)  # the keys of the unanswered DRAIN, with their positions
     asked_ns: int = 0
@@ -127,7 +127,7 @@ class DrainSender:
 
     def _drain(self) -> Iterator[int]:
         """The whole drain. It yields the time to wait before the next step, in ns."""
-        windows: Iterable[list[Run] | None] = self._rank_values()
+        windows: Iterable[list[LastUses] | None] = self._rank_values()
         latest_ms = 0
         while shares := list(map(_Share, self._receivers())):
             self._shares = {share.link.number: share for share in shares}
@@ -146,21 +146,21 @@ class DrainSender:
                 yield _POLL_NS
             windows = [[self._left_over(share, latest_ms) for share in shares]]
 
-    def _rank_values(self) -> Iterator[list[Run] | None]:
+    def _rank_values(self) -> Iterator[list[LastUses] | None]:
         """Yield the sorted runs of each window, the most recently used first, and None after the steps in between."""
         entries = self._map.table.entries
-        runs: list[Run] = []
+        runs: list[LastUses] = []
         for keys, times in self._uses.walk_back():
             # A write or touch is a use, too, even if it has not moved the value.
             written = [entry[TOUCH] >> COUNTER_BITS for entry in map(entries.__getitem__, keys)]
-            runs.append(Run(keys, list(map(max, times, written))).sorted(latest_first=True))
+            runs.append(LastUses(keys, list(map(max, times, written))).sorted(latest_first=True))
             yield None
             if len(runs) == _WINDOW:
                 yield runs
                 runs = []
         yield runs
 
-    def _divide(self, runs: list[Run], shares: list[_Share]) -> Iterator[int]:
+    def _divide(self, runs: list[LastUses], shares: list[_Share]) -> Iterator[int]:
         """Move each key of `runs` to one of the receivers that may still want it."""
         keyhash64 = self._map.table.digest.keyhash64
         wanting = sorted(shares, key=lambda share: self._floors.get(share.link.number, -1))
@@ -184,12 +184,12 @@ class DrainSender:
         is_late = self._now_ns - share.asked_ns >= self._map.tuning.session_idle_ms * MS
         return self._stays(share.link) and not (share.is_confirmed or is_late)
 
-    def _left_over(self, share: _Share, latest_ms: int) -> Run:
+    def _left_over(self, share: _Share, latest_ms: int) -> LastUses:
         """The keys of an ended share that need another receiver."""
         if not (share.is_confirmed and self._stays(share.link)):
             self._failed[share.link.number] = None
             return share.run
-        rest = Run(share.run.keys[share.decided :], share.run.times[share.decided :])
+        rest = LastUses(share.run.keys[share.decided :], share.run.times[share.decided :])
         if rest.keys:
             # Values that are hardly newer than the refused one are not worth another sort of the receiver's table.
             self._floors[share.link.number] = rest.times[0] + (latest_ms - rest.times[0]) // 8

@@ -40,7 +40,7 @@ from crdtcache.core.full_cache.warm_up import WarmUp
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.outbox import Outbox
-from crdtcache.core.repair.anti_entropy import Sessions
+from crdtcache.core.repair.anti_entropy import AntiEntropy
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
 
@@ -55,7 +55,7 @@ class Handover:
     """Makes sure that another member has all entries before this replica closes. Call `step` until it is True."""
 
     def __init__(
-        self, state: ReplicaState, sessions: Sessions, drains: Drains, warm_up: WarmUp, outbox: Outbox
+        self, state: ReplicaState, sessions: AntiEntropy, drains: Drains, warm_up: WarmUp, outbox: Outbox
     ) -> None:
         self._state, self._map, self._links, self._book = state, state.map, state.links, state.directory.book
         self._sessions, self._drains, self._outbox = sessions, drains, outbox

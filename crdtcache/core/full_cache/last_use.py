@@ -33,7 +33,7 @@ _RESOLUTION: Final = 64  # marks are thinned out until their distance is this fr
 _T = TypeVar("_T")
 
 
-class Run(NamedTuple):
+class LastUses(NamedTuple):
     """Keys with the times of their last use, in Unix ms.
 
     A run that outlives a step has its times in an array, since the collector would visit each item of a list.
@@ -42,15 +42,15 @@ class Run(NamedTuple):
     keys: list[Key]
     times: MutableSequence[int]
 
-    def sorted(self, *, latest_first: bool) -> Run:
+    def sorted(self, *, latest_first: bool) -> LastUses:
         """The same keys in the order of their times. Keys with equal times keep their order of use."""
         order = sorted(range(len(self.keys)), key=self.times.__getitem__)
         if latest_first:
             order.reverse()
-        return Run([self.keys[i] for i in order], array("q", [self.times[i] for i in order]))
+        return LastUses([self.keys[i] for i in order], array("q", [self.times[i] for i in order]))
 
 
-def merged(runs: Iterable[Run], *, latest_first: bool) -> Iterator[tuple[Key, int]]:
+def merged(runs: Iterable[LastUses], *, latest_first: bool) -> Iterator[tuple[Key, int]]:
     """Merge sorted runs lazily, so that no step of a sort holds the lock for long."""
     return merge(*[zip(*run, strict=True) for run in runs], key=itemgetter(1), reverse=latest_first)
 
@@ -178,7 +178,7 @@ class LastUse:
         for batch in self.batches(self._table.snapshot(by_use=True)):
             yield list(filter(self._table.is_used, batch))
 
-    def walk(self) -> Iterator[Run]:
+    def walk(self) -> Iterator[LastUses]:
         """Yield the batches of `used` with their times.
 
         The values of a bootstrap have the time 0 until they are used. They are copies, so they give way to any other.
@@ -187,9 +187,9 @@ class LastUse:
         for keys in self.used():
             times = list(accumulate(map(self._marks.get, keys, repeat(0)), max, initial=since))
             since = times[-1]
-            yield Run(keys, times[1:])
+            yield LastUses(keys, times[1:])
 
-    def walk_back(self) -> Iterator[Run]:
+    def walk_back(self) -> Iterator[LastUses]:
         """Yield the batches of `walk` in reverse order. A value's time is that of the latest mark not yet passed."""
         is_used = self._table.is_used
         marks = sorted([pair for pair in self._marks.items() if is_used(pair[0])], key=itemgetter(1))
@@ -200,7 +200,7 @@ class LastUse:
             since = next(reversed(ahead.values()), 0)
             times = islice(accumulate(passed, max, initial=since), 1, None)
             used = list(map(is_used, batch))
-            yield Run(list(compress(batch, used)), list(compress(times, used)))
+            yield LastUses(list(compress(batch, used)), list(compress(times, used)))
 
     def batches(self, items: Iterator[_T]) -> Iterator[list[_T]]:
         """Split `items` into the batches of one step each."""

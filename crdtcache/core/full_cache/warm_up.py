@@ -5,7 +5,8 @@
     member -> new replica   WARM_REPLY(n) ...    their values, in chunks, when the link has nothing else to send
     new replica -> member   WARM(0)              the end, for which a member that closes waits
 
-This module chooses the members and carries the messages. `crdtcache.storage.warm_up` reads and writes the values.
+This module chooses the members and carries the messages. `crdtcache.storage.value_log.warm_up` reads and writes the
+values.
 
 Decision: the receiver names the versions, and no entry travels. So a late copy cannot undo a delete (D4), and the copy
 goes on at another member when one leaves. Refused: FETCH for each value, which moves it through both memories.
@@ -21,7 +22,7 @@ from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.entry import GHOST, Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.control_link import PeerFault
-from crdtcache.core.members.readiness import Joining
+from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Warm, WarmReply
 
@@ -50,7 +51,7 @@ class Reply:
 class WarmUp:
     """Both sides of the copy, for one replica. Its disk calls `attach`, and then does the work."""
 
-    def __init__(self, state: ReplicaState, joining: Joining) -> None:
+    def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         #: Whether a member with a disk stayed in the region when this replica left, and lacked no value of this one.
         self.has_heir = False
         self._state = state

@@ -1,7 +1,8 @@
 """D8: a clear of everything except some namespaces also ends the older entries that arrive after it.
 
-Its caller removes the keys that it knows (`contrib.clear_outside`). It also clears a namespace without keys, whose name
-lists the spared ones. A replica with that tombstone lets each late entry expire, by a touch that every release applies.
+Its caller removes the keys that it knows (`contrib._django.clear_outside`). It also clears a namespace without keys,
+whose name lists the spared ones. A replica with that tombstone lets each late entry expire, by a touch that every
+release applies.
 """
 
 from __future__ import annotations

@@ -148,7 +148,7 @@ class Excuse:
 
 
 class JoinerExcuse:
-    """R5: excuses a replica during a long bootstrap. The two functions are those of `Joining`."""
+    """R5: excuses a replica during a long bootstrap. The two functions are those of `ReadinessState`."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The keys that running decisions need (`State.decide`, `Prefetch`), and that a follower therefore keeps cached."""
+"""The keys that running decisions need (`NodeState.decide`, `Prefetch`), and that a follower therefore keeps cached."""
 
 from __future__ import annotations
 

@@ -21,9 +21,9 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 
 from crdtcache.network.control_client import Workers, ask_workers
-from crdtcache.process.tokens import without_tokens
-from crdtcache.usage.host_table import host_table
-from crdtcache.usage.overview import hot_keys_of, learn_session_prefixes, overview_of
+from crdtcache.telemetry.redaction import without_tokens
+from crdtcache.telemetry.usage.host_table import host_table
+from crdtcache.telemetry.usage.overview import hot_keys_of, learn_session_prefixes, overview_of
 
 _EVERY_S: Final = 1.0  # the least time between two requests of one tab
 _APART_S: Final = 0.4  # the least time between two requests of any tabs

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from crdtcache.network.control_client import ask_workers
 from crdtcache.server.http.metrics import Metric
-from crdtcache.usage.labels import GAUGES, Labels
+from crdtcache.telemetry.usage.labels import GAUGES, Labels
 
 _HELP: Final = {
     "keys": "Values in the memory of the host's fullest replica",

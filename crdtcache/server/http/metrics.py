@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtcache.process.conditions import KINDS, conditions_in
+from crdtcache.telemetry.conditions import KINDS, conditions_in
 
 
 class Metric(NamedTuple):

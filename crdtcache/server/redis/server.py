@@ -11,9 +11,9 @@ from typing import Generic, TypeVar
 
 import trio
 
-from crdtcache.cache.events import Event
+from crdtcache.cache.events.event import Event
+from crdtcache.cache.events.subscriptions import Subscription
 from crdtcache.cache.long_keys import SHORTENED
-from crdtcache.cache.subscriptions import Subscription
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key
 from crdtcache.server.redis.conversion import locate, name_of

@@ -22,7 +22,7 @@ import trio
 
 from crdtcache import Node
 from crdtcache.core.entry import EXPIRES, LIVE, STATE, is_pinned
-from crdtcache.loading.namespace import Namespace
+from crdtcache.loading.namespaces.namespace import Namespace
 from crdtcache.process.event_loops import event_loop
 from crdtcache.testing.simulation.hosts import served
 from crdtcache.testing.simulation.steps import Fault, Request

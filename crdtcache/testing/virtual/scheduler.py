@@ -26,10 +26,10 @@ from types import MethodType
 from typing import Any, Final, NoReturn, TypeVar
 
 from crdtcache.errors import ConfigError
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.engine.timeline import SECOND, Engine, Rank
 from crdtcache.testing.virtual.watchdog import Watchdog
+from crdtcache.timeouts import TIMEOUTS
 
 T = TypeVar("T")
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 from crdtcache.errors import StateError
 from crdtcache.followers import shared_memory
 from crdtcache.network import frame_mover
+from crdtcache.telemetry.usage import census
 from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.virtual import clock, polling, pools, processes, threads
 from crdtcache.testing.virtual.patches import Patches, either
@@ -26,7 +27,6 @@ from crdtcache.testing.virtual.placement import Placement
 from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Scheduler, here
 from crdtcache.testing.virtual.sqlite import Sqlite
 from crdtcache.testing.virtual.tcp import Tcp
-from crdtcache.usage import census
 
 _LONGEST_PARENT: Final = 30
 _in_use: Final = threading.Lock()

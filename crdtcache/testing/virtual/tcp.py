@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import trio
 
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 from crdtcache.testing.engine.network import Network, TcpConnection
 from crdtcache.testing.engine.rand import Luck
 from crdtcache.testing.engine.timeline import SECOND

@@ -8,7 +8,7 @@ import time
 import traceback
 from typing import Final, NamedTuple
 
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 _BUSY_ROUNDS: Final = 12  # a thread may compute for this many rounds without a wait
 _IDLE_SHARE: Final = 0.02  # of a round; a driver that polls its server takes less CPU

@@ -8,7 +8,7 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.followers.protocol.calls import Call
+from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
@@ -86,7 +86,7 @@ class Process:
             self.follower,
             Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", plain.wall_ms),
         )
-        self._asking: list[tuple[Call, int, Op]] = []
+        self._asking: list[tuple[UpstreamCall, int, Op]] = []
         self._loads: dict[Key, tuple[int, int]] = {}  # key -> as of, and true time when its load began
         self._began = self._alarm = self._dial_at = 0
         self._receiving = self._restamped = False

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from crdtcache import Tuning
-from crdtcache.network import seed_lookup
+from crdtcache.network.connecting import seed_lookup
 from crdtcache.testing import Simulation
 from crdtcache.testing.virtual.placement import Placement
 from crdtcache.testing.virtual.tcp import Tcp

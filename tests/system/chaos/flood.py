@@ -26,7 +26,7 @@ from statistics import median
 from typing import Any
 
 from crdtcache import Node, Tuning
-from crdtcache.network.certificates import from_secrets
+from crdtcache.network.security.certificates import from_secrets
 
 SECRET = "a7f1c0de5e3b9a4d8c2f6071b3e5d9f2"
 CONNECTIONS = 50

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from crdtcache.storage.value_log import VALUES
+from crdtcache.storage.value_log.log import VALUES
 
 __all__ = ["Usage", "growth", "usage"]
 

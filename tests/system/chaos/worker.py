@@ -30,7 +30,7 @@ from typing import Any, TypeAlias
 import trio
 
 from crdtcache import Node
-from crdtcache.cache.events import Event
+from crdtcache.cache.events.event import Event
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.demo.processes import commands, run_child, say, unpack_line

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
+from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.bridge.__main__ import copy
 from crdtcache.contrib.bridge.django import Bridge
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.internals import Internals
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage.change_log_file import Database
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.testing import LocalCluster
+from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.contrib.test_bridge import DJANGOS, sent
 from tests.waiting import eventually
@@ -27,7 +27,7 @@ OTHER_USER = 54_321
 # It loads its modules before it changes the user, as servers do. That user may be unable to read this Python.
 SERVICE = f"""
 import os, signal, tempfile
-import crdtcache.monitoring.backup_values, crdtcache.monitoring.checking_requests
+import crdtcache.admin.commands.backup_values, crdtcache.admin.commands.checking_requests
 from crdtcache import Node
 with Node(listen="127.0.0.1:0", path=tempfile.mkdtemp()) as node:
     node.status()
@@ -71,7 +71,7 @@ class Site:
             # A backup copies the values that are still on their way to the store.
             eventually(lambda: not any(self.nodes[0]._assembly.roles.store.waiting()))
         elif state == "failing disk":
-            monkeypatch.setattr(Database, "save", fail)
+            monkeypatch.setattr(ChangeLogFile, "save", fail)
             self.nodes[0]["unsaved"] = 1
             eventually(lambda: self.nodes[0].status()["disk"] == "failing")
 

@@ -15,7 +15,7 @@ from django.conf import UserSettingsHolder, global_settings, settings
 from crdtcache import Node
 from crdtcache.cli import commands
 from crdtcache.contrib.bridge import __main__ as bridge
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer
 from tests.system.cli.sites import SESSIONS, Site
 

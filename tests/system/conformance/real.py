@@ -22,8 +22,8 @@ import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 
 from crdtcache.core.events import Anew, Change
+from crdtcache.network.connecting.tcp_sockets import REPLACEMENT, Listening, parse
 from crdtcache.network.driver import Driver
-from crdtcache.network.tcp_sockets import REPLACEMENT, Listening, parse
 from crdtcache.testing.engine.network import TcpConnection
 from crdtcache.testing.engine.timeline import SECOND, Engine
 from sim.checks.base import Check, Violation

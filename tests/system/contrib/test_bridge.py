@@ -18,13 +18,13 @@ from flask_caching import Cache
 from redis import RedisError
 
 from crdtcache import ConfigError, Node
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.bridge import copying, evidence
 from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.django import Bridge
 from crdtcache.contrib.bridge.sides import RedisSide
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing import LocalCluster
+from crdtcache.timeouts import TIMEOUTS
 from tests.extras import needed
 from tests.redis_servers import RedisServer, redis_cluster
 

@@ -20,7 +20,7 @@ from crdtcache import NoAnswer, Node
 from crdtcache.contrib.bridge import copying, django, flask
 from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.sides import RedisSide
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer, frozen
 from tests.system.contrib.test_bridge import DJANGO_REDIS, both_steps, bridge, nodes, sent, server  # noqa: F401
 

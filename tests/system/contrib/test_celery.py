@@ -66,7 +66,7 @@ def test_the_read_of_an_earlier_task_does_not_count():
         from celery.signals import worker_process_init
         from crdtcache import Node
         from crdtcache.contrib.celery import use
-        from crdtcache.contrib.rewrites import note_read, was_read
+        from crdtcache.contrib._shared.rewrites import note_read, was_read
 
         cache, app = use(Node(listen=None)), Celery()
 

@@ -36,7 +36,7 @@ def test_a_counter_that_two_django_workers_begin_at_the_same_time_misses_no_call
         DJANGO
         + """
     from crdtcache.contrib.django import CrdtCache
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
     with LocalCluster(2) as cluster:
         cluster.cut(0, 1)
@@ -84,7 +84,7 @@ def test_many_evicted_values_cost_django_one_round_trip():
         + """
     import time
     from crdtcache.contrib.django import CrdtCache
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
     from crdtcache.tuning import Tuning
 
@@ -113,7 +113,7 @@ def test_django_adds_nothing_where_an_evicted_text_is():
         DJANGO
         + """
     from crdtcache.contrib.django import CrdtCache
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
 
     with LocalCluster(2) as cluster:
@@ -132,7 +132,7 @@ def test_djangos_add_says_whether_it_has_stored_the_value_though_the_former_one_
         DJANGO
         + """
     from crdtcache import Node
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import FakeClock
 
     clock = FakeClock()
@@ -159,7 +159,7 @@ def test_an_evicted_number_is_counted_on_by_django():
         DJANGO
         + """
     from crdtcache.contrib.django import CrdtCache
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
 
     with LocalCluster(2) as cluster:

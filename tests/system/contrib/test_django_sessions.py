@@ -10,7 +10,7 @@ from tests.system.contrib.support import DJANGO, script
 WORKER = """
     from crdtcache.contrib.django import CrdtCache
     from django.contrib.sessions.backends.cache import SessionStore
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
 
     class Worker(SessionStore):
@@ -164,7 +164,7 @@ def test_only_the_first_log_in_waits_long_for_a_process_that_does_not_answer():
     from crdtcache import Tuning
     from crdtcache.contrib.django import CrdtCache
     from crdtcache.contrib.django_sessions import SessionStore
-    from crdtcache.contrib.first_use import FirstUse
+    from crdtcache.contrib._shared.first_use import FirstUse
     from crdtcache.testing import LocalCluster
     with LocalCluster(3, tuning=Tuning(silent_ms=60_000)) as cluster:
         cluster.cut(2)

@@ -8,7 +8,7 @@ from dogpile.cache.api import NO_VALUE
 
 import crdtcache.contrib.dogpile  # noqa: F401
 from crdtcache import CrdtCacheError, EncodeError
-from tests.unit.cluster.test_election import at_once
+from tests.unit.runtime.test_election import at_once
 
 
 class Row:

@@ -22,8 +22,8 @@ from flask import Flask
 from flask_caching import Cache
 
 from crdtcache import Node
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
-from crdtcache.contrib.first_use import FirstUse
 from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
 from tests.pages import rows

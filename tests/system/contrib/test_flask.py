@@ -11,7 +11,7 @@ from flask_caching import Cache
 
 from crdtcache import EncodeError, Node
 from tests.system.contrib.support import script
-from tests.unit.cluster.test_election import at_once
+from tests.unit.runtime.test_election import at_once
 
 
 def test_an_evicted_value_is_fetched_for_flask():

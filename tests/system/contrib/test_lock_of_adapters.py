@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from crdtcache import Node
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock, LockError, LockNotOwnedError
 from tests.waiting import LIMIT_S, eventually
 

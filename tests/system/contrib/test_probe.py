@@ -46,7 +46,7 @@ def asgi(path, /, state=None, root="", **options):
 @pytest.fixture(autouse=True)
 def adapted(monkeypatch):
     nodes = []
-    monkeypatch.delitem(sys.modules, "crdtcache.contrib.django_aliases", raising=False)  # of other tests
+    monkeypatch.delitem(sys.modules, "crdtcache.contrib._django.aliases", raising=False)  # of other tests
     monkeypatch.setattr(probe, "adapted_nodes", lambda: nodes)
     yield nodes
     for node in nodes:

@@ -54,7 +54,7 @@ LOG = """
 """
 
 REPORT = """
-    from crdtcache.contrib.first_use import adapted_nodes
+    from crdtcache.contrib._shared.first_use import adapted_nodes
     [node] = adapted_nodes()
     print(node.running and node.wait_ready(30) and node["known"])
 """
@@ -118,7 +118,7 @@ def test_each_simulated_process_of_django_joins_in_each_run(tmp_path, monkeypatc
     (tmp_path / "quiet.py").write_text("from django.core.wsgi import get_wsgi_application")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     runs = """
-    from crdtcache.contrib.first_use import adapted_nodes
+    from crdtcache.contrib._shared.first_use import adapted_nodes
     from crdtcache.testing import Simulation
     settings.ALLOWED_HOSTS = ["*"]
     def visit(web):

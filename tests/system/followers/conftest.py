@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.system.followers.support import eventually, replicas_in
 
 

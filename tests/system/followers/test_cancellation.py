@@ -92,7 +92,7 @@ GREEN = """
 from gevent import monkey; monkey.patch_all()
 import gevent, sys
 from crdtcache import Node
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
 
 node = Node([sys.argv[1]], follow=True).start()

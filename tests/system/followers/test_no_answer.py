@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.followers.support import Worker, address_of, eventually, following
 from tests.waiting import LIMIT_S
@@ -49,7 +49,8 @@ import django
 from django.conf import settings
 from flask import Flask
 from flask_caching import Cache
-from crdtcache.contrib import first_use, outages
+from crdtcache.contrib._shared import first_use
+from crdtcache.contrib._shared import outages
 
 url, replica = f"crdtcache://{sys.argv[1]}?follow=true", int(sys.argv[2])
 settings.configure(

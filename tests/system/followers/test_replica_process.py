@@ -363,7 +363,7 @@ def test_under_gevent_true_the_adapters_and_followers_work(host):
         far["session"] = "Ada"
         code = f"""
             import gevent
-            from crdtcache.contrib.first_use import shared
+            from crdtcache.contrib._shared.first_use import shared
             peers, secret = [{address_of(far)!r}], {secret!r}
             adapted = shared(None, {{"peers": peers, "secret": secret, "listen": "127.0.0.1:0"}}, 60).node()
             others = [node(peers, secret=secret, **{{name: True}}) for name in ("one_copy_per_host", "follow")]

@@ -87,7 +87,7 @@ def test_a_condition_names_the_old_settings_and_who_keeps_them(host, sharing):
 )
 def test_a_command_without_the_variables_of_the_service_warns(host, variables, warnings):
     program = (
-        "import crdtcache, crdtcache.network.tcp_sockets as sockets\n"
+        "import crdtcache, crdtcache.network.connecting.tcp_sockets as sockets\n"
         f"sockets.DEFAULT_PORT = {free_port()}\n"
         "crdtcache.Node.from_env().start().clear()"
     )
@@ -108,7 +108,7 @@ def test_a_command_of_root_warns_of_the_service_of_another_user(host, is_running
     os.chown(folder, 54321, 54321)
     port = free_port()
     program = (
-        "import crdtcache, crdtcache.network.tcp_sockets as sockets\n"
+        "import crdtcache, crdtcache.network.connecting.tcp_sockets as sockets\n"
         f"sockets.DEFAULT_PORT = {port}\n"
         "crdtcache.Node.from_env().start().clear()"
     )

@@ -144,7 +144,7 @@ def test_a_worker_decides_on_its_own_writes_while_its_replica_is_stalled(host):
     with Worker(host) as replica, Worker(host, replica.address) as worker:
         assert worker("cache.wait_ready(60)")
         replica("[cache.set_many(dict.fromkeys('abc', 1)), cache.wait_replicated(to='all')] and None")
-        worker("setattr(sys.modules['crdtcache.process.timeouts'].TIMEOUTS, 'upstream_ns', 10**8)")
+        worker("setattr(sys.modules['crdtcache.timeouts'].TIMEOUTS, 'upstream_ns', 10**8)")
         replica.freeze()
         try:
             worker("setattr(cache._state.backend, 'lease_ms', int(1_000 * time.time()) + 60_000)")

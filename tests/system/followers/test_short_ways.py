@@ -18,7 +18,7 @@ pytestmark = [
 PROGRAM = """
 import asyncio
 from crdtcache.contrib.sessions import Sessions
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 
 TIMEOUTS.upstream_ns = 30 * 10**9
 TIMEOUTS.shared_absence_ms = 60_000

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find
 SERVICE = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from crdtcache.loading.miss import Call
+from crdtcache.loading.misses.miss import Call
 
 Call.near_s = 5  # on a busy machine, an ack may take longer than a caller usually waits for it
 runs, calls, done, pool = [], [], threading.Event(), ThreadPoolExecutor(4)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import JoinRefused, Node
-from crdtcache.network import listen_and_dial, tcp_sockets
+from crdtcache.network.connecting import listen_and_dial, tcp_sockets
 from tests.ports import free_port
 from tests.waiting import eventually
 

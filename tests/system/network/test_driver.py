@@ -19,7 +19,7 @@ from crdtcache.core.events import PeerDown
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import Pull
 from crdtcache.errors import ConfigError
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.tuning import Tuning
 from tests.ports import free_port

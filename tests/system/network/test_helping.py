@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache import node_lock
+from crdtcache.cache.state import node_lock
 from crdtcache.native import compiled, extension
 from crdtcache.network.frame_mover import FrameMover
 from crdtcache.node import assembly_of

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crdtcache import Node
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 from tests.ports import free_port
 
 

@@ -18,12 +18,12 @@ from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
-from crdtcache.network import tcp_sockets
+from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.driver import Driver
 from crdtcache.network.framing import joined
-from crdtcache.network.handshake import pack
+from crdtcache.network.security.handshake import pack
 from crdtcache.node import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.stalls import stall
@@ -309,7 +309,7 @@ def test_a_successor_on_a_lone_host_does_not_miss_its_predecessor():
 @pytest.mark.parametrize("is_ready", [True, False])
 def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(caplog, monkeypatch, is_ready):
     if not is_ready:
-        monkeypatch.setattr("crdtcache.core.members.readiness.Joining._has_searched", lambda *_: False)
+        monkeypatch.setattr("crdtcache.core.members.readiness.ReadinessState._has_searched", lambda *_: False)
     own = f"127.0.0.1:{free_port()}"
     with make([own], listen=own) as node:
         eventually(lambda: node.wait_ready(0) if is_ready else node._lifecycle.driver._listener.found)
@@ -352,7 +352,7 @@ load = cache.cached(ttl=60, key="user:{{user_id}}")(lambda user_id: user_id)
 def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(monkeypatch):
     with make(cluster="a") as first:
         port = int(address(first).rpartition(":")[2])
-        for module in ("network.tcp_sockets", "config.addresses"):
+        for module in ("network.connecting.tcp_sockets", "config.addresses"):
             monkeypatch.setattr(f"crdtcache.{module}.DEFAULT_PORT", port)
         with Node(["localhost"], cluster="b") as second:
             with pytest.raises(JoinRefused):

@@ -11,7 +11,7 @@ import trio
 
 from crdtcache.core.events import Dial
 from crdtcache.core.wire.frames import frame
-from crdtcache.network.admission import Strangers
+from crdtcache.network.connecting.admission import Strangers
 from crdtcache.network.framing import joined
 from tests.system.network.support import Party, drained, raw, running
 from tests.waiting import aeventually

@@ -12,10 +12,10 @@ import trio
 
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
-from crdtcache.network import tcp_sockets
-from crdtcache.network.seed_lookup import Seeds
-from crdtcache.network.tcp_sockets import bind, call, callable_host
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.network.connecting import tcp_sockets
+from crdtcache.network.connecting.seed_lookup import Seeds
+from crdtcache.network.connecting.tcp_sockets import bind, call, callable_host
+from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import aeventually
 

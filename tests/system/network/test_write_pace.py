@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from crdtcache import Node, Tuning
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.system.followers.support import address_of, following
 from tests.waiting import eventually
 

@@ -126,7 +126,7 @@ def test_a_fork_that_ends_by_os_exit_delivers_its_writes_and_leaves(ending):
 STUCK = """
 from crdtcache import Node
 from crdtcache.process import exit_hooks
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 cache = Node(listen=None).start()
 exit_hooks.at_exit(threading.Event().wait)
 TIMEOUTS.exit_s = 3600

@@ -14,7 +14,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.process import platforms
-from crdtcache.storage.change_log_file import Database
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from tests.stalls import stall
 from tests.waiting import eventually
 
@@ -97,7 +97,7 @@ def test_on_macos_entries_expire_while_the_lid_is_closed(monkeypatch):
 
 
 def test_on_macos_a_commit_empties_the_cache_of_the_drive(tmp_path):
-    with Database(tmp_path, "test", threading.RLock()) as database:
+    with ChangeLogFile(tmp_path, "test", threading.RLock()) as database:
         assert database._run("PRAGMA fullfsync") == [(1,)]
 
 

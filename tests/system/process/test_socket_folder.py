@@ -12,7 +12,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.network.control_client import nodes
 from crdtcache.process.socket_folder import directory
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")

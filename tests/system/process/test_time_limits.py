@@ -18,9 +18,9 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.context_variables import assign, assigned
-from crdtcache.contrib.first_use import FirstUse
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
-from crdtcache.loading.sync_and_async import running
+from crdtcache.loading.runs import running
 from tests.waiting import LIMIT_S, eventually
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache import ConfigError, Node
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.server.redis.listener import RedisPort
 from crdtcache.testing import LocalCluster
+from crdtcache.timeouts import TIMEOUTS
 from tests.system.server.support import Peer, door, port_of
 from tests.waiting import eventually
 

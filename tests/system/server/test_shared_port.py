@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization
 
 from crdtcache import ConfigError, Node
 from crdtcache.process.platforms import is_marked
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
 from tests.waiting import eventually

@@ -17,9 +17,11 @@ from pathlib import Path
 
 from crdtcache import Node
 from crdtcache.process.files import RandomAccessFile
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import change_log_file, log_compaction, old_values, value_cleaner
+from crdtcache.storage.change_log import change_log_file
+from crdtcache.storage.saving import log_compaction
 from crdtcache.storage.sqlite_file import SqliteFile
+from crdtcache.storage.value_log import old_values, value_cleaner
+from crdtcache.timeouts import TIMEOUTS
 from tests.compat.golden import SETTINGS as GOLDEN
 
 KEYS = range(40)

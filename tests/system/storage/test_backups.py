@@ -17,7 +17,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cli.commands import main
-from crdtcache.storage import backup_files
+from crdtcache.storage.backup import files
 from tests.pages import PAGES
 from tests.waiting import eventually
 
@@ -214,7 +214,7 @@ def test_a_full_disk_leaves_no_half_backup(saved, tmp_path, monkeypatch):
     def fill(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(backup_files.ValueLog, "append", fill)
+    monkeypatch.setattr(files.ValueLog, "append", fill)
     assert run(COPY, saved, tmp_path / "backup") == 1
     assert not (tmp_path / "backup").exists()
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
 

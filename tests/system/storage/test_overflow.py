@@ -6,7 +6,7 @@ import os
 import time
 
 from crdtcache import Node, Tuning
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.storage.test_overflow import (
     _COUNT,
     _SMALL,

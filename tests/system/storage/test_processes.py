@@ -9,7 +9,7 @@ from multiprocessing import get_context
 import pytest
 
 from crdtcache.node import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.storage.support import Process
 
 _SECOND = "import sys; from crdtcache import Node; print(Node(listen=None, path=sys.argv[1]).start().status()['disk'])"
@@ -19,7 +19,7 @@ _FORKING = """
 import os, sys, gc
 from pathlib import Path
 import pytest
-from crdtcache.storage import change_log_thread as saver
+from crdtcache.storage.saving import thread as saver
 from tests.unit.storage.support import Process
 first = Process(Path(sys.argv[1]))
 with first:
@@ -37,7 +37,7 @@ _INHERITING = """
 import os, signal, sys
 from pathlib import Path
 import pytest
-from crdtcache.storage import change_log_thread as saver
+from crdtcache.storage.saving import thread as saver
 from tests.unit.storage.support import Process
 first = Process(Path(sys.argv[1]))
 first.saver.start()

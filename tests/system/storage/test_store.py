@@ -12,8 +12,9 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.node import assembly_of
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import evicted_values, store_threads
+from crdtcache.storage import evicted_values
+from crdtcache.storage.overflow import threads
+from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer, redis_cluster
 from tests.system.contrib.support import script
 from tests.waiting import eventually
@@ -198,7 +199,7 @@ def test_an_emptied_store_gives_misses_and_a_condition(server):
 
 def test_a_frozen_store_blocks_no_write_and_the_queues_stay_bounded(server, monkeypatch):
     monkeypatch.setattr(evicted_values, "_WAITING_BYTES", 50_000)
-    monkeypatch.setattr(store_threads, "_MOST_NOTES", 10)
+    monkeypatch.setattr(threads, "_MOST_NOTES", 10)
     with lone(server) as node:
         fill(node)
         server.process.send_signal(signal.SIGSTOP)

@@ -13,12 +13,12 @@ from redis.crc import key_slot
 
 from crdtcache import ConfigError, NoAnswer, Node
 from crdtcache.cli.commands import main
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.outages import USUAL, strictly
+from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.contrib._shared.outages import USUAL, strictly
 from crdtcache.node import assembly_of
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.storage import evicted_values
-from crdtcache.storage.value_log import ValueLog
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer, frozen, redis_cluster, replicated
 from tests.system.storage.test_store import fill, lone, record_of, says, written
 from tests.waiting import eventually

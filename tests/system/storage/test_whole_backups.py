@@ -16,7 +16,7 @@ from crdtcache.cli.commands import main
 from crdtcache.core.full_cache.warm_up import WarmUp
 from crdtcache.node import assembly_of
 from crdtcache.process.platforms import is_root, lock_for_file
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer
 from tests.system.storage.test_backups import COPY, RESTORE, alone, node_in, run, saved  # noqa: F401
 from tests.waiting import eventually

@@ -20,8 +20,8 @@ import pytest
 
 from crdtcache import ConfigError, LockError, Node
 from crdtcache.errors import StateError
-from crdtcache.process.timeouts import TIMEOUTS
 from crdtcache.testing import LocalCluster, Simulation, sleep
+from crdtcache.timeouts import TIMEOUTS
 
 PRODUCTION = {"one_copy_per_host": "process", "workers": 2, "path": "/var/lib/shop-cache"}
 

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 from crdtcache import MISSING
-from crdtcache.loading import after_commit, transactions
+from crdtcache.loading.transactions import after_commit, tracking
 from crdtcache.testing import LocalCluster
 
 ROWS, THREADS = 20, 8
@@ -140,7 +140,7 @@ def work(service, database, prices, seed, end):
 def main(kind, folder, seconds, blind=None):
     database = {"django": Django, "sqlalchemy": SqlAlchemy}[kind](folder)
     if blind:
-        transactions.Transaction.enter = lambda _: None
+        tracking.Transaction.enter = lambda _: None
     database.run("drop table if exists item")
     database.run(f"create table item as select id, 0 as price from generate_series(0, {ROWS - 1}) as id")
     with LocalCluster(2) as cluster, ThreadPoolExecutor(THREADS) as pool:

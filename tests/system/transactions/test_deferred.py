@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from crdtcache import MISSING, ConfigError, Node
-from crdtcache.loading.after_commit import Saving
-from crdtcache.loading.transactions import Transaction
+from crdtcache.loading.transactions.after_commit import Saving
+from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.testing import LocalCluster
 from tests.extras import needed
 
@@ -115,7 +115,7 @@ def test_no_other_caller_is_given_a_result_from_inside_a_transaction(cache):
 
 def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monkeypatch):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.after_commit.later", rechecks.append)
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
     with LocalCluster(2) as cluster:
         here, there = cluster
         cluster.latency("200ms")
@@ -135,7 +135,7 @@ def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monke
 @pytest.mark.parametrize("apart_ms", [0, 1])
 def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(monkeypatch, apart_ms):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.after_commit.later", rechecks.append)
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
     with LocalCluster(2) as cluster:
         cluster.cut(0, 1)
         running = cluster.clock.reading

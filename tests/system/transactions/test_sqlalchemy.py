@@ -8,7 +8,7 @@ from contextlib import nullcontext, suppress
 import pytest
 
 from crdtcache import MISSING, ConfigError, Node
-from crdtcache.loading import changed_copies
+from crdtcache.loading.transactions import changed_copies
 from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.system.transactions.test_deferred import status

@@ -17,9 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 from crdtcache import MISSING
-from crdtcache.loading import after_commit, run_and_store
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.loading.misses import run_and_store
+from crdtcache.loading.transactions import after_commit
 from crdtcache.testing import LocalCluster
+from crdtcache.timeouts import TIMEOUTS
 from tests.system.transactions.contention import Django, SqlAlchemy
 
 ROWS, THREADS = 10, 6

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from crdtcache import Node
-from crdtcache.monitoring.control_requests import answer
+from crdtcache.admin.commands.control_requests import answer
 from crdtcache.testing import LocalCluster
 from tests.unit.values.test_pickled import KEY, Basket, Tripwire, bad_pickles, loaded, plant, read_in_every_way, stored
 

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from crdtcache.cache.events import KINDS, Event
+from crdtcache.cache.events.event import KINDS, Event
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.wire.messages import Hello, MemberRow

@@ -9,8 +9,8 @@ import time
 import pytest
 
 from crdtcache import Node, WouldBlock
-from crdtcache.cache import subscriptions
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.cache.events import subscriptions
+from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache.hot_keys import HotKeys
+from crdtcache.cache.state.hot_keys import HotKeys
 from crdtcache.process.fork_hooks import rng
-from crdtcache.usage.counts import Counts
+from crdtcache.telemetry.usage.counts import Counts
 
 
 @pytest.fixture

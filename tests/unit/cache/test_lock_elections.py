@@ -7,9 +7,9 @@ import inspect
 import pytest
 
 from crdtcache import LockError, Namespace, Node
-from crdtcache.cache.cluster_view import Readiness
+from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.core.members.pauses import PAUSE_NS
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 
 

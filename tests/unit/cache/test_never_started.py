@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache import missing_start
+from crdtcache.cache.state import missing_start
 from crdtcache.node import assembly_of
 from tests.waiting import aeventually
 

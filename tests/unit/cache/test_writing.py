@@ -12,7 +12,7 @@ from itertools import count
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache.events import Event
+from crdtcache.cache.events.event import Event
 from crdtcache.core.entry import GHOST, Packed
 from tests.backends import checked
 from tests.memory import MemoryCluster

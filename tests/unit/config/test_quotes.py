@@ -8,7 +8,7 @@ from crdtcache import ConfigError, Node
 from crdtcache.config import settings
 from crdtcache.config.env_and_url import from_url
 from crdtcache.config.host_defaults import beyond_limit, memory_limit
-from crdtcache.contrib.text_options import from_text
+from crdtcache.contrib._shared.text_options import from_text
 
 TWO = ["10.0.0.1", "[::1]:99"]
 

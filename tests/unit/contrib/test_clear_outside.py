@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdtcache.contrib.clear_outside import clear_outside
+from crdtcache.contrib._django.clear_outside import clear_outside
 from tests.memory import MemoryCluster
 
 

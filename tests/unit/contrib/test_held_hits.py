@@ -9,8 +9,8 @@ from collections import Counter
 
 import pytest
 
-from crdtcache.contrib import held_hits
-from crdtcache.contrib.held_hits import HeldHits, Hit, window_key
+from crdtcache.contrib._shared import held_hits
+from crdtcache.contrib._shared.held_hits import HeldHits, Hit, window_key
 
 SEEDS = int(os.environ.get("LIMIT_SEEDS", "150"))
 

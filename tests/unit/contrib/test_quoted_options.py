@@ -6,7 +6,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.config.env_and_url import from_url
-from crdtcache.contrib.text_options import from_text
+from crdtcache.contrib._shared.text_options import from_text
 
 each_form = pytest.mark.parametrize("form", ['"{}"', "'{}'", " {}", "{}  # as agreed", '"{}" # as agreed'])
 

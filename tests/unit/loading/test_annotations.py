@@ -9,7 +9,7 @@ import textwrap
 
 import pytest
 
-from crdtcache.loading.function_names import function_name
+from crdtcache.loading.keys.function_names import function_name
 from crdtcache.node import Node
 
 HEAD = """

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from crdtcache import ConfigError, Node
-from crdtcache.loading import caller_state
-from crdtcache.loading.miss import Call
+from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.refresh import caller_state
 from tests.node_clock import FakeClock
 from tests.waiting import LIMIT_S, eventually
 
@@ -77,14 +77,14 @@ def test_a_renewal_ends_quietly_if_the_value_of_another_node_has_just_come(node,
     load = node.cached(key="k", background=True, **options)(place)
     load()
     clock.tick(9)
-    lead, threads = Call._lead, []
+    lead, threads = Miss._lead, []
 
     def lead_too_late(*arguments):
         node.set("k", "theirs", ttl=600)
         threads.append(threading.current_thread())
         return lead(*arguments)
 
-    monkeypatch.setattr(Call, "_lead", lead_too_late)
+    monkeypatch.setattr(Miss, "_lead", lead_too_late)
     load()
     eventually(lambda: threads)[0].join(LIMIT_S)
     assert (load(), caplog.text) == ("theirs", "")

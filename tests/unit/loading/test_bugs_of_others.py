@@ -27,8 +27,9 @@ import pytest
 
 from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.loading import single_flight, sync_and_async
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.loading import runs as sync_and_async
+from crdtcache.loading import single_flight
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually
 
@@ -663,7 +664,7 @@ def test_a_thread_that_holds_a_lock_does_not_wait_for_ever_for_a_function_that_n
 
 
 def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.cluster_single_flight.SourceStats.longest_wait_s", 60)
+    monkeypatch.setattr("crdtcache.loading.misses.cluster_single_flight.SourceStats.longest_wait_s", 60)
     monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     runs = []
 

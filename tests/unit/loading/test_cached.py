@@ -18,7 +18,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ConfigError, EncodeError, KeyTypeError, ValueTooLarge, WouldBlock
 from crdtcache.loading import single_flight
 from crdtcache.node import Node
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from crdtcache.values.registry import register
 from tests.node_clock import FakeClock
 from tests.waiting import eventually

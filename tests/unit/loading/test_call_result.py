@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from crdtcache import Node
-from crdtcache.loading import cluster_single_flight
+from crdtcache.loading.misses import cluster_single_flight
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_cached import in_threads

@@ -13,7 +13,7 @@ import pytest
 
 from crdtcache import Node, register
 from crdtcache.cache.long_keys import short_key
-from crdtcache.loading import argument_bytes, call_keys
+from crdtcache.loading.keys import argument_bytes, call_keys
 from crdtcache.values.format import encode_tree
 from tests.extras import needed
 

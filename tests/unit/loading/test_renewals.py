@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from crdtcache import MISSING, ConfigError, Node
-from crdtcache.loading.background_refresh import MOST_RUNS
+from crdtcache.loading.refresh.background import MOST_RUNS
 from crdtcache.process.wait import wait_until
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster

@@ -68,7 +68,7 @@ def test_a_template_takes_a_url(kind):
 
 
 def test_only_the_calls_that_change_their_response_are_not_stored(monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.loader.SLOW_S", 1_000)  # also for a quick function
+    monkeypatch.setattr("crdtcache.loading.misses.loader.SLOW_S", 1_000)  # also for a quick function
     cache = Node()
 
     @cache.cached(key="seat:{number}")

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache.loading import single_flight
-from crdtcache.loading.cluster_single_flight import SourceStats
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.loading.misses.cluster_single_flight import SourceStats
+from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 from tests.waiting import LIMIT_S, eventually
 
@@ -84,7 +84,7 @@ def test_a_slow_first_call_runs_once(regions):
 
 @pytest.mark.parametrize("fate", ["gone", "hung", "invalidated", "tag invalidated"])
 def test_one_of_the_waiting_callers_takes_over(fate, monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.miss.Call.near_s", LIMIT_S)
+    monkeypatch.setattr("crdtcache.loading.misses.miss.Miss.near_s", LIMIT_S)
     with running_on_first_node() as report:
         calls = report.call(1, 1, 2, 2)
         report.last(30 if fate == "hung" else 3)
@@ -92,7 +92,7 @@ def test_one_of_the_waiting_callers_takes_over(fate, monkeypatch):
         if fate == "gone":
             first.close()
         elif fate == "hung":
-            monkeypatch.setattr("crdtcache.loading.cluster_single_flight._LEASE_MS", 600_000)
+            monkeypatch.setattr("crdtcache.loading.misses.cluster_single_flight._LEASE_MS", 600_000)
             eventually(lambda: first._loads.lease_end_ms("report") > first._loads.now_ms() + 60_000)
             report.cluster.advance(15)
         elif fate == "invalidated":

@@ -14,8 +14,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from crdtcache import Node
-from crdtcache.usage import span_names
-from crdtcache.usage.labels import MOST_LABELS
+from crdtcache.telemetry.usage import span_names
+from crdtcache.telemetry.usage.labels import MOST_LABELS
 from tests.memory import MemoryCluster
 from tests.unit.evicting import UNCOMPARED
 

@@ -20,7 +20,7 @@ import pytest
 
 from crdtcache import MISSING, MsgpackCodec, Node
 from crdtcache.cache import fast_path
-from crdtcache.cache.state import State
+from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.writing import Writer
 from crdtcache.node import assembly_of
 from crdtcache.process.fork_hooks import same_process
@@ -33,7 +33,7 @@ pytestmark = needs_extension
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
     monkeypatch.setattr(fast_path, "PATIENCE", 0)
-    monkeypatch.setattr(State, "expect_start", lambda _: None)  # some nodes have peers, and are never started
+    monkeypatch.setattr(NodeState, "expect_start", lambda _: None)  # some nodes have peers, and are never started
 
 
 def frames(call):
@@ -403,7 +403,7 @@ def test_a_run_of_writes_outlasts_a_short_permit_and_single_writes_give_up(monke
 
 
 def test_len_keeps_maxsize_while_another_thread_is_between_its_write_and_its_eviction(monkeypatch):
-    make_room, keep_house = fast_path.Shortcuts._make_room, State.keep_house
+    make_room, keep_house = fast_path.Shortcuts._make_room, NodeState.keep_house
     has_written, has_counted = threading.Event(), threading.Event()
 
     def make_room_late(self):
@@ -422,7 +422,7 @@ def test_len_keeps_maxsize_while_another_thread_is_between_its_write_and_its_evi
     writer = threading.Thread(target=node.set, args=["c", "x"])
     with node.on("evicted", call=lambda event: evicted.append(event.key)):  # so the C code leaves eviction to Python
         with monkeypatch.context() as patch:
-            patch.setattr(State, "keep_house", keep_house_and_let_the_other_write)
+            patch.setattr(NodeState, "keep_house", keep_house_and_let_the_other_write)
             count = len(node)
         has_counted.set()
         writer.join()

@@ -16,7 +16,7 @@ from crdtcache.core.table import new_table
 from crdtcache.followers import shared_memory
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
-from crdtcache.process.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.native.twins import ODD_KEYS
 
 pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")

@@ -21,7 +21,7 @@ from crdtcache.cache import fast_path
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import LIVE
 from crdtcache.core.map.load_order import beginning
-from crdtcache.loading.cluster_single_flight import SourceStats
+from crdtcache.loading.misses.cluster_single_flight import SourceStats
 from crdtcache.node import assembly_of
 from crdtcache.process import fork_hooks
 from crdtcache.runtime import backends

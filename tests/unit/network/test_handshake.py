@@ -16,9 +16,9 @@ from crdtcache.config.settings import digest_seed
 from crdtcache.core.link_lifecycle import WIRE_MAX, WIRE_MIN
 from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError, JoinRefused
-from crdtcache.network.certificates import from_secrets
 from crdtcache.network.framing import LinkLost, joined
-from crdtcache.network.handshake import (
+from crdtcache.network.security.certificates import from_secrets
+from crdtcache.network.security.handshake import (
     OPENING_BYTES,
     NotAPeer,
     Refused,
@@ -28,7 +28,7 @@ from crdtcache.network.handshake import (
     shake_hands,
     unpack,
 )
-from crdtcache.network.tls import NONE
+from crdtcache.network.security.tls import NONE
 from tests import strategies as draw
 
 HELLO = Hello(WIRE_MIN, WIRE_MAX, "shop", 1, "web-1", "eu", "z", 7, 1_000, "10.0.0.1:2738", 2_000, False)

@@ -11,11 +11,11 @@ import uuid
 import pytest
 
 from crdtcache import Node
-from crdtcache.process import tokens
-from crdtcache.process.tokens import without_tokens
-from crdtcache.usage.key_groups import group_of
-from crdtcache.usage.overview import learn_session_prefixes
-from crdtcache.usage.span_names import span_name
+from crdtcache.telemetry import redaction
+from crdtcache.telemetry.redaction import without_tokens
+from crdtcache.telemetry.usage.key_groups import group_of
+from crdtcache.telemetry.usage.overview import learn_session_prefixes
+from crdtcache.telemetry.usage.span_names import span_name
 
 TOKEN = "k3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7"
 KINDS = {
@@ -52,7 +52,7 @@ def test_a_code_in_groups_is_cut(code):
     ["session:", "shop:session:", "__tag__:session:", "b2b:1:django.contrib.sessions.cache", "sid_", "shop:1:sid_"],
 )
 def test_the_token_of_a_session_is_cut_whatever_it_looks_like(monkeypatch, prefix, token):
-    monkeypatch.setattr(tokens, "_session_prefixes", {})
+    monkeypatch.setattr(redaction, "_session_prefixes", {})
     learn_session_prefixes([{"session_prefixes": ["sid_"]}])
     key = prefix + token
     views = [key, repr(KeyError(key)), ["session", token], repr(("session", token))]

@@ -1,1 +1,1 @@
-"""Tests of `crdtcache.cluster`."""
+"""Tests of `crdtcache.runtime`."""

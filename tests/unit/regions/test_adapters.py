@@ -1,7 +1,7 @@
 """The lookups of the framework adapters: a plain one stays in the region, and that of a session goes further."""
 
-from crdtcache.contrib.first_use import FirstUse
-from crdtcache.contrib.outages import USUAL, strictly
+from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.contrib._shared.outages import USUAL, strictly
 from crdtcache.node import assembly_of
 from tests.unit.regions.test_misses import asked, evicted
 

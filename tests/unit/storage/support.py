@@ -9,7 +9,7 @@ from pathlib import Path
 from crdtcache.core.entry import VALUE
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import SystemClock
-from crdtcache.storage.change_log_thread import Saver
+from crdtcache.storage.saving.thread import Saver
 
 
 class Process:

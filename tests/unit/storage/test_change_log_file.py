@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache import Node
-from crdtcache.storage import change_log_file, value_cleaner
+from crdtcache.storage.change_log import change_log_file
+from crdtcache.storage.value_log import value_cleaner
 from tests.waiting import eventually
 
 SECRET = "the token of Ada"

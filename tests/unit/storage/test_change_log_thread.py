@@ -15,9 +15,10 @@ from crdtcache import Node
 from crdtcache.core.entry import VALUE, live_entry
 from crdtcache.core.map.forgetting import forget_early
 from crdtcache.errors import NotSaved
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import change_log_file, log_compaction, log_writer
+from crdtcache.storage.change_log import change_log_file
+from crdtcache.storage.saving import log_compaction, log_writer
 from crdtcache.testing import FakeClock
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
 
@@ -29,7 +30,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def compact_always(monkeypatch, does):
     """Let each save that a test causes be a compaction."""
-    monkeypatch.setattr(change_log_file.Database, "needs_compaction", does)
+    monkeypatch.setattr(change_log_file.ChangeLogFile, "needs_compaction", does)
     monkeypatch.setattr(log_writer.LogWriter, "is_compacting", False)
 
 
@@ -209,15 +210,15 @@ def test_a_file_of_a_later_version_is_set_aside(tmp_path):
 
 def test_a_full_disk_is_a_condition_until_there_is_room(tmp_path, monkeypatch):
     full = [False]
-    write = change_log_file.Database._write
+    write = change_log_file.ChangeLogFile._write
 
-    def limited(self: change_log_file.Database, number: int, data: bytes) -> None:
+    def limited(self: change_log_file.ChangeLogFile, number: int, data: bytes) -> None:
         if full[0]:
             self._run("PRAGMA max_page_count = 1")  # SQLite then says what it says on a full disk
             write(self, number, data + bytes(100_000))
         write(self, number, data)
 
-    monkeypatch.setattr(change_log_file.Database, "_write", limited)
+    monkeypatch.setattr(change_log_file.ChangeLogFile, "_write", limited)
     with Process(tmp_path) as first:
         first.put(x=1)
         full[0] = True
@@ -253,9 +254,9 @@ def test_a_folder_that_somebody_removes_is_written_anew(tmp_path, monkeypatch):
 
 def test_a_close_that_the_disk_cuts_short_is_logged(tmp_path, monkeypatch, caplog):
     answers = threading.Event()
-    save = change_log_file.Database.save
+    save = change_log_file.ChangeLogFile.save
     monkeypatch.setattr(
-        change_log_file.Database, "save", lambda *given, **more: answers.wait(30) and save(*given, **more)
+        change_log_file.ChangeLogFile, "save", lambda *given, **more: answers.wait(30) and save(*given, **more)
     )
     with Process(tmp_path) as first:
         first.put(x=1)

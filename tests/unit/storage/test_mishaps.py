@@ -12,7 +12,7 @@ import pytest
 
 from crdtcache.errors import NotSaved
 from crdtcache.node import Node
-from crdtcache.storage import change_log_file
+from crdtcache.storage.change_log import change_log_file
 from crdtcache.storage.sqlite_file import SqliteFile
 from tests.node_clock import FakeClock
 from tests.unit.storage.support import Process
@@ -73,12 +73,12 @@ def test_a_folder_of_the_first_release_is_used_and_marked(tmp_path):
 
 def test_a_start_waits_for_the_thread_that_a_slow_disk_keeps(tmp_path, monkeypatch):
     """The former thread still has the folder's lock, without which the new one can save nothing."""
-    answers, save = threading.Event(), change_log_file.Database.save
+    answers, save = threading.Event(), change_log_file.ChangeLogFile.save
     with Process(tmp_path) as process:
         process.put(x=1)
         process.saver.wait()
         monkeypatch.setattr(
-            change_log_file.Database, "save", lambda *args, **more: answers.wait() and save(*args, **more)
+            change_log_file.ChangeLogFile, "save", lambda *args, **more: answers.wait() and save(*args, **more)
         )
         process.put(x=2)
         process.saver.close(0.05)
@@ -91,8 +91,10 @@ def test_a_start_waits_for_the_thread_that_a_slow_disk_keeps(tmp_path, monkeypat
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="no signal reaches one thread here")
 def test_a_node_starts_again_after_ctrl_c_in_a_close_that_waits_for_the_disk(tmp_path, monkeypatch):
     """It stayed closed without a word. And its thread counted as ended, so the next one met its lock for good."""
-    answers, save, main = threading.Event(), change_log_file.Database.save, threading.get_ident()
-    monkeypatch.setattr(change_log_file.Database, "save", lambda *args, **more: answers.wait() and save(*args, **more))
+    answers, save, main = threading.Event(), change_log_file.ChangeLogFile.save, threading.get_ident()
+    monkeypatch.setattr(
+        change_log_file.ChangeLogFile, "save", lambda *args, **more: answers.wait() and save(*args, **more)
+    )
     with Node(listen=None, control=False, path=tmp_path) as node:
         node["a"] = 1
         interrupt = threading.Timer(0.1, signal.pthread_kill, (main, signal.SIGINT))

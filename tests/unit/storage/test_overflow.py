@@ -14,9 +14,9 @@ import pytest
 from crdtcache import Node
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage.overflow_thread import Overflow
-from crdtcache.storage.segment_file import segments_in
+from crdtcache.storage.value_log.reader_thread import DiskValues
+from crdtcache.storage.value_log.segment_file import segments_in
+from crdtcache.timeouts import TIMEOUTS
 from tests.node_clock import FakeClock
 from tests.waiting import eventually
 
@@ -173,7 +173,7 @@ def test_the_room_is_a_size(tmp_path, size):
 
 def test_a_fetch_reads_a_small_value_itself_but_only_one_waits_for_the_disk(tmp_path, monkeypatch):
     filled(tmp_path).close()
-    monkeypatch.setattr(Overflow, "_read_wanted", lambda *_: None)  # the thread reads nothing
+    monkeypatch.setattr(DiskValues, "_read_wanted", lambda *_: None)  # the thread reads nothing
     monkeypatch.setattr(RandomAccessFile, "read_cached", lambda *_: b"")
     with Node(path=tmp_path, **_SMALL) as node, ThreadPoolExecutor(1) as other:
         overflow = assembly_of(node).roles.disk.overflow

@@ -12,14 +12,16 @@ from crdtcache import Node
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
-from crdtcache.process.status_conditions import Conditions
-from crdtcache.process.timeouts import TIMEOUTS
-from crdtcache.storage import change_log_file, evicted_values, log_compaction
-from crdtcache.storage.change_log_file import Database
-from crdtcache.storage.disk_watch import DiskWatch
-from crdtcache.storage.segment_file import segments_in
-from crdtcache.storage.value_cleaner import Cleaner
-from crdtcache.storage.value_log import ValueLog
+from crdtcache.storage import evicted_values
+from crdtcache.storage.change_log import change_log_file
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
+from crdtcache.storage.saving import log_compaction
+from crdtcache.storage.value_log.disk_watch import DiskWatch
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.segment_file import segments_in
+from crdtcache.storage.value_log.value_cleaner import Cleaner
+from crdtcache.telemetry.condition_reports import Conditions
+from crdtcache.timeouts import TIMEOUTS
 from tests.unit.storage.support import Process
 from tests.waiting import eventually
 
@@ -45,9 +47,9 @@ def written(monkeypatch):
     """The sizes of all writes to the two logs."""
     sizes = []
     to_segment = RandomAccessFile.write
-    to_log = Database._write
+    to_log = ChangeLogFile._write
     monkeypatch.setattr(RandomAccessFile, "write", lambda *given: sizes.append(len(given[1])) or to_segment(*given))
-    monkeypatch.setattr(Database, "_write", lambda *given: sizes.append(len(given[2])) or to_log(*given))
+    monkeypatch.setattr(ChangeLogFile, "_write", lambda *given: sizes.append(len(given[2])) or to_log(*given))
     return sizes
 
 
@@ -196,7 +198,7 @@ def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_
     with Process(tmp_path) as first:
         first.put(**{f"key {number}": number for number in range(1_000)})
     saves = []
-    save_rows = Database.save
+    save_rows = ChangeLogFile.save
 
     def write_during_each(database, rows, *more, **named):
         rows = list(rows)
@@ -205,8 +207,8 @@ def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_
         return save_rows(database, rows, *more, **named)
 
     monkeypatch.setattr(log_compaction, "_PIECE_ENTRIES", 100)
-    monkeypatch.setattr(change_log_file.Database, "needs_compaction", property(lambda _: not saves))
-    monkeypatch.setattr(Database, "save", write_during_each)
+    monkeypatch.setattr(change_log_file.ChangeLogFile, "needs_compaction", property(lambda _: not saves))
+    monkeypatch.setattr(ChangeLogFile, "save", write_during_each)
     second = Process(tmp_path)
     with second:
         eventually(lambda: len(saves) > 10)

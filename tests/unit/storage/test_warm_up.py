@@ -12,7 +12,7 @@ from crdtcache.core.entry import DEAD, STATE, VALUE
 from crdtcache.core.full_cache.warm_up import READINESS_MS
 from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import regional_key
-from crdtcache.storage import warm_up
+from crdtcache.storage.value_log import warm_up
 from sim.engine.manual import World
 
 VALUES = {number: f"value {number}" for number in range(60)}

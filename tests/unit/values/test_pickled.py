@@ -15,8 +15,8 @@ import pytest
 
 import crdtcache
 from crdtcache import ConfigError, EncodeError, Node, ValueTooLarge
+from crdtcache.admin.commands.control_requests import changes
 from crdtcache.core.entry import VALUE, Packed
-from crdtcache.monitoring.control_requests import changes
 from crdtcache.values import pickled
 from crdtcache.values.pickled import PICKLED
 

@@ -13,7 +13,7 @@ from crdtcache.core.full_cache.evicted_keys import _HEAD, _NAMES, _ROUND, _SPAN,
 from crdtcache.core.map import expiry
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.large_values import Early
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from sim.engine.manual import FAST, World
 
 
@@ -106,7 +106,7 @@ def test_the_horizon_does_not_refuse_the_number_that_a_counter_starts_from():
     lwwmap, now = world["a"].map, world.reading("a")
     world["a"].operations.add("hits", 1, 0, now)
     lwwmap.horizon.note([lwwmap.table.digest.keyhash64("hits")], [lwwmap.visible("hits", now)])
-    assert lwwmap.offer("hits", world.held("b", "hits"), now, None) is Verdict.TAKEN
+    assert lwwmap.offer("hits", world.held("b", "hits"), now, None) is MergeResult.TAKEN
     assert world.get("a", "hits") == 6
 
 

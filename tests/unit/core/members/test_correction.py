@@ -9,7 +9,7 @@ import pytest
 from crdtcache.core.clock import FINAL, Reading, stamp_ms
 from crdtcache.core.entry import DEAD, STATE, VALUE, is_final, live_entry
 from crdtcache.core.map.clock_rewind import rewind
-from crdtcache.core.map.lwwmap import Verdict
+from crdtcache.core.map.lwwmap import MergeResult
 from crdtcache.core.members.clock_correction import ClockOffset, Correction
 from crdtcache.core.replica import Replica
 from crdtcache.tuning import Tuning
@@ -361,13 +361,13 @@ def test_a_delete_that_is_taken_back_stays_above_what_it_removed() -> None:
     world = World("a")
     stored, now = world["a"].map, world.reading("a")
     value = ((now.wall_ms - 2_900) << 16, 77)
-    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.TAKEN
+    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is MergeResult.TAKEN
     world.delete("a", "k")
     rewind(stored, 5, 3_000, Reading(now.wall_ms - 3_000, now.mono_ns))
     dead = stored.table.entries["k"]
     assert (dead[STATE], dead[VALUE]) == (DEAD, value)
     assert dead[:2] == (value[0] + 1, 5)
-    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is Verdict.BEATEN
+    assert stored.offer("k", live_entry(*value, 0, "v"), now, None) is MergeResult.BEATEN
 
 
 def test_a_touch_that_is_taken_back_neither_loses_nor_becomes_a_deadline() -> None:
@@ -386,10 +386,10 @@ def test_what_expired_by_a_wrong_clock_is_forgotten_so_that_others_can_give_it_b
     stored, now = world["a"].map, world.reading("a")
     late = Reading(now.wall_ms + 60_000, now.mono_ns)
     value = live_entry(now.wall_ms << 16, 77, now.wall_ms + 10_000, "v")
-    assert stored.offer("k", value, late, late.wall_ms) is Verdict.TAKEN
+    assert stored.offer("k", value, late, late.wall_ms) is MergeResult.TAKEN
     assert stored.table.entries["k"][STATE] == DEAD
     rewind(stored, 5, 60_000, now)
-    assert stored.offer("k", value, now, now.wall_ms) is Verdict.TAKEN
+    assert stored.offer("k", value, now, now.wall_ms) is MergeResult.TAKEN
     assert world.get("a", "k") == "v"
 
 

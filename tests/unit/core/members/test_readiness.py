@@ -6,10 +6,10 @@ from itertools import combinations
 
 import pytest
 
-from crdtcache.cluster.replica_conditions import search_of
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
-from crdtcache.storage.disk_format import decode_accounted, encode_accounted
+from crdtcache.runtime.views.replica_conditions import search_of
+from crdtcache.storage.change_log.disk_format import decode_accounted, encode_accounted
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache.cluster.wait_replicated import AckWait
 from crdtcache.core.entry import dead_entry
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.members.member_list import Members, Standing
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Remind
+from crdtcache.runtime.waits.wait_replicated import AckWait
 from sim.engine.manual import World
 from tests.unit.core.spread.test_forwarding import order, regions
 

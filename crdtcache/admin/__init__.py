@@ -1,0 +1,5 @@
+"""Answers an operator: `status`, `stats` and `inspect`, and in `commands` the `crdtcache` command.
+
+- The node: `node_status` and `stats` collect, and `status` formats. `node_conditions` collects what is wrong.
+- One key: `inspector` collects, `inspect_key` words it, and `similar_keys` suggests others.
+"""

@@ -1,0 +1,4 @@
+"""A node's side of the `crdtcache` command, the dashboard and the metrics.
+
+`control_requests` answers at once. `checking_requests` waits, for a `confirmation` or for `backup_values`.
+"""

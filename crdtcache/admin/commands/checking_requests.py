@@ -1,0 +1,104 @@
+"""Answers the requests by which a command checks its result. They wait, so only the control socket takes them.
+
+    {"do": "confirm"}                    a `Confirmation`: the other nodes and the own disk have this node's writes
+    {"do": "save"}                       a `Confirmation`: the own disk has the writes of all replicas
+    {"do": "values", "ghosts": ROW}      {"values": ROW, "places": ["NOWHERE", null]}, with null for each value
+    {"do": "ignoring_gone_seeds"}        {"names": ["web-2"]}, or null for the names if the upstream does not say
+
+A ROW is one of `storage.change_log.disk_format`, in base64.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from crdtcache.admin.commands.confirmation import confirmation_of
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.clock import COUNTER_BITS
+from crdtcache.core.replica import Replica
+from crdtcache.process.wait import wait_until
+from crdtcache.runtime.roles import Roles
+from crdtcache.timeouts import TIMEOUTS
+
+_NOTICE_S: Final = 3.0  # a follower learns a moment later than its upstream that a member was declared gone
+_SAVE_S: Final = 300.0  # a disk that hangs is reported much sooner, but a large save may take long
+
+
+class CheckingRequests:
+    """The answers of `node`, a `Node`."""
+
+    def __init__(self, node: Any, state: NodeState, roles: Roles) -> None:
+        self._node = node
+        self._state = state
+        self._roles = roles
+        #: The function for each "do".
+        self.handlers = {
+            "confirm": self._confirm,
+            "save": self._save,
+            "values": self._values,
+            "ignoring_gone_seeds": self._ignoring_gone_seeds,
+        }
+
+    def _ignoring_gone_seeds(self, _request: dict[str, Any]) -> dict[str, Any]:
+        return {"names": self._state.cluster.ignoring_gone_seeds()}
+
+    def _confirm(self, _request: dict[str, Any]) -> dict[str, Any]:
+        problems = ["this process has disabled its cache, so nothing was changed"] if self._state.disabled else []
+        if self._roles.replica is None:
+            wait_until(lambda: not self._unreachable(), _NOTICE_S)
+        silent = self._unreachable()  # one that returns after the wait has confirmed nothing
+        if self._roles.replica is None or any(peer.standing in ("alive", "suspect") for peer in self._node.peers):
+            result = self._node.wait_replicated(to="all", timeout=TIMEOUTS.confirm_s)
+            silent += result.missing
+            if not (result.ok or silent):
+                problems.append(result.why)
+        return self._committed(silent, problems)
+
+    def _save(self, _request: dict[str, Any]) -> dict[str, Any]:
+        report = self._replica().report
+        began = self._state.wall_ms() << COUNTER_BITS
+
+        def behind() -> list[str]:
+            with self._state.lock:
+                members = [member for member in report.connected() if not member.partial]
+                return [member.name for member in members if report.frontier.get(member.origin, 0) < began]
+
+        wait_until(lambda: self._state.cluster.can_serve() and not behind(), TIMEOUTS.confirm_s)
+        # The members have by now announced the writes of their followers and other peers, which may be on their way.
+        with self._state.lock:
+            announced = [(report.expected(origin), origin) for origin in report.frontier]
+
+        def have_arrived() -> bool:
+            with self._state.lock:
+                return all(map(report.has_seen, announced))
+
+        silent = behind() + self._unreachable()
+        is_late = not silent and not wait_until(have_arrived, TIMEOUTS.confirm_s)
+        answer = self._committed(silent, ["writes of other nodes are still on their way: try again"] if is_late else [])
+        with self._state.lock:
+            replicas = {self._node.name, *(member.name for member in report.up())}
+        return {**answer, "nodes": [name for name in answer["nodes"] if name in replicas]}  # no follower was asked
+
+    def _committed(self, silent: list[str], problems: list[str]) -> dict[str, Any]:
+        disk = self._roles.disk
+        is_saved = disk is None or wait_until(disk.commit(), _SAVE_S)
+        status = self._node.status()
+        confirmation = confirmation_of(status, [*silent, *self._unreachable()])
+        confirmation.problems.extend(problems)
+        if not is_saved or status["disk"] in ("failing", "loading"):
+            text = f"{status['name']} cannot save, so its folder is out of date: `crdtcache status` says why"
+            confirmation.problems.append(text)
+        return confirmation._asdict()
+
+    def _unreachable(self) -> list[str]:
+        return list(self._state.cluster.cuts().unreachable)
+
+    def _values(self, request: dict[str, Any]) -> dict[str, Any]:
+        from crdtcache.admin.commands.backup_values import BackupValues  # it loads sqlite3, which only a disk needs
+
+        return BackupValues(self._state, self._roles, self._replica()).answer(request)
+
+    def _replica(self) -> Replica:
+        if self._roles.replica is None:
+            raise ValueError("this node is a follower, and saves nothing")
+        return self._roles.replica

@@ -1,0 +1,245 @@
+"""Answers the requests of the `crdtcache` command for one node, as JSON types.
+
+    {"do": "node"}                                             name, service, pid, cluster, region, keys, full_node
+    {"do": "status"}                                           `Node.status()`, and `why` it is not ready or well
+    {"do": "top"}                                              the same, with `hot_keys`, `conflicts`, recent `usage`
+    {"do": "status", "usage": true}                            the status, with the `usage` since the start
+    {"do": "keys", "prefix": "user:", "limit": 1000}           {"keys": ["user:42"], "count": 1}
+    {"do": "get", "key": "user:42"}                            {"found": true, "value": "Ada"}
+    {"do": "set", "key": "user:42", "value": "Ada", "ttl": "30m"}    {"version": "0123...-4567..."}
+    {"do": "del", "key": "user:42"}                            {"was_visible": true}
+    {"do": "clear", "namespace": "user"}                       {"cleared": 17}
+    {"do": "clear_group", "name": "audit"}                     {"cleared": 379}
+    {"do": "clear_start", "name": "b2b:1:audit"}               {"cleared": 379}
+    {"do": "groups", "name": "audit"}                          {"in_namespace": 0, "groups": {"audit": 379}, ...}
+    {"do": "inspect", "key": "user:42"}                        {"sentence": "'user:42' is here: ...", "found": true}
+    {"do": "similar", "name": "price", "is_prefix": false}     {"keys": [":1:price"], "django": true}
+    {"do": "forget", "name": "web-3"}                          {"forgotten": ["web-3"]}
+    {"do": "watch", "prefix": "user:"}                         {"kind": "set", "key": ...} again and again
+
+The key ["user", 42] is the tuple. "get" with `"fetch": true` also asks other nodes for a value that was evicted. Ask
+again while the answer says `"fetching": true`. With `"unanswered": true`, the key exists but its source is silent.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any
+
+from crdtcache.admin.commands.clear_groups import beginnings_with, groups_like, keys_of_group, keys_starting_with
+from crdtcache.admin.similar_keys import is_djangos, similar_keys
+from crdtcache.config.host_defaults import program_name
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING
+from crdtcache.core.map.internal_keys import begins_with, text_of
+from crdtcache.errors import CrdtCacheError
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.telemetry.redaction import session_prefixes
+from crdtcache.values.pickled import sealed
+
+
+def answer(
+    node: Any, loads: LoaderApi, request: object, more: Mapping[str, Callable[[Any], dict[str, Any]]] | None = None
+) -> dict[str, Any]:
+    """Carry out one request on a `Node`, and return the answer. A bad request gets an `error`, and raises nothing.
+
+    `more` has the handlers of further requests (`checking_requests`).
+    """
+    try:
+        if not isinstance(request, dict):
+            return {"error": 'a request is an object such as {"do": "status"}'}
+        if more and (handler := more.get(str(request.get("do")))):
+            return handler(request)
+        known = _REQUESTS | {name: partial(run, loads) for name, run in _WITH_LOADS.items()}
+        run = known.get(str(request.get("do")))
+        if run is None:
+            return {"error": f"do={request.get('do')!r}: one of {', '.join(known)}"}
+        with sealed():
+            answered = run(node, request)
+        if run is _top or request.get("usage"):
+            answered["usage"] = loads.usage.report(_shown, recent=run is _top)
+        return answered
+    except (CrdtCacheError, ValueError, TypeError, RecursionError) as error:
+        return {"error": f"{type(error).__name__}: {error}"}
+
+
+def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
+    """A short description of the node. `full_node` is the name of its replica if it is a follower, else ""."""
+    status = node.status()
+    host = status["host"] or {}
+    settings = status["settings"]
+    return {
+        "name": node.name,
+        "service": program_name(),
+        "pid": os.getpid(),
+        "cluster": node.cluster,
+        "region": node.region,
+        "keys": node.stats()["live"],
+        "full_node": host["full_node"] if host.get("role") == "partial" else "",
+        "follows": host.get("role") == "partial",
+        "private": not (settings["listen"] or settings["peers"] or settings["one_copy_per_host"]),
+    }
+
+
+def _status(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
+    status = node.status()
+    joining = "looking for a ready member, or being filled by one"
+    why = "; ".join(status["conditions"]) or ("" if status["ready"] else joining)
+    return {**status, "pid": os.getpid(), "why": why}
+
+
+def _top(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    hot_keys = [[_shown(key), share] for key, share in node.hot_keys()]
+    conflicts = [{**each._asdict(), "key": _shown(each.key)} for each in node.conflicts()]
+    return {
+        **_status(node, request),
+        "hot_keys": hot_keys,
+        "conflicts": conflicts,
+        "session_prefixes": session_prefixes(),
+    }
+
+
+def _keys(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    prefix, limit = request.get("prefix") or "", request.get("limit", 1_000)
+    if not isinstance(prefix, str) or not isinstance(limit, int):
+        raise TypeError(f"prefix={prefix!r}, limit={limit!r}: text, and a whole number")
+    name = prefix.removesuffix(":")
+    found = [key for key in node if _begins(key, prefix, name)]
+    return {"keys": [_shown(key) for key in found[: max(0, limit)]], "count": len(found)}
+
+
+def _begins(key: Any, prefix: str, name: str) -> bool:
+    """Whether `key` begins with `prefix`. The tuple ("user", 42) begins with "user:", as in a namespace."""
+    if isinstance(key, str):
+        return key.startswith(prefix)
+    return not prefix or begins_with(key, name)
+
+
+def _get(loads: LoaderApi, node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    key = _key(request.get("key"))
+    value = node.get(key, MISSING)
+    if value is not MISSING:
+        return {"found": True, "value": _shown(value)}
+    may_come = loads.begin_fetch(key) if request.get("fetch") else loads.is_fetching(key)
+    if may_come:
+        return {"found": False, "value": None, "fetching": True}
+    return {"found": False, "value": None, **({"unanswered": True} if loads.is_unanswered(key) else {})}
+
+
+def _similar(loads: LoaderApi, _node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    name = request.get("name")
+    keys = similar_keys(loads.reader, name, is_prefix=bool(request.get("is_prefix")))
+    return {"keys": [*map(_shown, keys)], "django": any(is_djangos(key, str(name)) for key in keys)}
+
+
+def _set(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    version = node.set(_key(request.get("key")), request.get("value"), request.get("ttl", DEFAULT))
+    return {"version": str(version)}
+
+
+def _del(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    key = _key(request.get("key"))
+    if isinstance(key, str) and key.endswith("*") and key not in node:
+        name = key.rstrip("*").removesuffix(":")
+        raise ValueError(
+            f"{key!r} is no key here, and `del` knows no patterns: nothing was deleted. "
+            f"`crdtcache clear {name or 'NAME'}` removes all keys of a namespace"
+        )
+    return {"was_visible": node.delete(key)}
+
+
+def _clear(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    space = node.namespace(request.get("namespace"))
+    count = len(space)
+    space.clear()
+    return {"cleared": count}
+
+
+def _groups(loads: LoaderApi, _node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    name, keys = str(request.get("name")), loads.reader.known_keys()
+    inside = sum(text_of(key).startswith(f"{name}:") for key in keys)
+    return {"in_namespace": inside, "groups": groups_like(keys, name), "beginnings": beginnings_with(keys, name)}
+
+
+def _clear_listed(
+    select: Callable[[list[Any], str], list[Any]], loads: LoaderApi, node: Any, request: dict[str, Any]
+) -> dict[str, Any]:
+    if not node.status()["ready"]:
+        raise ValueError("this node is not ready, so it does not know all keys: nothing was deleted")
+    keys = list(dict.fromkeys(select(loads.scans.run(loads.reader.known_keys), str(request.get("name")))))
+    node.delete_many(keys)
+    return {"cleared": len(keys)}
+
+
+def _forget(loads: LoaderApi, _node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    name = str(request.get("name"))
+    if not (forgotten := loads.forget_member(name)):
+        choices = ", ".join(loads.partition.unreachable()) or "none"
+        raise ValueError(f"{name!r} is not the name or address of an unreachable member; unreachable now: {choices}")
+    return {"forgotten": forgotten}
+
+
+def _inspect(node: Any, request: dict[str, Any]) -> dict[str, Any]:
+    key = _key(request.get("key"))
+    return {"sentence": node.inspect(key), "found": key in node}
+
+
+def changes(node: Any, request: dict[str, Any]) -> tuple[Iterator[dict[str, Any]], Callable[[], None]]:
+    """Answer "watch": each change of a `Node` from now on, and a function with which any thread ends the iteration.
+
+    A bad request gets an `error`.
+    """
+    try:
+        watch = node.watch("set", "deleted", "expired", "evicted", "lost", prefix=request.get("prefix") or "")
+    except (CrdtCacheError, ValueError, TypeError) as error:
+        return iter([{"error": f"{type(error).__name__}: {error}"}]), lambda: None
+    return map(_change, watch), watch.close
+
+
+def _change(event: Any) -> dict[str, Any]:
+    return {"kind": event.kind, "key": _shown(event.key), "value": _value_of(event), "remote": event.remote}
+
+
+def _value_of(event: Any) -> object:
+    try:
+        with sealed():
+            return _shown(event.value) if event.kind == "set" and event.value is not MISSING else None
+    except CrdtCacheError as error:
+        # The value cannot be decoded, as when its class is not registered in this process. Show the error in its place.
+        return f"({error})"
+
+
+_REQUESTS: dict[str, Callable[[Any, dict[str, Any]], dict[str, Any]]] = {
+    "node": _node,
+    "status": _status,
+    "top": _top,
+    "keys": _keys,
+    "set": _set,
+    "del": _del,
+    "clear": _clear,
+    "inspect": _inspect,
+}
+_WITH_LOADS: dict[str, Callable[[LoaderApi, Any, dict[str, Any]], dict[str, Any]]] = {
+    "get": _get,
+    "similar": _similar,
+    "groups": _groups,
+    "forget": _forget,
+    "clear_group": partial(_clear_listed, keys_of_group),
+    "clear_start": partial(_clear_listed, keys_starting_with),
+}
+
+
+def _key(key: Any) -> Any:
+    """Turn a key from JSON into a key of the cache: lists become tuples."""
+    return tuple(map(_key, key)) if isinstance(key, list) else key
+
+
+def _shown(value: object) -> object:
+    """`value` if JSON can represent it, else its `repr`."""
+    try:
+        json.dumps(value, allow_nan=False)
+    except (TypeError, ValueError, RecursionError):
+        return repr(value)
+    return value

@@ -1,0 +1,157 @@
+"""`Node.inspect`: the sentence that explains why a key is here, or is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Version, version_of
+from crdtcache.core.report import Peer
+from crdtcache.followers.protocol.lent_origins import is_lent_by
+from crdtcache.runtime.views.replica_conditions import unreachable_regions
+
+# An adapter deletes a key when its value cannot be stored. If a delete follows such a failure within this time,
+# `inspect` reports the failure and not the delete.
+_DELETED_SOON_MS = 1_000
+
+
+def sentence(
+    key: object,
+    entry: Entry | None,
+    mark: Version,
+    seen: int,
+    peers: list[Peer],
+    *,
+    own: int,
+    cluster: str,
+    region: str,
+    evicted: int,
+    here: int | None = None,
+    largest: int = 0,
+    unreadable: str,
+    bootstrapping: bool = False,
+    refused: tuple[int, str] | None = None,
+    now_ms: int,
+) -> str:
+    """One sentence that explains why `key` is here, or is missing.
+
+    `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
+    describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
+    have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
+    read, or "". `bootstrapping` means that the node is bootstrapping, so peers may have entries that are not here yet.
+    `refused` is when and why this node could not store the last result.
+    """
+
+    def written(version: tuple[int, int]) -> str:
+        return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {_writer(version[1], own, peers)}"
+
+    if text := _without_result(entry, refused, now_ms, written):
+        return f"{key!r} is not here{text}"
+    if entry is None and bootstrapping:
+        return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
+    if entry is None:
+        causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
+        if mark[0]:
+            causes.append(f"cleared with all else {written(mark)}")
+        if evicted:
+            causes.append("evicted, and then forgotten to make room for other keys")
+        if peers and (apart := _out_of_reach(region, peers)):
+            causes.append(f"written where it is not heard of ({apart})")
+        return f"{key!r} is not here: nothing is known of it; {', or '.join(causes)}"
+    version = version_of(entry)
+    others = _seen_by(seen, region, peers)
+    ago = now_ms - entry[EXPIRES]
+    if version <= mark:
+        return f"{key!r} is not here: all was cleared {written(mark)}"
+    if entry[STATE] == DEAD and not entry[EXPIRES]:
+        return f"{key!r} is not here: deleted {written(version)}, {others}"
+    if entry[EXPIRES] and ago >= 0:
+        return f"{key!r} is not here: expired {time_text(ago)} ago, written {written(version)}"
+    expires = f"expires in {time_text(-ago)}" if entry[EXPIRES] else "never expires"
+    where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
+    if entry[STATE] == GHOST:
+        where = _where_value_is(entry, own=own, evicted=evicted, here=here, largest=largest)
+    return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
+
+
+def _where_value_is(ghost: Entry, *, own: int, evicted: int, here: int | None, largest: int) -> str:
+    size = int(ghost[VALUE][0]) if isinstance(ghost[VALUE], tuple) else 0
+    if size > largest:
+        return f"is not in this memory (max_value_bytes={largest} on this node, and it has {size} bytes)"
+    if here is not None:
+        return f"is on its way ({here} of {size or 'its'} bytes are here)"
+    if version_of(ghost).origin == own:
+        return "is not in this memory (evicted)"
+    if evicted:
+        return "is not in this memory (evicted, here or before it was sent)"
+    return "is not in this memory (evicted before it was sent)"
+
+
+def _seen_by(seen: int, region: str, peers: list[Peer]) -> str:
+    connected = sum(peer.connected for peer in peers)
+    apart = _out_of_reach(region, peers)
+    if not connected:
+        return apart
+    text = f"seen by {seen} of {connected + _count_away(peers)} peers"
+    return f"{text} ({apart})" if apart else text
+
+
+def _out_of_reach(region: str, peers: list[Peer]) -> str:
+    """A phrase for the peers whose writes may be missing here; "" if there are none."""
+    if not any(peer.connected for peer in peers):
+        return "no peer is connected"
+    if away := _count_away(peers):
+        return f"{away} not connected"
+    return _cut_off(region, peers)
+
+
+def _count_away(peers: list[Peer]) -> int:
+    return sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
+
+
+def _writer(origin: int, own: int, peers: list[Peer]) -> str:
+    """Describe the node that writes as `origin`. A follower whose name is unknown here is described by its upstream."""
+    known = {own: "this node"} | {peer.origin: f"{peer.name} in {peer.region}" for peer in peers}
+    if origin in known:
+        return known[origin]
+    for lender in [*(peer.origin for peer in peers if not peer.indirect), own]:
+        if is_lent_by(origin, lender):
+            return f"a follower of {known[lender]}"
+    return f"a follower, or a node that is gone ({origin:016x})"
+
+
+def _cut_off(own: str, peers: list[Peer]) -> str:
+    """A phrase that names the other regions in which all peers are down; "" if there is no such region."""
+    names = unreachable_regions(own, peers)
+    return f"no node in {' or '.join(names)} can be reached" if names else ""
+
+
+def _without_result(
+    entry: Entry | None, refused: tuple[int, str] | None, now_ms: int, written: Callable[[tuple[int, int]], str]
+) -> str:
+    """The end of the sentence for a key whose value is still being computed or was not stored; "" for other keys.
+
+    `written` formats the time and the writer of a version. The other arguments are those of `sentence`.
+    """
+    if entry is not None and entry[STATE] not in (DEAD, LOADING):
+        return ""
+    if refused is not None and (entry is None or stamp_ms(entry[STAMP]) <= refused[0] + _DELETED_SOON_MS):
+        return f": this node could not store it {time_text(now_ms - refused[0])} ago ({refused[1]})"
+    if entry is not None and entry[EXPIRES]:
+        begun = written(version_of(entry))
+        # A load that stores nothing ends with an entry that is already expired.
+        if entry[EXPIRES] <= stamp_ms(entry[STAMP]):
+            return f": a function was called for it {begun}, and its result was not stored"
+        if entry[STATE] == LOADING and now_ms < entry[EXPIRES]:
+            return f" yet: a function was called for it {begun}"
+    return ""
+
+
+def time_text(ms: int) -> str:
+    """A time as people write it: "12 s"."""
+    if ms < 0:
+        return f"-{time_text(-ms)}"
+    for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000)):
+        if ms >= 2 * size or (unit == "s" and ms >= size):
+            return f"{ms / size:.0f} {unit}"
+    return f"{ms} ms"

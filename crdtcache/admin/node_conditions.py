@@ -1,0 +1,107 @@
+"""Collects the conditions of a node from all of its components, for `status()`, the metrics and the log."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from crdtcache.admin.status import lag_conditions
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.process.wait import now
+from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.roles import Roles
+from crdtcache.telemetry.conditions import Condition, conditions_in
+from crdtcache.telemetry.redaction import without_tokens
+
+_POLL_S: Final = 1.0
+# A condition is logged as over only after it has been absent for this long, so that one that comes and goes does not
+# flood the log.
+_OVER_S: Final = 30.0
+
+_log = logging.getLogger("crdtcache")
+
+
+class NodeConditions:
+    """The conditions of one node. Call its methods without the node's lock."""
+
+    def __init__(self, state: NodeState, loads: LoaderApi, roles: Roles, lifecycle: Lifecycle) -> None:
+        self._state, self._loads, self._roles, self._lifecycle = state, loads, roles, lifecycle
+        #: The logged conditions by kind and subject, each with its text and the time at which it last held.
+        self._logged: dict[tuple[str, str], tuple[str, float]] = {}
+        self._polled_s = -inf
+
+    def current(self) -> list[Condition]:
+        """All conditions except the lag, which `status()` derives from the peers that it shows."""
+        driver, disk, connection = self._lifecycle.driver, self._lifecycle.disk, self._roles.connection
+        return [
+            *self._of_start(),
+            *self._state.use_after_close.conditions(),
+            *self._state.subscriptions.thread.conditions(),
+            *self._of_machine(),
+            *self._of_results(),
+            *self._state.cluster.conditions(),
+            *self._loads.partition.conditions(),
+            *(conditions_in(connection.attachment.host) if connection is not None else ()),
+            *(self._of_regional_values() if self._loads.has_regional else ()),
+            *(disk.conditions.current() if disk is not None else ()),
+            *(store.conditions.current() if (store := self._roles.store) is not None else ()),
+            *(driver.conditions.current() if driver is not None else ()),
+        ]
+
+    def log_changes(self) -> None:
+        """Log when the cluster's conditions begin and end. It polls, because no event announces them."""
+        now_s = now()
+        if now_s - self._polled_s < _POLL_S:
+            return
+        self._polled_s = now_s
+        cluster = self._state.cluster
+        # A follower does not log replication lag, because its upstream does.
+        peers = cluster.peers(fresh=False) if self._roles.replica is not None else []
+        for kind, subject, text in [*cluster.conditions(), *self._loads.partition.conditions(), *lag_conditions(peers)]:
+            if (kind, subject) not in self._logged:
+                _log.warning("%s", text)
+            self._logged[kind, subject] = text, now_s
+        for case, (text, seen_s) in list(self._logged.items()):
+            if now_s - seen_s > _OVER_S:
+                _log.info("no longer so: %s", text)
+                del self._logged[case]
+
+    def _of_start(self) -> Iterator[Condition]:
+        lifecycle = self._lifecycle
+        if (driver := lifecycle.driver) is not None:
+            if driver.names_only_itself and not any(peer.connected for peer in self._state.cluster.peers(fresh=False)):
+                yield Condition("first", "", "peers= names only this node: working alone until another one calls")
+        elif lifecycle.refusal:
+            yield Condition("fork", "", lifecycle.refusal)
+        elif self._roles.settings.peers and not lifecycle.began:
+            yield Condition("not-started", "", "not started: call start(), or use `with`")
+
+    def _of_machine(self) -> Iterator[Condition]:
+        for text in self._roles.settings.conditions:
+            yield Condition("container", "", text)
+        if failure := self._roles.sharing_failure:
+            yield Condition("sharing", "", failure)
+
+    def _of_results(self) -> Iterator[Condition]:
+        for name, fault in list(self._loads.faults.items()):
+            if fault:
+                text = f"results of {name} are never cached: {fault}; the log says more"
+                yield Condition("uncached", without_tokens(name), without_tokens(text))
+
+    def _of_regional_values(self) -> list[Condition]:
+        """Warn if regional values are withheld from a node because it runs an older release or is in another region."""
+        replica, connection = self._roles.replica, self._roles.connection
+        with self._state.lock:
+            follower = connection.follower if connection is not None else None
+            if follower is not None and follower.attached and follower.home != self._roles.settings.region:
+                why = "is in another region" if follower.home else "runs an older release"
+                text = f"regional values are not stored beyond this process: its replica {why}"
+                return [Condition("regional", "", text)]
+            names = replica.links.without_home() if replica is not None else []
+        return [
+            Condition("regional", name, f"regional values are not stored on {name}: it runs an older release")
+            for name in names[:1]
+        ]

@@ -1,0 +1,56 @@
+"""`Node.status`: the state of a node's components in one dict of JSON types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from crdtcache.admin.node_conditions import NodeConditions
+from crdtcache.admin.status import lag_conditions, peers_json
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.native import TABLE
+from crdtcache.runtime.lifecycle import Lifecycle
+from crdtcache.runtime.roles import Roles
+from crdtcache.telemetry.conditions import conditions_json
+
+
+def status_of(
+    state: NodeState,
+    roles: Roles,
+    lifecycle: Lifecycle,
+    conditions: NodeConditions,
+    stats_now: Callable[[], dict[str, int]],
+) -> dict[str, Any]:
+    """The whole status. Numbers of 64 bits are hex digits, because JSON readers may round them."""
+    state.refuse_interrupt("status()")
+    state.use()
+    driver, replica, host = lifecycle.driver, roles.replica, roles.replica_status()
+    settings, current, clock = roles.settings.shown(), conditions.current(), state.backend.correction
+    peers, digest, stats = state.cluster.peers(fresh=True), state.cluster.digest(), stats_now()
+    return {
+        "name": roles.settings.name,
+        "cluster": settings["cluster"],
+        "region": settings["region"],
+        "zone": settings["zone"],
+        "origin": f"{state.backend.origin:016x}",
+        "generation": roles.generation,
+        "state": lifecycle.phase,
+        "ready": state.cluster.can_serve(),
+        "partial": replica is None,
+        "mode": lifecycle.mode,
+        "host": roles.host_status(),
+        "address": driver.address if driver is not None else "",
+        "resp": host["resp"],
+        "http": host["http"],
+        "advertise": replica.profile.advertise if replica is not None else "",
+        "disk": host["disk"],
+        **conditions_json([*current, *lag_conditions(peers)]),
+        "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
+        "table": TABLE,
+        "keys": stats["live"],
+        "bytes": stats["bytes"],
+        "digest": f"{digest:016x}",
+        **peers_json(settings["region"], peers, driver.traffic if driver is not None else {}),
+        "stats": stats,
+        "settings": settings,
+    }

@@ -1,0 +1,1 @@
+"""`Node.on` and `Node.watch`: `subscriptions` hands each `event` to a `handler_thread` or a `watch`."""

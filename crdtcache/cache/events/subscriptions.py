@@ -1,0 +1,380 @@
+"""Subscriptions: which handlers and loops receive an event, and the buffers where events wait for them.
+
+A change puts its events into the buffers of the subscribers while the lock of the node is held. So all of them see the
+events in the order of the changes. Handlers run later, in a thread of their own (`cache.events.handler_thread`);
+a `Watch` is read by a loop of the application.
+
+Subscribers are found by the beginnings of a key: a write asks one table for each length of a prefix that is in use.
+Their number does not matter.
+
+Decision: a full buffer drops its oldest event and counts it, and its reader gets one event "lost". There are only three
+ways with a reader that is slower than the writers, and the other two stop the writers or take all memory.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from functools import partial
+from types import TracebackType
+from typing import cast
+
+from xxhash import xxh3_64_intdigest
+
+from crdtcache.cache.events.event import CHANGES, KINDS, LOCAL_KINDS, Event, Handler, Prefix, event_of, kind_of
+from crdtcache.cache.events.handler_thread import HandlerThread
+from crdtcache.core.entry import Key, Packed, key_bytes
+from crdtcache.core.events import Change
+from crdtcache.core.events import Event as Outcome
+from crdtcache.errors import ArgumentTypeError, ConfigError
+
+_MOST_WAITING = 10_000  # the limit on the events that wait for one handler; beyond it, the oldest are dropped
+_MOST_BYTES = 16_000_000  # the limit on the size of the events in one buffer
+
+
+class Buffer:
+    """Events that wait for their reader. The oldest are dropped for new ones, and the reader gets one event "lost".
+
+    It holds at most `most` events, and about 16 MB. Only the holder of the node's lock puts events in; any thread may
+    take them out.
+    """
+
+    __slots__ = ("_bytes", "_events", "_most", "_reported", "dropped")
+
+    def __init__(self, most: int) -> None:
+        self.dropped = 0
+        self._reported = 0  # how many of the dropped events were reported
+        self._most = most
+        # The total size of all events that were ever put in.
+        self._bytes = 0
+        # Each waiting event, with the value that `_bytes` had before it was added. So `_bytes` minus the first of these
+        # numbers is the size of the buffer.
+        self._events: deque[tuple[int, Event]] = deque()
+
+    def __len__(self) -> int:
+        return len(self._events)
+
+    def put(self, event: Event) -> None:
+        """Add `event`, and drop the oldest ones if there is no room."""
+        before = self._bytes
+        self._bytes += event.size
+        events = self._events
+        try:
+            while events and (len(events) >= self._most or self._bytes - events[0][0] > _MOST_BYTES):
+                # Count the drop first, so that a reader never skips an event without getting "lost".
+                self.dropped += 1
+                events.popleft()
+        except IndexError:  # the reader took the last one meanwhile
+            pass
+        events.append((before, event))
+
+    def take(self) -> Event | None:
+        """The next event, or None."""
+        dropped = self.dropped
+        if dropped != self._reported:
+            count, self._reported = dropped - self._reported, dropped
+            return Event("lost", count=count)
+        try:
+            return self._events.popleft()[1]
+        except IndexError:
+            return None
+
+
+class Subscription:
+    """The subscription of a handler. `close()` ends it, and so does the end of a `with`.
+
+    Without a handler it is a decorator: `@cache.on("set")` subscribes the function and returns it.
+
+    >>> with cache.on("set", call=lambda event: print(event.key)):
+    ...     cache["a"] = 1
+    ...     cache.wait_handled()
+    a
+    True
+    >>> cache["b"] = 2
+    """
+
+    __slots__ = (
+        "_asked",
+        "_buffer",
+        "_handlers",
+        "_owner",
+        "_ran",
+        "at_end",
+        "kinds",
+        "number",
+        "once",
+        "prefix",
+        "receive",
+    )
+
+    def __init__(self, owner: Subscriptions, kinds: tuple[str, ...], prefix: Prefix, *, once: bool) -> None:
+        self._owner = owner
+        self.renew()
+        self._handlers: tuple[Handler, ...] = ()
+        self.once = once
+        self.number = 0  # subscriptions get each event in the order of these numbers
+        #: Called with each event, under the lock of the node
+        self.receive: Callable[[Event], object] = self._queue
+        self.at_end: Callable[[], object] | None = None  # called when the node is closed
+        self.kinds = kinds
+        self.prefix = prefix
+
+    def renew(self) -> None:
+        """Drop all queued events. A forked child does that together with resetting the handlers' thread."""
+        self._buffer = Buffer(_MOST_WAITING)
+        #: How many calls of `_deliver` were queued in the handlers' thread, and how many have begun.
+        self._asked = self._ran = 0
+
+    def __call__(self, handler: Handler) -> Handler:
+        """Subscribe `handler` and return it. Raises TypeError for an `async def`, because nothing would await it."""
+        if not callable(handler):
+            raise ArgumentTypeError(f"{handler!r} is not callable; a handler takes one Event")
+        if inspect.iscoroutinefunction(handler):
+            raise ArgumentTypeError(
+                f"{handler!r} is async; a handler is a plain function (put the event into your own queue)"
+            )
+        self._handlers = (*self._handlers, handler)
+        self._owner.add(self)
+        return handler
+
+    def use(self) -> None:
+        """Count a wait for events as a use of the node, which starts it in a forked child."""
+        self._owner.use()
+
+    def close(self) -> None:
+        """Stop: the handlers are not called any more, also for events that wait. May be called twice, and by a handler.
+
+        Call `node.wait_handled()` before it if they should see all events until now.
+        """
+        self._handlers = ()
+        self._owner.remove(self)
+
+    def forget(self) -> None:
+        """Have the subscription removed at the next event. Unlike `close`, this is safe in a finalizer."""
+        self._owner.forget(self)
+
+    def _queue(self, event: Event) -> None:
+        if event.round and self._owner.thread.refuses(event.round):
+            return
+        dropped = self._buffer.dropped
+        self._buffer.put(event)
+        if self._buffer.dropped != dropped:
+            self._owner.thread.dropped(self._buffer.dropped - dropped, self._handlers)
+        # Queue one `_deliver` for each buffered event. In a race this may queue one too many, which does nothing. The
+        # loop also makes up for a call that was lost to an exception from a signal handler.
+        while len(self._buffer) > self._asked - self._ran:
+            self._owner.thread.put(self._deliver)
+            self._asked += 1
+
+    def _deliver(self) -> None:
+        """Call the handlers for the next event that waits, in their thread. Events that were lost come first."""
+        self._ran += 1
+        event = self._buffer.take()
+        while event is not None and self._handlers:
+            if not self.once or self._owner.is_ours(event):
+                for handler in self._handlers:
+                    if not self._owner.thread.run(partial(handler, event), handler, event.round):
+                        self._owner.failed += 1
+            if event.kind != "lost":
+                return
+            event = self._buffer.take()
+
+    def __enter__(self) -> Subscription:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
+        self.close()
+
+
+class _Table:
+    """The subscriptions to one kind of event, by their prefix."""
+
+    def __init__(self) -> None:
+        self.to_all: dict[Subscription, None] = {}
+        #: The subscriptions that have a prefix, by the prefix's type, then its length, then the prefix itself. A key is
+        #: matched with one dict lookup for each length.
+        self.by_prefix: dict[type, dict[int, dict[Prefix, dict[Subscription, None]]]] = {}
+
+    def add(self, subscription: Subscription) -> None:
+        prefix = subscription.prefix
+        if prefix:
+            lengths = self.by_prefix.setdefault(prefix.__class__, {})
+            lengths.setdefault(len(prefix), {}).setdefault(prefix, {})[subscription] = None
+        else:
+            self.to_all[subscription] = None
+
+    def remove(self, subscription: Subscription) -> None:
+        prefix = subscription.prefix
+        self.to_all.pop(subscription, None)
+        lengths = self.by_prefix.get(prefix.__class__, {})
+        same = lengths.get(len(prefix), {})
+        found = same.get(prefix, {})
+        found.pop(subscription, None)
+        if not found:
+            same.pop(prefix, None)
+        if not same:
+            lengths.pop(len(prefix), None)
+
+    def find(self, key: Key | None) -> list[Subscription]:
+        """The subscriptions that match `key`, the oldest first. An event without a key (None) matches all of them."""
+        found = list(self.to_all)
+        if key is None:
+            tables = [same for lengths in self.by_prefix.values() for same in lengths.values()]
+            found += [subscription for same in tables for some in same.values() for subscription in some]
+        elif lengths := self.by_prefix.get(key.__class__):
+            for length, same in list(lengths.items()):
+                if length <= len(key):  # type: ignore[arg-type]
+                    found += same.get(key[:length], ())  # type: ignore[index]
+        if len(found) > 1:
+            found.sort(key=lambda subscription: subscription.number)
+        return found
+
+
+class Subscriptions:
+    """All subscriptions of one node.
+
+    `lock` is the node's lock. `changed` is called when `hears_changes` may have changed. `live` returns the origin of
+    this node, and then those of its peers; none in a follower. `use` starts the node of a forked child, and each new
+    subscription calls it. `decode` unpacks the value of a key.
+    """
+
+    def __init__(
+        self,
+        lock: AbstractContextManager[object],
+        changed: Callable[[], None],
+        live: Callable[[], list[int]],
+        use: Callable[[], None],
+        decode: Callable[[Packed, Key | None], object],
+    ) -> None:
+        self.thread = HandlerThread()
+        self.failed = 0  # how many calls of handlers have raised an exception
+        self._lock = lock
+        self._changed = changed
+        self._decode = decode
+        self._live = live
+        self.use = use
+        self._tables: dict[str, _Table] = {}
+        self._all: dict[Subscription, None] = {}
+        self._forgotten: list[Subscription] = []
+        self._count = 0
+
+    def subscribe(
+        self, kinds: tuple[str, ...], prefix: Prefix, handler: Handler | None, scope: str = "every"
+    ) -> Subscription:
+        """A new subscription to `kinds` (none: all of them) of keys that begin with `prefix`.
+
+        Raises ValueError for an unknown kind or scope, TypeError for a prefix of another type.
+        """
+        if scope not in ("every", "one"):
+            raise ConfigError(f"scope={scope!r}: 'every' node runs the handler, or only 'one'")
+        for kind in kinds:
+            if kind not in KINDS:
+                raise ConfigError(f"on({kind!r}): there is no such event; there are {', '.join(KINDS)}")
+        if prefix.__class__ not in (str, bytes, tuple):
+            raise ArgumentTypeError(f"prefix={prefix!r}: text for str keys, bytes for bytes keys, a tuple for tuples")
+        # This raises TypeError for an unhashable tuple, with which no key could begin.
+        hash(prefix)
+        subscription = Subscription(self, tuple(dict.fromkeys(kinds)) or KINDS, prefix, once=scope == "one")
+        if handler is not None:
+            subscription(handler)
+        return subscription
+
+    def add(self, subscription: Subscription) -> None:
+        """Register a subscription. Adding it again has no effect."""
+        with self._lock:
+            if subscription not in self._all:
+                self._count += 1
+                subscription.number = self._count
+                self._all[subscription] = None
+                for kind in subscription.kinds:
+                    self._tables.setdefault(kind, _Table()).add(subscription)
+        self._changed()
+        self.use()
+
+    def remove(self, subscription: Subscription) -> None:
+        """Remove a subscription, if it is registered."""
+        with self._lock:
+            if subscription in self._all:
+                del self._all[subscription]
+                for kind in subscription.kinds:
+                    self._tables[kind].remove(subscription)
+        self._changed()
+
+    def forget(self, subscription: Subscription) -> None:
+        """Remove a subscription at the next event. Needs no lock."""
+        # Queue the subscription only if it is still registered. Only an event empties this queue, and a node without
+        # subscriptions may never produce one.
+        if subscription in self._all:
+            self._forgotten.append(subscription)
+
+    def reset(self) -> None:
+        """Forget the events that wait for handlers. A forked child calls this, because its parent handles them."""
+        self.thread.reset()
+        for subscription in self._all:
+            subscription.renew()
+
+    def end(self) -> None:
+        """End the watches, because the node is closed. Handlers stay subscribed, since local writes still work."""
+        with self._lock:
+            ends = [subscription.at_end for subscription in self._all]
+        for end in ends:
+            if end is not None:
+                end()
+
+    @property
+    def hears_changes(self) -> bool:
+        """Whether there is a subscription to changes of keys; without one, no changes are collected."""
+        tables = [self._tables[kind] for kind in CHANGES if kind in self._tables]
+        return any(table.to_all or any(table.by_prefix.values()) for table in tables)
+
+    def beginnings(self, kind: str) -> tuple[str, ...] | None:
+        """The key prefixes that are subscribed to events of `kind`. The C code leaves such keys to Python.
+
+        None if a subscription covers all keys, or has a prefix that is not text.
+        """
+        table = self._tables.get(kind)
+        if table is None:
+            return ()
+        prefixes = tuple(prefix for lengths in table.by_prefix.values() for same in lengths.values() for prefix in same)
+        is_text = not table.to_all and all(prefix.__class__ is str for prefix in prefixes)
+        return cast("tuple[str, ...]", prefixes) if is_text else None
+
+    def emit(self, outcomes: Iterable[Outcome]) -> None:
+        """Put the events of a replica into the buffers of their subscribers. Callers hold the lock of the node."""
+        while self._forgotten:
+            self.remove(self._forgotten.pop())
+        round_ = self.thread.round()
+        for outcome in outcomes:
+            kind = kind_of(outcome)
+            table = self._tables.get(kind)
+            found = table.find(getattr(outcome, "key", None)) if table is not None else ()
+            if found:
+                event = event_of(cast("Change", outcome), self._decode)
+                event.round = round_
+                for subscription in found:
+                    subscription.receive(event)
+
+    def notify_gap(self) -> None:
+        """Events may be missing, after a change of upstream or an interrupted write. Emit "lost"."""
+        with self._lock:
+            for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():
+                subscription.receive(Event("lost"))
+
+    def is_ours(self, event: Event) -> bool:
+        """Whether this node is the one that handles `event` for a subscription with `scope="one"`.
+
+        Rendezvous hashing: nodes that see the same members choose the same one, without any message. If that one goes,
+        only its events move. On the other side of a network split, another node is chosen as well.
+        """
+        if event.kind in LOCAL_KINDS:
+            return True
+        if event.version is not None:
+            subject = key_bytes(cast("Key", event.key)) + b"%x %x" % event.version
+        else:
+            subject = b"%x" % event.member
+        live = self._live()
+        if not live:
+            return False
+        return live[0] == min(live, key=lambda origin: xxh3_64_intdigest(subject + b"%016x" % origin))

@@ -1,0 +1,227 @@
+"""The cluster as one node sees it, and the waits for it: through its own replica, or through its upstream."""
+
+from __future__ import annotations
+
+from enum import Enum, IntEnum
+from typing import Literal, NamedTuple, Protocol
+
+from crdtcache.core.entry import Entry, Key, Value, Version
+from crdtcache.core.map.reservations import Reservation
+from crdtcache.core.partitions import Cuts
+from crdtcache.core.report import Peer
+from crdtcache.core.waits import Wait
+from crdtcache.telemetry.conditions import Condition
+
+Reach = Literal["one", "region", "majority", "regions", "all"] | int
+"""How far a write must get before a wait is over. A number means that many other nodes."""
+
+
+class Skips(IntEnum):
+    """The nodes that a wait for acks leaves out. An upstream of a release up to 0.8.0 takes SLOW for STALLED."""
+
+    NONE = 0
+    STALLED = 1
+    SLOW = 2  # also the hosts outside the in-sync set; only for writes whose readers catch up (`Lookups.catch_up`)
+
+
+class InSyncSet(Protocol):
+    """Tells whether the waits of other hosts skip this node's replica, because it is slow (W9)."""
+
+    is_out: bool
+
+
+class Replicated(NamedTuple):
+    """The result of `Node.wait_replicated`.
+
+    `ok`: whether enough nodes have the write. `acked`: the names of the nodes that have it. `missing`: the names of the
+    nodes that are up and have not confirmed it. `elapsed`: seconds. `why`: the reason if it is not `ok`, else empty.
+
+    >>> cache.wait_replicated(to="all", timeout=0)
+    Replicated(ok=True, acked=[], missing=[], elapsed=..., why='')
+    """
+
+    ok: bool
+    acked: list[str]
+    missing: list[str]
+    elapsed: float
+    why: str = ""
+
+    def __bool__(self) -> bool:
+        """True if `ok`. A plain tuple would be true after a timeout, too."""
+        return self.ok
+
+
+class RepairReport(NamedTuple):
+    """The result of `Node.repair`. `ok` means that there was a peer to compare with, and all comparisons finished.
+
+    `peers` is the number of finished comparisons. `received` and `sent` count the entries exchanged meanwhile, ordinary
+    writes included. `elapsed` is in seconds.
+
+    >>> cache.repair()
+    RepairReport(ok=False, peers=0, received=0, sent=0, elapsed=...)
+    """
+
+    ok: bool
+    peers: int
+    received: int
+    sent: int
+    elapsed: float
+
+
+class Readiness(Enum):
+    """How far a caller may rely on the lookups of a replica or a follower. Each state has three flags.
+
+    `is_behind`: an entry that is found may be outdated, so `fetch` waits before its lookup.
+
+    `is_settled`: a key that is not found counts as missing. Otherwise `fetch` waits, and ports answer LOADING.
+
+    `is_authoritative`: a lock or a user's session may rely on the result. A follower whose upstream is silent never
+    gets this flag, however long it has waited.
+    """
+
+    READY = "it has the entries of the cluster", False, True, True
+    ALONE = "it does not run, or reaches no member to bootstrap from, as on each side of a split", False, True, True
+    BOOTSTRAPPING = "it has just started, and the entries are on their way", False, True, False
+    TAKING_OVER = "it replaces a replica that had the entries, and they are on their way", False, False, False
+    PAUSED = "its process was stalled, and it has not caught up yet", True, True, False
+    RECONNECTING = "it has just lost its upstream, or a new one may show old entries of its disk", True, False, False
+    SILENT = "its upstream does not answer", False, True, False
+
+    def __init__(self, _meaning: str, is_behind: bool, is_settled: bool, is_authoritative: bool) -> None:
+        self.is_behind, self.is_settled, self.is_authoritative = is_behind, is_settled, is_authoritative
+
+
+class Trace(NamedTuple):
+    """The state of one key in a replica. The fields are those of `inspect_key.sentence`."""
+
+    entry: Entry | None
+    mark: Version
+    seen: int
+    peers: list[Peer]
+    evicted: int
+    here: int | None
+
+
+class ClusterView(Protocol):
+    """The interface of `ReplicaView` and `FollowerView`. Call the methods without the lock of the node.
+
+    A wait ends at its caller's timeout. `seconds` passes that timeout to an upstream.
+    """
+
+    in_sync: InSyncSet
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:
+        """The other nodes. With `fresh`, a follower asks its upstream; otherwise it returns the last known list."""
+        ...
+
+    def cuts(self) -> Cuts:
+        """The members that are unreachable now, and the earlier partitions. It waits for nothing."""
+        ...
+
+    def reservations(self, key: Key, *, patient: bool) -> list[Reservation] | None:
+        """The reservations that keep `key` taken (Q1), or None without an answer.
+
+        `patient`: as in `NodeState.decide`.
+        """
+        ...
+
+    def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
+        """Give a new expiry to the reservation that stands for this version (Q2). Returns whether that was done."""
+        ...
+
+    def forget(self, name: str) -> list[str]:
+        """Declare the members with this name or address gone. See `Partitions.forget`."""
+        ...
+
+    def ignoring_gone_seeds(self) -> list[str] | None:
+        """The members that do not learn of a forgotten seed, by name. None if the upstream does not say."""
+        ...
+
+    def handler_candidates(self) -> list[int]:
+        """The origins of the nodes from which one is chosen to run an event handler with `scope="one"`.
+
+        This node's origin comes first. The list is empty if this node leaves such handlers to others.
+        """
+        ...
+
+    def digest(self) -> int:
+        """A hash over all visible entries."""
+        ...
+
+    def count(self) -> int:
+        """The number of values in a replica's memory.
+
+        Unlike the other methods, `count`, `keys`, `keys_in`, `known_keys` and `scan` may be called under the node's
+        lock.
+        """
+        ...
+
+    def keys(self) -> list[Key]:
+        """The keys of the values in the replica's memory. If its upstream is silent, a follower lists its own."""
+        ...
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
+        ...
+
+    def known_keys(self) -> list[Key] | None:
+        """The keys of all values, in memory or evicted. None if the upstream does not answer."""
+        ...
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """The next cursor, and about `count` keys that begin with `prefix`. See `key_listing.scan`."""
+        ...
+
+    def trace(self, key: Key) -> Trace:
+        """What `inspect` needs to explain `key`: its entry, the last clear, and how many peers have seen it."""
+        ...
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """The latest concurrent writes: key, winner, loser."""
+        ...
+
+    def conditions(self) -> list[Condition]:
+        """The conditions that say that this node is cut off, or short of memory."""
+        ...
+
+    def note_lost_write(self) -> None:
+        """Let the next `wait_replicated` fail, because a write was dropped. Call this one under the lock."""
+        ...
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: Skips) -> Wait[Replicated]:
+        """Begin the wait of `Node.wait_replicated`."""
+        ...
+
+    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:
+        """Begin a wait for the writes that were confirmed without this node. `bid`: a key that it wants to `elect`."""
+        ...
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:
+        """Begin the wait of `Node.wait_seen`."""
+        ...
+
+    def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
+        """Begin the wait of `Node.repair`."""
+        ...
+
+    def elect(
+        self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
+    ) -> Wait[bool]:
+        """Begin a confirmed `add`: write the key, and wait to learn whether this write is the region's one winner."""
+        ...
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """Begin the wait of `Node.wait_ready`. The result may raise `JoinRefused`."""
+        ...
+
+    def can_serve(self) -> bool:
+        """Whether lookups find what the cluster stores. Once true, it stays true as long as the node runs."""
+        ...
+
+    def readiness(self) -> Readiness:
+        """How far this node's lookups can be trusted now. The call is cheap while the node is ready."""
+        ...
+
+    def knows(self, key: Key) -> bool:
+        """Whether this process has the state of `key`. A follower has it once its upstream has answered."""
+        ...

@@ -1,0 +1,148 @@
+"""Lookups of the entries that the backend lacks. This is where the two roles of a node differ for its callers.
+
+A replica knows every key. A follower knows only those that it caches, and only while its lease lasts. So lookups and
+`NodeState.decide` ask `UpstreamLookups` first, in either role: in a replica it has nothing, and answers at once. A
+follower has `runtime.views.at_upstream.AtUpstream` in its place.
+"""
+# ruff: noqa: ARG002
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any, TypeVar, cast
+
+from crdtcache.cache.interfaces.backend import Backend
+from crdtcache.config.times_and_sizes import Missing
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import Entry, Key, Value, Version
+from crdtcache.core.table.table import Table
+
+T = TypeVar("T")
+
+
+class UpstreamLookups:
+    """Access to the entries that only an upstream has. This base class serves a replica, and does nothing."""
+
+    #: Whether this node is a follower. Hot paths read this flag to save a method call.
+    exists = False
+
+    def young(self, table: Table) -> dict[Any, Entry]:
+        """The dict of recently used entries, in which `Node.get` looks first."""
+        return cast("dict[Any, Entry]", table.young)
+
+    def lease_ms(self) -> int:
+        """The Unix ms until which the entries of the table may be shown."""
+        return NEVER
+
+    def dates_invalidations(self) -> bool:
+        """Whether `tags.ANY` can be believed. It cannot if the upstream runs a release up to 0.8.0."""
+        return True
+
+    def check_lease(self) -> None:
+        """In a follower: drop all cached entries if its lease has ended, because they may be outdated."""
+
+    def lacks(self, key: Key) -> bool:
+        """Whether this is a follower that has cached neither the entry of `key` nor its absence. It needs no lock."""
+        return False
+
+    def cached(self, backend: Backend, key: Key, reading: Reading) -> Entry | None:
+        """The visible entry of `key` in this process, for a lookup. None may mean unknown."""
+        return backend.entry(key, reading)
+
+    def hold(
+        self, held: set[Key], keys: Iterable[Key], tagged: Key | None, wall_ms: int, *, lists: bool = True
+    ) -> Sequence[Key]:
+        """Add `keys`, `tagged` and the tags of its value to `held`, and keep them cached until `release`.
+
+        Returns those of them that have to be fetched. Callers hold the lock.
+        `lists`: also add the list of a shared mark, and the tags in it.
+        """
+        return ()
+
+    def fetch(self, keys: Sequence[Key], *, patient: bool) -> bool:
+        """Fetch the entries of `keys` from the upstream in one round trip. Returns whether it has answered in time."""
+        return True
+
+    def run(self, decision: Callable[[Reading], T], reading: Reading, held: set[Key]) -> T:
+        """Call `decision`, which may read only the entries of `held`. Callers hold the lock."""
+        return decision(reading)
+
+    def run_on_versions(
+        self, decision: Callable[[Reading], T], reading: Reading, keys: Collection[Key], since: int
+    ) -> T | Missing:
+        """Call `decision`, which needs no values, if the versions of `keys` are here or in shared memory.
+
+        Otherwise the result is MISSING. `since`: as in `NodeState.decide_by_versions`. Callers hold the lock.
+        """
+        return decision(reading)
+
+    def has_version(self, key: Key, since: int) -> bool:
+        """Whether `run_on_versions` would find `key` now. It needs no lock."""
+        return True
+
+    def need(self, key: Key) -> None:
+        """Add `key` and the tags of its value to the running decision, and fetch them under the lock.
+
+        The ports need this, because a Redis script may name a key only while it runs. They fetch the keys that they
+        know in advance before they take the lock.
+        """
+
+    def release(self, held: set[Key]) -> None:
+        """End a decision: its keys may be evicted again."""
+
+    def is_counter(self, key: Key, table: Table) -> bool:
+        """Whether the entry of `key` in `table` is the sum of a counter."""
+        return key in table.sums
+
+    def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
+        """The visible entry of a `key` that is not cached, if the shared memory of the host has it."""
+        return None
+
+    def is_absent(self, key: Key, table: Table) -> bool:
+        """Whether a `key` that `table` lacks is known to have no value. It needs no lock."""
+        return True
+
+    def add_uncached(self, key: Key, delta: int, expires_at: int, reading: Reading) -> int | None:
+        """Add to a counter whose sum is in the shared memory of the host. None, and nothing is done, if it is not."""
+        return None
+
+    def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
+        """Fetch the visible entry of `key`. A caller in an event loop waits only briefly, unless it is `patient`."""
+        return None
+
+    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
+        """Fetch the entries of `keys` into the table, in one round trip."""
+
+    def request(self, keys: Iterable[Key]) -> Callable[[], bool] | None:
+        """Request the entries of `keys` without blocking, for an async task.
+
+        Returns a function that tells when the task can stop waiting, or None if no request was sent.
+        """
+        return None
+
+    def fetch_nearby(self, key: Key) -> bool:
+        """Ask the upstream for an evicted value from this region, and wait a moment. Returns whether it has come."""
+        return False
+
+    def await_value(self, key: Key, within_s: float, seconds: float) -> None:
+        """Block for up to `seconds` until the upstream has answered a `NodeState.begin_fetch` with these arguments."""
+
+    def without_waiting(self, call: Callable[[], T]) -> T:
+        """Make `call` without letting it wait for the upstream. It decides on the entries that are cached."""
+        return call()
+
+    def silent_s(self) -> float:
+        """For how many seconds the upstream has owed an answer."""
+        return 0.0
+
+    def is_unanswered(self, key: Key) -> bool:
+        """Whether the upstream may have an entry of `key` that is not known here. A closed follower has none."""
+        return False
+
+    def keep_guess(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
+        """Keep a loaded value in this process alone, while the upstream is silent. None if it is not kept."""
+        return None
+
+    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
+        """The upstream's answer to a call, or None. A caller in an event loop waits only briefly, unless `patient`."""
+        return None

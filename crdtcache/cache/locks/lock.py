@@ -1,0 +1,135 @@
+"""The result of `Node.lock`. `lock_entry` has the rules of its entry, and `held_lock` what happens during its block."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar, copy_context
+from functools import partial
+from typing import Any, Final
+
+from crdtcache.cache.locks.held_lock import HeldLock, Holding, renewal_ms
+from crdtcache.cache.locks.lock_blocks import ends_block, take_block
+from crdtcache.cache.locks.lock_entry import Cache, LockEntry
+from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.config.times_and_sizes import Seconds
+from crdtcache.context_variables import assign
+from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
+from crdtcache.process.event_loops import aside, refuse_loop
+from crdtcache.process.steps import StepsTo, await_, block
+from crdtcache.timeouts import TIMEOUTS
+
+# The pause between two attempts to acquire. It can be short, because an attempt sends nothing while the lock is known
+# to be held.
+_PAUSE_S: Final = 0.02
+
+# The holdings that this thread or task has begun, so that callers which share a `Lock` each end their own.
+_begun: ContextVar[tuple[Holding, ...]] = ContextVar("crdtcache locks", default=())
+
+
+class Lock:
+    """The result of `Node.lock`, for `with` and `async with`. It is not reentrant.
+
+    >>> with cache.lock("report"):
+    ...     "report" in cache
+    True
+    """
+
+    def __init__(
+        self,
+        loads: Cache,
+        waiting: BlockingCalls,
+        key: Any,
+        ttl: Seconds | None,
+        timeout_s: float,
+        *,
+        renew: bool = False,
+    ) -> None:
+        self._renews_ms = renewal_ms(key, ttl, renew)
+        self._entry = LockEntry(loads, waiting, key, TIMEOUTS.election_s)
+        self._ttl = ttl
+        self._timeout_s = timeout_s
+        #: The blocks that are open. There are several only if callers share this object, and one has lost the lock.
+        self._open: list[Holding] = []
+
+    def _acquire(self, holding: Holding) -> StepsTo[HeldLock]:
+        held = HeldLock(holding)
+        holder = take_block(otherwise=_kept_by_thread(held))
+        if not (yield from holding.acquire(self._ttl, _PAUSE_S, self._timeout_s, holder)):
+            raise LockError(
+                f"the lock {self._entry.key!r} was not acquired within timeout={self._timeout_s:g} s: it is held "
+                "elsewhere, or this node is not ready"
+            )
+        self._open.append(holding)
+        assign(_begun, (*(each for each in _begun.get() if not each.has_ended), holding))
+        return held
+
+    def _own(self) -> Holding:
+        """The caller's holding. If its block began in another context, the oldest, so the newest keeps the lock."""
+        for holding in reversed(_begun.get()):
+            if holding in self._open:
+                return holding
+        return self._open[0]
+
+    def _abandon(self, holding: Holding) -> None:
+        holding.abandon()
+        if holding in self._open:
+            self._open.remove(holding)
+
+    def _release(self, holding: Holding, kind: type[BaseException] | None) -> None:
+        try:
+            if not holding.release():
+                cure = "outlast a pause or an outage" if self._renews_ms else "outlast the work, or pass renew=True"
+                raise LockNotOwnedError(
+                    f"the lock {self._entry.key!r} expired or was removed before its block ended, so another caller "
+                    f"may have held it meanwhile; ttl={self._ttl!r} must {cure}"
+                )
+        except CrdtCacheError:
+            if kind is None:  # never mask the block's own exception, least of all a cancellation
+                raise
+
+    def __enter__(self) -> HeldLock:
+        refuse_loop("with lock()", "async with node.lock(...)")
+        holding = Holding(self._entry, self._renews_ms)
+        try:
+            return block(self._acquire(holding))
+        except BaseException:
+            self._abandon(holding)
+            raise
+
+    @ends_block
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        holding = self._own()
+        try:
+            self._open.remove(holding)
+            self._release(holding, kind)
+        finally:
+            self._abandon(holding)
+
+    async def __aenter__(self) -> HeldLock:
+        holding = Holding(self._entry, self._renews_ms)
+        try:
+            return await await_(self._acquire(holding))
+        except BaseException:
+            self._abandon(holding)
+            raise
+
+    @ends_block
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        holding = self._own()
+        try:
+            self._open.remove(holding)
+            holding.end()
+            await aside(partial(copy_context().run, self._release, holding, kind))
+        finally:
+            self._abandon(holding)
+
+
+def _kept_by_thread(held: HeldLock) -> Callable[[], object]:
+    """The holder after a plain call of `__enter__`: a reference that lives while this thread runs or `held` is kept."""
+    of_thread = threading.local()
+    of_thread.held = held
+    reference = weakref.ref(held)
+    # The result keeps `of_thread`, which Python empties when the thread ends.
+    return partial(lambda _: reference(), of_thread)

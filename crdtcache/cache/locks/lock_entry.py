@@ -1,0 +1,296 @@
+"""The entry of a lock between the processes of a region: a confirmed `add` of a secret, which only its holder ends.
+
+`lock.Lock` is its interface for `Node.lock`, and `contrib.lock` has that of redis-py. If the lock of another region
+has replaced the entry, the holder goes by its reservation (`core.map.reservations`).
+
+Decision: the fencing token follows from the stamp of the entry, and a renewal and a release are touches. None of them
+changes the stored value, so processes of earlier releases compete for the same lock. A touch names its version, so
+however late it arrives, it neither extends nor ends the lock of a later holder.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import product
+from math import inf
+from typing import Any, Final, NamedTuple, Protocol
+
+from crdtcache.cache.interfaces.backend import NodeMapping
+from crdtcache.cache.local_add import expire_version
+from crdtcache.cache.waiting_reads import Patience
+from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.config.times_and_sizes import MAX_MS, Seconds
+from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, Reading
+from crdtcache.core.entry import AS_OF, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Value, Version, is_pinned, version_of
+from crdtcache.core.map.reservations import Reservation, fingerprint
+from crdtcache.errors import CrdtCacheError, EncodeError, LockError, NoAnswer
+from crdtcache.process.steps import Poll, StepsTo, block
+from crdtcache.process.threads import start_daemon
+from crdtcache.process.wait import now
+
+_SECRET: Final = re.compile(b"[0-9a-f]{32}")
+# A holder waits this long for an answer, which is enough for a host's replica to be replaced.
+_PATIENCE: Final = Patience(20.0, 20.0, strict=True)
+# An election that waits for a silent member can outlast a short TTL. The next one skips that member.
+_MOST_LATE_WINS: Final = 3
+_AGAIN_S: Final = 0.001  # the pause before the entry is looked up again
+
+
+class Cache(Protocol):
+    """The part of `loading.loader_api.LoaderApi` that a lock needs."""
+
+    @property
+    def mapping(self) -> NodeMapping: ...  # noqa: D102
+
+    def note_once(self, case: str, text: str) -> None: ...  # noqa: D102
+
+
+class Grant(NamedTuple):
+    """The entry that has won a lock."""
+
+    version: Version
+    #: The stored form of the secret. It identifies the entry after a clock correction has changed the version.
+    stored: Value
+    #: The fencing token.
+    token: int
+    #: When the entry expires, in monotonic ms.
+    ends_ms: float
+
+
+def as_bytes(secret: object) -> object:
+    """The form in which secrets are compared. As on Redis, a text equals its bytes."""
+    return secret.encode(errors="surrogatepass") if isinstance(secret, str) else secret
+
+
+def is_secret(value: object) -> bool:
+    """Whether `value` has the form of the secrets that locks choose themselves."""
+    encoded = as_bytes(value)
+    return isinstance(encoded, bytes) and _SECRET.fullmatch(encoded) is not None
+
+
+class LockEntry:
+    """Acquires, extends and releases a lock, which is a cache entry under `key` whose value is the holder's secret.
+
+    `wait_s` is the longest wait for the acks of the region. With None, this node decides alone who holds the lock.
+    `patience` is that for a silent replica, and must be strict.
+    """
+
+    def __init__(
+        self, cache: Cache, waiting: BlockingCalls, key: Any, wait_s: float | None, patience: Patience = _PATIENCE
+    ) -> None:
+        self.key = key
+        self._own = waiting.as_key(key)
+        self._cache = cache
+        self._state = waiting.state
+        self._waiting = waiting
+        self._wait_s = wait_s
+        self._patience = patience
+
+    def now_ms(self) -> float:
+        """The node's monotonic time. A holder goes by it, because the wall clock may be set back."""
+        return self._state.clock.reading().mono_ns / MS
+
+    def acquire(self, secret: object, ttl: Seconds | None, pause_s: float, longest_s: float) -> StepsTo[Grant | None]:
+        """Try to take the lock by adding `secret` under its key, every `pause_s` for up to `longest_s` seconds.
+
+        Returns None if the time runs out, and raises `LockError` if waiting cannot help. A cancelled attempt undoes its
+        write, as each `add` does.
+        """
+        end_s = now() + longest_s
+        late_wins = 0
+        while True:
+            yield (attempt := _Attempt(self._waiting, self.key, secret, ttl, self._wait_s))
+            if self._state.disabled:
+                return Grant(Version(0, 0), None, self._state.wall_ms() << COUNTER_BITS, inf)
+            if self._waiting.has_left():
+                raise LockError(
+                    f"the lock {self.key!r} was not acquired: this node is closed, so it cannot know who holds it; "
+                    "take locks before close(), or call start() again"
+                )
+            if attempt.has_won:
+                try:
+                    if (grant := (yield from self.find(secret))) is not None:
+                        return grant
+                except BaseException:
+                    self.release_later(secret)
+                    raise
+                if (late_wins := late_wins + 1) == _MOST_LATE_WINS:
+                    raise LockError(f"the lock {self.key!r} ends before it is confirmed: ttl={ttl!r} is too short")
+                continue
+            self._warn_of_value()
+            if now() + pause_s > end_s:
+                return None
+            yield _Pause(self._state.waiters, lambda: False, pause_s)
+
+    def _warn_of_value(self) -> None:
+        state = self._state
+        entry = state.decide(lambda reading: state.remote.cached(state.backend, self._own, reading))
+        # An `add` is backdated, and pinned unless the pins are used up.
+        if entry is None or (entry[AS_OF] != entry[STAMP] and (is_pinned(entry) or is_secret(entry[VALUE]))):
+            return
+        self._cache.note_once(
+            "lock on a value",
+            f"the lock {self.key!r} waits for a key that holds an ordinary value, which no holder will release: "
+            "give locks names of their own, such as 'lock:...'",
+        )
+
+    def find(self, secret: object) -> StepsTo[Grant | None]:
+        """Look up the entry or reservation that has `secret`. Raises `NoAnswer` if the replica does not answer."""
+        end_s = now() + self._patience.outage_s
+        while (grant := (yield from self._find_entry(secret))) is None:
+            if (reservations := self.reservations()) is not None:
+                return self._reserved(reservations, self._stored_forms(secret))
+            if now() >= end_s:
+                raise NoAnswer(f"the replica has not said who holds the lock {self.key!r}")
+            yield _Pause(self._state.waiters, lambda: False, _AGAIN_S)
+        return grant
+
+    def reservations(self, *, patient: bool = True) -> list[Reservation] | None:
+        """The holders whose entries were replaced, or None if the replica does not answer."""
+        if self._state.disabled or self._state.interrupts():
+            return []
+        return self._state.cluster.reservations(self._own, patient=patient)
+
+    def _stored_forms(self, secret: object) -> Iterator[Value]:
+        """The values that stand for `secret`, which the holder may have given as text or as bytes."""
+        with suppress(EncodeError, UnicodeDecodeError):
+            yield self._waiting.encoded(secret, key=self.key)
+            other = secret.decode() if isinstance(secret, bytes) else as_bytes(secret)
+            yield self._waiting.encoded(other, key=self.key)
+
+    def _reserved(self, reservations: list[Reservation], forms: Iterable[Value]) -> Grant | None:
+        """The grant of the holder whose value was one of `forms`, if it has a reservation."""
+        for stored, each in product(forms, reservations):
+            if each.fingerprint == fingerprint(stored):
+                token = self._state.backend.fencing.token(each.stamp)
+                ends_ms = _monotonic_ms(each.expires_at, self._state.clock.reading())
+                return Grant(Version(each.stamp, each.origin), stored, token, ends_ms)
+        return None
+
+    def _find_entry(self, secret: object) -> StepsTo[Grant | None]:
+        state = self._state
+        lookups = self._waiting.lookups
+
+        def look(reading: Reading) -> Grant | None:
+            if (entry := state.backend.entry(self._own, reading)) is None:
+                return None
+            token = state.backend.fencing.token(entry[STAMP])
+            return Grant(version_of(entry), entry[VALUE], token, _monotonic_ms(entry[EXPIRES], reading))
+
+        while True:
+            yield from lookups.reach([self.key], self._patience)
+            # The entry is read before the value. So if the value is still `secret`, the entry was this holder's, too.
+            grant = state.decide(look, (self._own,))
+            value = self._cache.mapping.peek(self.key, None)
+            if value is None:
+                value = yield from lookups.fetch(self.key, None, self._patience)
+            if value is None or as_bytes(value) != as_bytes(secret):
+                return None
+            if grant is not None:
+                return grant
+            yield _Pause(state.waiters, lambda: False, _AGAIN_S)  # the replica was away for the first of the two reads
+
+    def ends_ms(self, grant: Grant) -> float | None:
+        """When `grant` expires: -inf if it is gone, and None if the node cannot tell."""
+
+        def look(reading: Reading) -> float | None:
+            if (entry := self._entry(grant, reading)) is not None:
+                return _monotonic_ms(entry[EXPIRES], reading)
+            return None if self._state.is_guess(self._own) else -inf
+
+        if self._state.disabled or self._waiting.has_left():
+            return None
+        ends_ms = self._state.decide(look, tagged=self._own, patient=False, refills=False)
+        if ends_ms != -inf:
+            return ends_ms
+        if (reservations := self.reservations(patient=False)) is None:
+            return None
+        reserved = self._reserved(reservations, [grant.stored])
+        return -inf if reserved is None else reserved.ends_ms
+
+    def extend(self, grant: Grant, ttl_ms: int) -> bool:
+        """Let `grant` expire in `ttl_ms` if it is still there. Returns whether a replica has the new expiry."""
+        state = self._state
+
+        def touch(reading: Reading) -> bool:
+            expires_at = min(reading.wall_ms + ttl_ms, MAX_MS)
+            return self._entry(grant, reading) is not None and state.backend.touch(self._own, expires_at, reading)
+
+        if self._waiting.has_left() or state.disabled:
+            return False
+        if not state.change(touch, False, (self._own,)):
+            return state.cluster.touch_reservation(self._own, grant.version, min(state.wall_ms() + ttl_ms, MAX_MS))
+        # A follower has only queued the touch. Its upstream answers a call after it has applied the writes before it.
+        return not (state.remote.exists and state.driver is not None) or state.rpc("sync") is not None
+
+    def _entry(self, grant: Grant, reading: Reading) -> Entry | None:
+        entry = self._state.backend.entry(self._own, reading)
+        if entry is None:
+            return None
+        has_secret = entry[STATE] == LIVE and grant.stored is not None and entry[VALUE] == grant.stored
+        return entry if has_secret or entry[:2] == grant.version else None
+
+    def release(self, secret: object) -> bool:
+        """End the entry if it still has `secret`, and return whether it had."""
+        if self._state.disabled:
+            return True
+        while (grant := block(self.find(secret))) is not None:
+            if self._end(grant):
+                if self._wait_s is not None:
+                    self._waiting.wait_region(self._wait_s)
+                return True
+            time.sleep(_AGAIN_S)  # it has just expired, or a follower has just lost its cached entries
+        return False
+
+    def _end(self, grant: Grant) -> bool:
+        """Let the entry of `grant` expire. A delete would also free the lock of a successor that is unknown here."""
+        state = self._state
+
+        def expire(reading: Reading) -> bool:
+            entry = self._entry(grant, reading)
+            return entry is not None and expire_version(state.backend, self._own, version_of(entry), reading)
+
+        if state.change(expire, True, (self._own,)):
+            return True
+        return state.cluster.touch_reservation(self._own, grant.version, LONG_AGO_MS)
+
+    def release_later(self, secret: object) -> None:
+        """Release in the background, or the lock of a cancelled or unanswered caller would stay until it expires."""
+        patient = LockEntry(self._cache, self._waiting, self.key, None)
+
+        def release() -> None:
+            with suppress(CrdtCacheError):
+                patient.release(secret)
+
+        with suppress(RuntimeError, MemoryError):  # a refused thread must not mask the caller's exception
+            start_daemon(release, "crdtcache lock")
+
+
+def _monotonic_ms(expires_at: int, reading: Reading) -> float:
+    """An expiry in monotonic ms."""
+    return (expires_at or inf) - reading.wall_ms + reading.mono_ns / MS
+
+
+class _Attempt:
+    """One attempt to take the lock by an `add`, in a thread or an event loop. `has_won` has the result."""
+
+    has_won = False
+
+    def __init__(self, waiting: BlockingCalls, *arguments: Any) -> None:
+        self._waiting, self._arguments = waiting, arguments
+
+    def block(self) -> None:
+        self.has_won = self._waiting.elect(*self._arguments, counter=False)
+
+    async def await_(self) -> None:
+        self.has_won = await self._waiting.aelect(*self._arguments, counter=False)
+
+
+class _Pause(Poll):
+    """The step between two attempts. A thread just sleeps, so that the node's traffic does not wake it."""
+
+    def block(self) -> None:
+        time.sleep(self._most_s)

@@ -1,0 +1,48 @@
+"""Remembers the evicted values that a search has found at no source. Their keys are absent, although ghosts remain.
+
+Decision: a confirmed `add` does not look here, and a pin is never lost. The ghost may be all that is left of a one-time
+code, and it keeps that code redeemed.
+
+Decision: the record is local and brief. A member behind a partition, or the cache of a follower, may bring the value
+back, so the ghost is not deleted.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from crdtcache.core.entry import GHOST, STATE, Entry, Key, is_pinned
+from crdtcache.process.wait import now
+from crdtcache.timeouts import TIMEOUTS
+
+_MOST: Final = 4_096
+
+
+class _Loss(NamedTuple):
+    version: tuple[int, int]
+    end_s: float
+
+
+def may_be_lost(entry: Entry | None) -> bool:
+    """Whether `entry` is a ghost whose key is absent unless some source has its value."""
+    return entry is not None and entry[STATE] == GHOST and not is_pinned(entry)
+
+
+class LostValues:
+    """The recent losses that one process knows of. It needs no lock."""
+
+    def __init__(self) -> None:
+        self._losses: dict[Key, _Loss] = {}
+
+    def note(self, key: Key, ghost: Entry) -> None:
+        """Record that no source has the value of `ghost`."""
+        if len(self._losses) >= _MOST:
+            self._losses.clear()  # a forgotten loss costs only another search
+        self._losses[key] = _Loss(ghost[:2], now() + TIMEOUTS.lost_value_s)
+
+    def has(self, key: Key, entry: Entry | None) -> bool:
+        """Whether the value of `entry`, the entry of `key`, is known to be lost."""
+        loss = self._losses.get(key)
+        if loss is None or entry is None:
+            return False
+        return may_be_lost(entry) and loss.version == entry[:2] and now() < loss.end_s

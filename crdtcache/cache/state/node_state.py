@@ -1,0 +1,656 @@
+"""The state under a node's mapping: its backend, the lock around it, and the one way to change it.
+
+Every change is one critical section. Then the driver and the thread of the handlers are woken (`changed`).
+
+A call whose result depends on existing entries is a decision. It names their keys, and `NodeState.decide` fetches those
+that a follower lacks. So callers are the same in both roles.
+
+A change may begin in the middle of another one of the same thread, in a finalizer or a signal handler. The lock cannot
+keep them apart, because the thread holds it already. Such a change runs when the other one has ended.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+from crdtcache.cache.events.subscriptions import Subscriptions
+from crdtcache.cache.interfaces.backend import Backend
+from crdtcache.cache.interfaces.cluster_view import ClusterView
+from crdtcache.cache.interfaces.upstream_lookups import UpstreamLookups
+from crdtcache.cache.presence import evicted_part
+from crdtcache.cache.state.hot_keys import NEVER_SAMPLED, Countdown
+from crdtcache.cache.state.lost_values import LostValues, may_be_lost
+from crdtcache.cache.state.missing_start import MissingStart
+from crdtcache.cache.state.node_lock import Postponed, new_lock
+from crdtcache.cache.state.use_after_close import UseAfterClose
+from crdtcache.config.times_and_sizes import Missing
+from crdtcache.core.batched_writes import Batches
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, Entry, Key, Packed, Value, Version, lacks_marks
+from crdtcache.core.events import Dial
+from crdtcache.core.operations import OverflowLookup
+from crdtcache.core.replica import Replica
+from crdtcache.core.table import new_table
+from crdtcache.core.table.table import Table
+from crdtcache.errors import CrdtCacheError, StateError
+from crdtcache.native import compiled
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.fork_hooks import notice, same_process
+from crdtcache.process.wait import StartOnUse, Waiters, Wakeable, wait_until
+from crdtcache.telemetry.log import span
+from crdtcache.telemetry.usage.report import Usage
+from crdtcache.timeouts import TIMEOUTS
+from crdtcache.values.tag_envelope import marks_in
+
+T = TypeVar("T")
+
+
+# The most rounds of fetching before a decision. It needs up to three: for its keys, for an evicted value, and for that
+# value's tags. A clear or a new upstream makes it begin again.
+FETCH_ROUNDS: Final = 8
+# `tuple.__new__(Version, ...)` builds a `Version` in a third of the time that `Version(...)` takes.
+_new_version: Final = tuple.__new__
+_BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the node; it usually takes a few ms
+
+
+class NodeState:
+    """A backend in this process, with its lock, its clock and the subscriptions to its events.
+
+    The fields are read by `Node.get` directly, because a method call would slow each hit. It looks first in `young`,
+    the dict of the table's recently used entries. In a follower, `young` is a wrapper that also checks the lease.
+    """
+
+    __slots__ = (
+        "_flush",
+        "_unsaved",
+        "backend",
+        "batches",
+        "can_wait",
+        "clock",
+        "cluster",
+        "countdown",
+        "disabled",
+        "driver",
+        "fast_path",
+        "hits",
+        "interrupts",
+        "is_heard",
+        "listening",
+        "lock",
+        "lost",
+        "misses",
+        "missing_start",
+        "overflow",
+        "postponed",
+        "read_now",
+        "remote",
+        "replica",
+        "saved",
+        "subscriptions",
+        "table",
+        "until_sample",
+        "usage",
+        "use_after_close",
+        "waiters",
+        "wall_ms",
+        "writes",
+        "young",
+    )
+
+    def __init__(self, backend: Backend, clock: TimeSource, unpack: Callable[[Packed, Key | None], object]) -> None:
+        self.backend = backend
+        #: The replica behind the backend. It is None in a follower.
+        self.replica: Replica | None = None
+        #: The other nodes, as the current role sees them. `Roles` sets it, and callers read it without the lock.
+        self.cluster: ClusterView
+        self.clock: Final = clock
+        self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
+        #: The C object that serves simple lookups and writes (`cache.fast_path`). None without the extension.
+        self.fast_path: compiled.FastPath | None = None
+        self._flush: Callable[[], None]
+        self.lock: Final = new_lock(lambda: self._flush(), lambda: self.postponed.catch_up())  # noqa: PLW0108 - set later
+        #: Tells whether this thread already holds the node's lock, as when a finalizer or signal handler uses the cache
+        #: in the middle of a change.
+        self.interrupts: Final[Callable[[], bool]] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
+        self.postponed: Final = Postponed(self.interrupts)
+        self.driver: Wakeable | None = None
+        self.use_after_close: Final = UseAfterClose()
+        self.missing_start = MissingStart(seeks_peers=False)
+        #: With `durability="safe"`: waits until all changes are on disk. Call it without the lock.
+        self.saved: Callable[[], None] | None = None
+        # The threads whose waits for the disk are put off (`without_saving`), and whether each has skipped one.
+        self._unsaved: dict[int, bool] = {}
+        #: With `path=`: the evicted values on disk.
+        self.overflow: OverflowLookup | None = None
+        #: With `path=`: reads a small evicted value back in the calling thread, and returns whether it has.
+        self.read_now: Callable[[Key], bool] | None = None
+        #: Fetches the entries that a follower has not cached. In a replica it does nothing.
+        self.remote = UpstreamLookups()
+        #: Gives permits for writes straight into the table, if the backend takes such writes.
+        self.batches: Batches | None = None
+        #: The callers that wait for an answer of another process or of the disk.
+        self.waiters: Final = Waiters()
+        #: Tells whether this thread may block for a reply, which it may not if it runs the network itself.
+        #: `Lifecycle` sets it.
+        self.can_wait: Callable[[], bool] = lambda: False
+        self.lost: Final = LostValues()
+        self.listening = False
+        self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)
+        self.disabled = 0  # blocks of `with disabled()` that have not ended
+        self.hits = self.misses = self.writes = 0
+        self.usage: Final = Usage(self.lock)
+        #: The lookups until the next sample for the hot keys. Sampling begins when the node starts.
+        self.until_sample = NEVER_SAMPLED
+        self.countdown: Countdown = self
+        #: Tells whether a follower of this replica has subscribed to changes, so that they must become events.
+        self.is_heard: Callable[[], bool] = lambda: False
+        self.use_table(backend.table)
+
+    def stats(self) -> dict[str, int]:
+        """The figures of the replica, or those that a follower has."""
+        source: Any = self.backend if self.replica is None else self.replica.report
+        return cast("dict[str, int]", source.stats())
+
+    def lookups(self) -> tuple[int, int]:
+        """The numbers of hits and of misses."""
+        fast = self.fast_path
+        return (self.hits, self.misses) if fast is None else (self.hits + fast.hits, self.misses + fast.misses)
+
+    def written(self) -> Version:
+        """The version of the last own write."""
+        with self.lock:
+            return self.backend.written
+
+    def use_fast_path(self, fast_path: compiled.FastPath, flush: Callable[[], None]) -> None:
+        """Let `fast_path` read and write the table. `flush` accounts for its writes."""
+        self.fast_path, self._flush, self.countdown = fast_path, flush, cast("Countdown", fast_path)
+        self._show_table()
+
+    def _show_table(self) -> None:
+        """Give the current table to the fast path in C.
+
+        It gets none while the cache is disabled, has yet to be started, or has left its peers. Those calls must
+        reach Python.
+        """
+        if self.fast_path is not None:
+            is_watched = self.missing_start.is_watching or self.use_after_close.is_watching
+            is_off = self.disabled or self.driver.__class__ is StartOnUse or is_watched
+            self.fast_path.use_table(None if is_off else self.table, self.remote.exists)
+
+    def use_table(self, table: Table) -> None:
+        """Let lookups read `table`."""
+        self.table = table
+        self.young = (UpstreamLookups() if self.disabled else self.remote).young(table)
+        if self.missing_start.is_watching:
+            self.young = {}  # so that hits reach the `Reader`, too
+        self._show_table()
+
+    def use_backend(self, backend: Backend, replica: Replica | None, remote: UpstreamLookups) -> None:
+        """Switch to the backend of `replica`, or without one to that of a follower. The caller holds the lock."""
+        self.replica, self.batches = replica, replica.batches if replica is not None else None
+        self.backend, self.remote = backend, remote
+        self._note_join()
+        self.usage.watch(self.replica)
+        backend.listening = self.listening
+        if not self.disabled:
+            self.use_table(backend.table)
+
+    @contextmanager
+    def disable(self) -> Iterator[None]:
+        """Make lookups miss and changes do nothing during the block, for `Node.disabled`."""
+        with self.lock:
+            self.disabled += 1
+            self.use_table(new_table(None, None))
+        try:
+            yield
+        finally:
+            with self.lock:
+                self.disabled -= 1
+                if not self.disabled:
+                    self.use_table(self.backend.table)
+
+    def change(
+        self, change: Callable[[Reading], T], instead: T, keys: Collection[Key] = (), tagged: Key | None = None
+    ) -> T:
+        """Call `change_now`, and then wait for the disk if `durability` asks for that."""
+        result = self.change_now(change, instead, keys, tagged)
+        if self.saved is not None:
+            self.save()
+        return result
+
+    def write(self, key: Key, stored: Value, expires_at: int, wall_ms: int) -> Version:
+        """Write a value unconditionally: a faster `change` for a plain `set`.
+
+        The caller must have checked that the cache is not disabled, and that this call does not interrupt a change.
+
+        Decision: a path of its own. Through `change`, a single `set` beside two peers took 30 % more CPU in its caller.
+        """
+        try:
+            with self.lock:
+                backend = self.backend
+                version = _new_version(Version, (backend.write(key, stored, expires_at, wall_ms), backend.origin))
+                self.writes += 1
+                if self.listening:
+                    backend.take_events()
+            self.changed()
+        except BaseException as error:
+            self._after_interruption(error)
+            raise
+        if self.saved is not None:
+            self.save()
+        return version
+
+    def _after_interruption(self, error: BaseException) -> None:
+        """A signal handler may have raised between a write and its event. Tell the subscribers, and send the write."""
+        if not isinstance(error, CrdtCacheError):
+            self.subscriptions.notify_gap()
+            self.changed()
+
+    def save(self) -> None:
+        """Wait until all changes are on disk, if that was asked for. Call it once, after the last change of a call."""
+        if self.saved is None or self.interrupts():
+            return
+        if (thread := threading.get_ident()) in self._unsaved:
+            self._unsaved[thread] = True
+        else:
+            with span("save", nested=True):
+                self.saved()
+
+    def without_saving(self, call: Callable[[], object]) -> bool:
+        """Make `call` without its waits for the disk. Returns whether the caller now owes a `save`."""
+        if self.saved is None or (thread := threading.get_ident()) in self._unsaved:
+            call()
+            return False
+        try:
+            self._unsaved[thread] = False
+            call()
+            return self._unsaved[thread]
+        finally:
+            self._unsaved.pop(thread, None)
+
+    def without_waiting(self, call: Callable[[], object]) -> None:
+        """Make `call` without waiting for the upstream or the disk. It is for a cancelled task, which cannot await."""
+        self.remote.without_waiting(partial(self.without_saving, call))
+
+    def change_now(
+        self,
+        change: Callable[[Reading], T],
+        instead: T,
+        keys: Collection[Key] = (),
+        tagged: Key | None = None,
+        *,
+        patient: bool = True,
+        refills: bool = True,
+        since: int | None = None,
+    ) -> T:
+        """Run `change` as `decide` does, and return its result; then wake the driver and the handlers' thread.
+
+        Returns `instead` if the cache is disabled, and if this call interrupts another change of the same thread. In
+        the second case `change` is called when that other change has ended. With `since`, see `decide_by_versions`.
+        """
+        if self.interrupts():
+            self.postpone(partial(self.change_now, change, instead, keys, tagged, patient=patient, refills=refills))
+            return instead
+        if self.disabled:
+            return instead
+        try:
+            if since is not None:
+                result = self.decide_by_versions(change, keys, since, patient=patient, notifies=True)
+            else:
+                result = self.decide(change, keys, tagged, patient=patient, refills=refills, notifies=True)
+            self.changed()
+        except BaseException as error:
+            self._after_interruption(error)
+            raise
+        return result
+
+    def decide(
+        self,
+        decision: Callable[[Reading], T],
+        keys: Collection[Key] = (),
+        tagged: Key | None = None,
+        *,
+        patient: bool = True,
+        refills: bool = True,
+        notifies: bool = False,
+    ) -> T:
+        """Fetch the entries that `decision` depends on, call it once under the lock, and return its result.
+
+        A follower holds these entries in its cache until the end, or another thread could evict one that was just
+        fetched. If the upstream does not answer, the follower decides on the entries that it has (`is_guess`).
+
+        - `keys`: the keys whose entries the decision reads.
+        - `tagged`: one more key. The decision also reads the entries of the tags of its value.
+        - `patient`: wait as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
+        - `refills`: if the value of `tagged` has tags and was evicted, wait a moment for it (`presence`).
+        - `notifies`: the decision changes entries, and the subscribers get its events.
+        """
+        reads, rounds = keys or tagged is not None, 0
+        if reads:
+            self.use()  # a node that starts at its first use does so before the change, not after it
+            rounds = 0 if self.disabled or self.interrupts() else FETCH_ROUNDS
+        elif not same_process[0]:
+            notice()
+        held: set[Key] = set()
+        try:
+            while True:
+                with self.lock:
+                    # Read under the lock. By a time from before the clock was set back, a held lock would look expired.
+                    reading = self.clock.reading()
+                    # Read `remote` anew in each round, because a follower may have become a replica while it fetched.
+                    remote = self.remote
+                    unknown = remote.hold(held, keys, tagged, reading.wall_ms) if reads else ()
+                    evicted = evicted_part(self.table, tagged) if tagged is not None and refills else None
+                    if not (rounds and (unknown or evicted is not None)):
+                        result = remote.run(decision, reading, held) if remote.exists else decision(reading)
+                        if notifies and self.listening:
+                            self.backend.take_events()
+                        return result
+                rounds -= 1
+                if evicted is not None:
+                    self._refill(evicted)
+                    refills = not lacks_marks(self.table.entries.get(evicted))
+                elif not remote.fetch(unknown, patient=patient):
+                    rounds = 0
+        finally:
+            if held:
+                self.remote.release(held)
+
+    def decide_by_versions(
+        self,
+        decision: Callable[[Reading], T],
+        keys: Collection[Key],
+        since: int,
+        *,
+        patient: bool,
+        notifies: bool = False,
+    ) -> T:
+        """`decide`, to order a load against the changes of `keys`. Shared memory can then stand in for a fetch.
+
+        Changes up to the stamp `since` must make no difference to the decision. It may see one that never happened.
+        """
+        self.use()
+        with self.lock:
+            outcome = self.remote.run_on_versions(decision, self.clock.reading(), keys, since)
+            if notifies and self.listening:
+                self.backend.take_events()
+        if isinstance(outcome, Missing):
+            return self.decide(decision, keys, patient=patient, notifies=notifies)
+        return outcome
+
+    def is_guess(self, key: Key) -> bool:
+        """Whether `key` may exist although it is absent here. No condition may rely on such an absence.
+
+        That is so if the upstream has not answered for the key or for a tag of its value, and while the entries of a
+        former replica are on their way. Call it in a decision that names the key as `tagged`.
+        """
+        tags = [mark[0] for mark in marks_in(self.table.entries.get(key))]
+        return any(map(self.remote.is_unanswered, (key, *tags))) or not self.is_settled()
+
+    def is_settled(self) -> bool:
+        """False while the replica of this node is being replaced (`Readiness`)."""
+        return self.cluster.readiness().is_settled
+
+    def may_settle(self) -> bool:
+        """Whether this node's replica is being replaced, and has been silent so briefly that waiting is worthwhile."""
+        return not self.is_settled() and self.remote.silent_s() < TIMEOUTS.settle_s
+
+    def settle(self) -> None:
+        """Before a conditional write, wait briefly for a replica that is being replaced. An event loop never waits."""
+        self.use()
+        if self.may_settle() and event_loop() is None and self.can_wait():
+            wait_until(lambda: not self.may_settle(), TIMEOUTS.settle_s, waiters=self.waiters)
+
+    def _refill(self, key: Key) -> None:
+        """Fetch the evicted value of `key`, and wait for it if this thread can."""
+        if self.begin_fetch(key, NEVER) and self.can_wait():
+            with span("fetch", nested=True):
+                wait_until(lambda: not self.is_fetching(key, NEVER), TIMEOUTS.evicted_value_s, waiters=self.waiters)
+
+    def is_lost(self, key: Key) -> bool:
+        """Search for the value of `key` if it was evicted, and return whether no source has it.
+
+        A follower must have fetched the entry. Values with tags are left out, because each decision fetches those.
+        """
+        ghost = self.table.entries.get(key)
+        if not may_be_lost(ghost) or lacks_marks(ghost) or self.interrupts():
+            return False
+        if not self.lost.has(key, ghost):
+            self._refill(key)
+            if not self.is_fetching(key, NEVER) and self.unanswered_s(key) is None:
+                self.note_lost(key, ghost)
+        return self.lost.has(key, self.table.entries.get(key))
+
+    def note_lost(self, key: Key, ghost: Entry | None) -> None:
+        """Record that all sources have answered a search, which began when `key` had the entry `ghost`."""
+        if ghost is None or not may_be_lost(ghost) or self.table.entries.get(key) != ghost:
+            return
+        is_shown = key in self.table.sums or key in self.table.former  # a counter, or a large value in transit
+        if not is_shown and self.cluster.readiness().is_authoritative:
+            self.lost.note(key, ghost)
+
+    def is_absent(self, key: Key) -> bool:
+        """Whether `key` is known to have no value to fetch. This usual miss takes no lock and wakes no driver."""
+        entry = self.table.entries.get(key)
+        if entry is None:
+            return self.remote.is_absent(key, self.table)
+        if entry[STATE] == LIVE and self.remote.exists and not self.remote.is_counter(key, self.table):
+            return 0 < entry[EXPIRES] <= self.wall_ms()
+        return entry[STATE] == DEAD
+
+    def begin_fetch(self, key: Key, within_s: float) -> bool:
+        """Ask the disk or other nodes for a value that was evicted here, or that is in transit. True if it may arrive.
+
+        `within_s`: how long the caller waits for another region; 0 to stay in the own one. A caller with such a limit
+        has another source, so only three members are asked (L7).
+        """
+        if self.is_absent(key):
+            return False
+        return self.change_now(lambda now: self.backend.fetch_value(key, now, int(min(1_000 * within_s, NEVER))), False)
+
+    def is_fetching(self, key: Key, within_s: float) -> bool:
+        """Whether the value of `key` may still come from the disk or another node. `within_s`: as in `begin_fetch`."""
+        if self.is_absent(key):
+            return False
+        return self.change_now(lambda now: self.backend.asks(key, now, int(min(1_000 * within_s, NEVER))), False)
+
+    def unanswered_s(self, key: Key) -> float | None:
+        """After a fetch that has found nothing: for how long a source of the value has been silent, or None."""
+        return None if self.is_absent(key) else self.change_now(partial(self.backend.unanswered_s, key), None)
+
+    def changed(self) -> None:
+        """Wake all that wait for a change, after the lock was released."""
+        driver = self.driver
+        if driver is None:
+            self.note_use_without_driver()
+        elif driver.asleep:
+            driver.wake()
+        self.wake_local()
+
+    def wake_local(self) -> None:
+        """The part of `changed` that concerns this process: its event handlers and postponed calls."""
+        if self.subscriptions.thread.asleep:
+            self.subscriptions.thread.wake()
+        if self.postponed.calls:
+            self.postponed.catch_up()
+
+    def postpone(self, call: Callable[[], object]) -> None:
+        """Make `call` when the change that it interrupts has ended: at the driver's next step or the next change."""
+        self.postponed.add(call)
+        if self.driver is not None:
+            self.driver.soon(self.postponed.catch_up)
+
+    def refuse_interrupt(self, call: str) -> None:
+        """Raise RuntimeError if this call interrupts a change, because `call` cannot be postponed."""
+        if self.interrupts():
+            raise StateError(f"{call} in a finalizer or signal handler, in the middle of a change of this very cache")
+
+    def keep_house(self) -> None:
+        """Hide the entries that have expired.
+
+        A node without a driver also does the driver's periodic work here: it finishes clears, collects garbage and
+        evicts.
+        """
+        if self.interrupts():
+            return
+        self.use()
+        self.postponed.catch_up()
+        self.remote.check_lease()
+        while True:
+            reading = self.clock.reading()
+            with self.lock:
+                backend = self.backend
+                _, more = backend.expire_step(reading)
+                again = self.driver is None and self.replica is not None and _advance(self.replica, reading)
+                if self.listening:
+                    backend.take_events()
+            if self.subscriptions.thread.asleep:
+                self.subscriptions.thread.wake()
+            if not (again or more):
+                return
+            time.sleep(0.0001)  # pause, so that a thread that waits for the lock can get it
+
+    def fetch_entry(self, key: Key, *, patient: bool = True) -> Entry | None:
+        """In a follower: the visible entry of `key`, from the upstream unless it is cached. None in a replica.
+
+        It is for lookups; changes use `decide`. A caller in an event loop waits only briefly for the upstream, unless
+        it is `patient`.
+        """
+        self.use()  # a node that starts at its first use must start before this lookup
+        remote = self.remote
+        if not remote.exists or self.disabled or self.interrupts():
+            return None
+        entry = remote.ask(key, patient=patient)
+        if self.remote is remote:
+            return entry
+        with self.lock:  # this process has become the replica meanwhile
+            return self.remote.cached(self.backend, key, self.clock.reading())
+
+    def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
+        """The visible entry of a `key` that the backend lacks, if the shared memory of the host has it."""
+        return None if self.disabled else self.remote.shared(key, with_value=with_value)
+
+    def rpc(self, name: str, *arguments: object) -> Any:
+        """The upstream's answer to a call. None without an upstream, and without an answer."""
+        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, patient=True)
+
+    # ---- the driver, and what stands in its place until the first use ---------------------------------------------
+
+    def attach(self, driver: Wakeable | None) -> None:
+        """From now on, writes wake this driver."""
+        with self.lock:
+            self.driver = driver
+            if driver is not None:
+                self.use_after_close.end()
+                self.missing_start.end()
+                self._note_join()
+            self.use_table(self.table)
+
+    def _note_join(self) -> None:
+        if self.replica is not None:
+            self.replica.operations.note_join(self.wall_ms())
+
+    def expect_start(self) -> None:
+        """Warn if this node, which has peers, stays in use without being started."""
+        self.missing_start = MissingStart(seeks_peers=True)
+        self.use_table(self.table)
+
+    def note_use_without_driver(self) -> None:
+        """Record a lookup or change of a node that does not run, which may be a mistake."""
+        self.use_after_close.note()
+        if self.missing_start.note_use():
+            self.warn_of_missing_start()
+
+    def warn_of_missing_start(self) -> None:
+        """Warn once if this node has peers and was never started. Its calls then take the fast paths."""
+        self.missing_start.warn()
+        with self.lock:
+            self.use_table(self.table)
+
+    def note_left(self) -> None:
+        """Report the next lookup or change, because the node was closed and had peers.
+
+        Hits pay nothing for that. The entries leave `young`, and the fast path loses its table, so that the next
+        lookup reaches the `Reader`.
+        """
+        with self.lock:
+            if self.driver is None:
+                self.use_after_close.is_watching = True
+                self.backend.table.rest()
+                self._show_table()
+
+    def await_use(self, begin: Callable[[], object], *, may_follow: bool) -> None:
+        """Call `begin` once, at the next lookup or write, whichever comes first.
+
+        If this process `may_follow`, other threads wait for `begin`: without an upstream, their lookups would miss.
+        """
+        turn, calls = threading.RLock(), [begin]
+        longest_s = _BEGIN_S if may_follow else 0.0
+
+        def once() -> None:
+            if not turn.acquire(timeout=longest_s):
+                return
+            first = bool(calls) and self.driver is waiter
+            try:
+                if first:
+                    calls.pop()()
+            except BaseException as error:
+                # A job's time limit must not leave this process without a network for good.
+                if not isinstance(error, CrdtCacheError) and self.driver in (None, waiter):
+                    self.await_use(begin, may_follow=may_follow)
+                raise
+            finally:
+                # If `begin` has attached no driver, remove the placeholder, so that the node works on without a
+                # network.
+                if first and self.driver is waiter:
+                    self.attach(None)
+                turn.release()
+
+        waiter = StartOnUse(once)
+        with self.lock:
+            self.backend.table.rest()
+            self.driver = waiter
+            self.missing_start.end()
+            self.use_table(self.table)
+
+    def use(self) -> None:
+        """Start the node if it is waiting for its first use, as in a forked child. Lookups and writes call this."""
+        if not same_process[0]:
+            notice()
+        driver = self.driver
+        if driver.__class__ is StartOnUse and not self.interrupts():
+            driver.wake()
+
+    # ---- for subscriptions ----------------------------------------------------------------------------------------
+
+    def _handler_candidates(self) -> list[int]:
+        return self.cluster.handler_candidates()
+
+    def listen(self) -> None:
+        """Switch the backend's change events on or off, depending on whether anyone is subscribed to them.
+
+        A follower that switches them on waits until its upstream knows, so that it misses no later change.
+        """
+        with self.lock:
+            before = self.listening
+            self.backend.listening = self.listening = self.subscriptions.hears_changes or self.is_heard()
+        if self.listening and not before:
+            self.rpc("sync")
+
+
+def _advance(replica: Replica, reading: Reading) -> bool:
+    """Run the replica's due timers in place of a driver. Returns whether any were due."""
+    due = replica.deadline()
+    if due is None or due > reading.mono_ns:
+        return False
+    replica.advance(reading)
+    for outcome in replica.take_events():
+        if isinstance(outcome, Dial):  # without a driver, each call to a peer fails
+            replica.links.dial_failed(outcome.address, reading)
+    return True

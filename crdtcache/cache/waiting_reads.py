@@ -1,0 +1,385 @@
+"""The lookups that wait: for a node to catch up, for a silent replica, and for an evicted value.
+
+An outage is a time in which the node cannot distinguish a missing key from an unknown one, or a lost value from one
+whose store, disk or peer is silent. A call gives up when the outage has lasted for its timeout. So a long outage delays
+the requests of its first seconds, not each one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import AbstractContextManager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.interfaces.backend import NodeMapping
+from crdtcache.cache.interfaces.cluster_view import Readiness
+from crdtcache.cache.prefetch import Prefetch, must_ask
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.context_variables import assigned
+from crdtcache.core.entry import GHOST, STATE, Entry, Key
+from crdtcache.core.map.eviction import MOST_REFETCHES
+from crdtcache.core.waits import cancel
+from crdtcache.errors import ConfigError, NoAnswer
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.steps import Poll, StepsTo, block
+from crdtcache.process.wait import now
+from crdtcache.telemetry.log import span
+from crdtcache.timeouts import TIMEOUTS
+
+# If no call went unanswered for this long, the next one that does begins a new outage, and so waits its full timeout.
+_QUIET_S: Final = 5.0
+# The shortest and the longest pause before a silent source of a value is asked again.
+_PAUSE_S: Final = 0.02
+_LONGEST_PAUSE_S: Final = 0.4
+_RETRY_S: Final = 0.001  # the pause before any other attempt
+
+_in_batch: Final[ContextVar[Lookups | None]] = ContextVar("lookups that have caught up", default=None)
+
+UNTRUSTED: Final = object()
+"""The result of `Lookups.look` if the caller has to wait before it may believe this process."""
+
+
+class Patience(NamedTuple):
+    """How long a lookup waits, in seconds. The whole call takes at most the longer of `outage_s` and `value_s`."""
+
+    #: How long to wait while the node cannot tell whether a key is missing, as when its replica is silent.
+    outage_s: float
+    #: The wait for an evicted value, while the replica answers.
+    value_s: float
+    #: The wait for a value from another region. With 0, only the own region is asked. A caller with a limit can load
+    #: the value itself, so it also waits for no source that is silent.
+    far_s: float = inf
+    #: Whether it would do harm to report an existing key as missing. If so, the lookup also waits for the node's first
+    #: bootstrap, and raises `NoAnswer` when its time is over.
+    strict: bool = False
+    #: Whether the call must see the writes that other hosts have confirmed. A slow host has to ask for them first.
+    catches_up: bool = True
+
+
+@dataclass(slots=True)
+class _Search:
+    """A lookup that has missed, and asks for the value of `key` until `end_s`."""
+
+    key: Any
+    patience: Patience
+    end_s: float
+    asked_s: float  # `Patience.value_s` counts from here
+    refetches: int = 0
+    pause_s: float = _PAUSE_S
+
+    def next_pause_s(self) -> float:
+        """The pause before a silent source is asked again. Each is twice as long as the last."""
+        pause_s = min(self.pause_s, self.end_s - now())
+        self.pause_s = min(2 * self.pause_s, _LONGEST_PAUSE_S)
+        return pause_s
+
+
+class _Answer(NamedTuple):
+    """The outcome of one attempt to fetch a value."""
+
+    value: object  # or MISSING
+    is_complete: bool  # whether the key's entry is known, and no source is awaited any more
+    silent_s: float | None  # for how long a source that may have the value has been silent
+    evictions: int  # the values that were evicted here meanwhile
+    entry: Entry | None  # that of the key when the attempt began
+
+
+class Lookups:
+    """Runs the lookups that may wait, such as `fetch`, and tracks for how long the replica has not answered."""
+
+    def __init__(self, mapping: NodeMapping, state: NodeState, forms: ArgumentConverter, reader: Reader) -> None:
+        self._mapping, self._state, self._forms, self._reader = mapping, state, forms, reader
+        self._until = partial(Poll, state.waiters)
+        # An outage is a time in which this node cannot tell whether a key is missing. These are the start of the
+        # current outage, and the last time at which a call noticed it.
+        self._outage_s = self._doubted_s = -inf
+
+    def is_behind(self) -> bool:
+        """Whether local entries may be stale."""
+        return self._state.cluster.readiness().is_behind
+
+    def is_out(self) -> bool:
+        """Whether this host is out of the in-sync set, so that a call that relies on waits has to `catch_up`."""
+        return self._state.cluster.in_sync.is_out
+
+    def is_local(self, key: Any) -> bool:
+        """Whether `get` would answer at once, and with an entry that is current."""
+        state = self._state
+        return not (self.is_behind() or (state.remote.exists and must_ask(state, self._forms.as_key(key))))
+
+    def look(self, key: Any, *, strict: bool = False) -> Any:
+        """The result of `get`, or MISSING, if it may be trusted; else UNTRUSTED. `strict`: as in `Patience`.
+
+        Each lookup that may wait begins here, and goes on to `fetch` only without a value.
+        """
+        cluster = self._state.cluster
+        if not strict:
+            may_be_stale = cluster.readiness().is_behind or cluster.in_sync.is_out
+            return UNTRUSTED if may_be_stale else self._mapping.get(key, MISSING)
+        if not self.is_sure(strict=True) or cluster.in_sync.is_out:
+            return UNTRUSTED
+        value = self._mapping.get(key, MISSING)
+        # Meanwhile a new replica may have answered, with an old entry of its disk.
+        return UNTRUSTED if self.is_behind() or cluster.in_sync.is_out else value
+
+    def look_here(self, key: Any, *, strict: bool = False) -> Any:
+        """As `look`, for an event loop: the result is also UNTRUSTED if a follower would have to ask its upstream."""
+        if self._state.remote.exists and must_ask(self._state, self._forms.as_key(key)):
+            return UNTRUSTED
+        return self.look(key, strict=strict)
+
+    def is_sure(self, *, strict: bool) -> bool:
+        """Whether a miss now means that the key does not exist, and not just that this node has yet to hear of it.
+
+        If not, the time is recorded, so that later calls know how long this outage has lasted.
+        """
+        cluster = self._state.cluster
+        readiness = cluster.readiness()
+        if readiness.is_authoritative:
+            self._doubted_s = -inf
+            return True
+        if not strict and readiness is Readiness.BOOTSTRAPPING and not cluster.can_serve():
+            return True  # the program skipped `wait_ready`, so it accepts misses during the first bootstrap
+        at_s = now()
+        if at_s - self._doubted_s > _QUIET_S:
+            self._outage_s = at_s - self._state.remote.silent_s()
+        self._doubted_s = at_s
+        return False
+
+    def is_missing(self, key: Any, *, strict: bool = False) -> bool:
+        """After a `get` that has missed: whether that answer is final, so that there is nothing to wait for."""
+        state, own = self._state, self._forms.as_key(key)
+        return self.is_sure(strict=strict) and state.is_absent(own) and own not in state.table.sums
+
+    def _gives_up(self, patience: Patience, end_s: float) -> bool:
+        is_over = not self.is_sure(strict=patience.strict) and now() - self._outage_s >= patience.outage_s
+        return now() >= end_s or (is_over and (patience.strict or self._state.cluster.readiness().is_settled))
+
+    def outlast(self, patience: Patience, end_s: float) -> StepsTo[bool]:
+        """Wait until this node can tell whether a key is missing (`is_sure`). Returns False if the time runs out."""
+        is_sure = partial(self.is_sure, strict=patience.strict)
+        while not is_sure():  # check again after each wait, since the replica may have gone silent again
+            if self._gives_up(patience, end_s):
+                return False
+            with span("wait_ready", nested=True):
+                yield self._until(lambda: is_sure() or self._gives_up(patience, end_s), end_s - now())
+        return True
+
+    def catch_up(self, patience: Patience, end_s: float = inf, bid: Key | None = None) -> StepsTo[bool]:
+        """On a slow host, wait for the writes that were confirmed without it. Returns False if the time runs out.
+
+        `bid` is the key of an election that is to follow.
+        """
+        if not (self.is_out() and patience.catches_up) or self._state.disabled or _in_batch.get() is self:
+            return True
+        self._state.use()
+        end_s = min(end_s, now() + patience.outage_s)
+        if self._gives_up(patience, end_s):
+            return False
+        wait = self._state.cluster.catch_up(bid, max(0.0, end_s - now()))
+        try:
+            with span("wait_ready", nested=True):
+                yield self._until(lambda: wait.step() or self._gives_up(patience, end_s), end_s - now())
+            return wait.step() and wait.result()
+        except ConfigError:  # the next upstream runs a release that lacks the call, and so is never out
+            return True
+        finally:
+            cancel(wait)
+
+    def catch_up_here(self, patience: Patience) -> bool:
+        """Block for a `catch_up`, if one is needed and this thread may wait. Returns whether one was made."""
+        return self.is_out() and self._state.can_wait() and block(self.catch_up(patience))
+
+    def caught_up(self) -> AbstractContextManager[None]:
+        """A block whose lookups share the catch-up that the caller has just made, as those of a `get_many` do."""
+        return assigned(_in_batch, self)
+
+    def reach(self, keys: Iterable[Any], patience: Patience) -> StepsTo[None]:
+        """Wait until the replica answers for `keys`, before a call that depends on their entries."""
+        end_s, own = now() + patience.outage_s, [*map(self._forms.as_key, keys)]
+        while (yield from self.outlast(patience, end_s)):
+            if self.is_out() and not (yield from self.catch_up(patience, end_s)):
+                break
+            if not any(map(self._state.remote.lacks, own)):
+                return
+            with Prefetch(self._state, own) as prefetch:
+                yield prefetch
+                for key in own:
+                    self._state.fetch_entry(key)
+            if self.is_sure(strict=patience.strict):
+                return
+        _unanswered(patience, None)
+
+    def reach_tags(self, keys: Collection[Any]) -> StepsTo[None]:
+        """Before a write with tags, wait until the replica answers for `keys`, unless their entries are known here."""
+        state = self._state
+        state.use()
+        if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._forms.as_key, keys))):
+            yield from self.reach(keys, Patience(TIMEOUTS.tags_s, 0, catches_up=False))
+
+    def wait_for_tags(self, keys: Collection[Any]) -> None:
+        """`reach_tags` for a synchronous write, which is dropped without these entries.
+
+        An event loop waits only briefly, and only for a replica that is being replaced.
+        """
+        if not self._state.can_wait():
+            return
+        if event_loop() is None:
+            block(self.reach_tags(keys))
+        else:
+            self._until(lambda: not self._state.may_settle(), TIMEOUTS.settle_s).block()
+
+    def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
+        """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""
+        state, own = self._state, self._forms.as_key(key)
+        if missed and self.is_missing(own, strict=patience.strict):
+            return default
+        end_s = now() + max(patience.outage_s, patience.value_s)
+        with Prefetch(state, [own], to_read=True) as prefetch:
+            if not missed:
+                if patience.strict and not (yield from self.outlast(patience, end_s)):
+                    return _unanswered(patience, default)
+                if self.is_behind():
+                    with span("wait_ready", nested=True):
+                        yield self._until(
+                            lambda: not self.is_behind() or self._gives_up(patience, end_s), end_s - now()
+                        )
+                if not (yield from self.catch_up(patience, end_s)):
+                    return _unanswered(patience, default, "this host is slow, and has not caught up with its region")
+                yield prefetch
+                if (value := self._mapping.get(key, MISSING)) is not MISSING and not self.is_behind():
+                    return value
+            return (yield from self._after_miss(key, default, patience, end_s, prefetch))
+
+    def from_disk(self, key: Any, far_s: float = inf) -> Any:
+        """An evicted value that this thread can read from the disk at once, or MISSING.
+
+        It is a short cut before `fetch`, for a caller outside an event loop whose own `get` has just missed.
+        A follower has it if `far_s` is 0, as in `Patience`, and uses the disk of its upstream.
+        """
+        state = self._state
+        read_now = state.remote.fetch_nearby if state.remote.exists and not far_s else state.read_now
+        if read_now is None or state.disabled or state.interrupts():
+            return MISSING
+        own = self._forms.as_key(key)
+        # Only an evicted value can be on the disk. Return early, so that ordinary misses create no tracing span.
+        if (entry := state.table.entries.get(own)) is None or entry[STATE] != GHOST:
+            return MISSING
+        with span("fetch") as traced:
+            value = self._reader.peek(key) if read_now(own) else MISSING
+            if traced is not None:
+                traced.set_attribute("crdtcache.found", value is not MISSING)
+        if value is not MISSING:
+            state.usage.note_fetch(key)
+        return value
+
+    def _evictions(self) -> int:
+        """How many values the replica in this process has evicted so far; 0 in a follower."""
+        replica = self._state.replica
+        return replica.report.journal.evicted if replica is not None else 0
+
+    def _after_miss(
+        self, key: Any, default: object, patience: Patience, end_s: float, prefetch: Prefetch
+    ) -> StepsTo[object]:
+        """Ask for the value of `key` until it comes, is known not to exist, or the caller's patience is over."""
+        search = _Search(key, patience, end_s, asked_s=now())
+        prefetch.hold()
+        while (yield from self._may_ask(search)):
+            answer = yield from self._ask(search, prefetch)
+            if answer.value is not MISSING:
+                if self._may_serve(search):
+                    self._state.usage.note_fetch(key)
+                    return answer.value
+            elif answer.silent_s is not None:
+                if answer.silent_s >= patience.outage_s or self._is_over(search):
+                    return _unanswered(patience, default, "the store, disk or node with this evicted value is silent")
+                yield self._sleep(search.next_pause_s())
+                continue
+            elif answer.is_complete and self._is_known(search):
+                if not self._may_refetch(search, answer):
+                    self._note_lost(search, answer)
+                    return default
+                search.refetches += 1
+            if self._is_over(search):
+                break
+            yield self._sleep(_RETRY_S)
+        return _unanswered(patience, default)
+
+    def _note_lost(self, search: _Search, answer: _Answer) -> None:
+        if search.patience.far_s == inf:  # a search with a limit asks only a few members
+            self._state.note_lost(self._forms.as_key(search.key), answer.entry)
+
+    def _may_ask(self, search: _Search) -> StepsTo[bool]:
+        """Wait for the end of an outage. If it lasts, only a lookup that is not strict goes on."""
+        patience = search.patience
+        if self.is_sure(strict=patience.strict):
+            return True
+        has_ended = yield from self.outlast(patience, search.end_s)
+        if has_ended and not (yield from self.catch_up(patience, search.end_s)):
+            return False
+        search.asked_s = now()
+        return has_ended or not patience.strict
+
+    def _ask(self, search: _Search, prefetch: Prefetch) -> StepsTo[_Answer]:
+        """Ask the sources of an evicted value once, and wait for them."""
+        state = self._state
+        own = self._forms.as_key(search.key)
+        far_s = search.patience.far_s
+
+        def has_ended() -> bool:
+            return not state.is_fetching(own, far_s) or self._is_over(search)
+
+        evictions = self._evictions()
+        ghost = state.table.entries.get(own)
+        is_asked = state.begin_fetch(own, far_s)
+        with span("fetch" if is_asked else "") as traced:
+            if is_asked:
+                yield self._until(has_ended, search.end_s - now(), partial(state.remote.await_value, own, far_s))
+            yield prefetch
+            is_complete = self._is_known(search) and not state.is_fetching(own, far_s)
+            silent_s = state.unanswered_s(own) if is_complete and far_s == inf else None
+            # Look even if the fetch found nothing, since a write may have brought the value meanwhile.
+            value = self._mapping.peek(search.key, MISSING)
+            if traced is not None:
+                traced.set_attribute("crdtcache.found", value is not MISSING)
+        return _Answer(value, is_complete, silent_s, self._evictions() - evictions, ghost)
+
+    def _is_known(self, search: _Search) -> bool:
+        """Whether this node has the current entry of the key, or knows that there is none."""
+        if not self.is_sure(strict=search.patience.strict):
+            return False
+        state = self._state
+        own = self._forms.as_key(search.key)
+        return bool(state.disabled) or state.cluster.knows(own) or state.is_absent(own)
+
+    def _is_over(self, search: _Search) -> bool:
+        if self._gives_up(search.patience, search.end_s):
+            return True
+        return now() - search.asked_s >= search.patience.value_s and self._is_known(search)
+
+    def _may_serve(self, search: _Search) -> bool:
+        """Whether to return a value that was found. One that may be stale is a last resort."""
+        return not self.is_behind() or (self._is_over(search) and not search.patience.strict)
+
+    def _may_refetch(self, search: _Search, answer: _Answer) -> bool:
+        # A value that has arrived is evicted last, so it can be gone only if most other values are, too.
+        may_have_come = 2 * answer.evictions > self._state.table.budget.live
+        return may_have_come and search.refetches < MOST_REFETCHES and not self._is_over(search)
+
+    def _sleep(self, seconds: float) -> Poll:
+        return self._until(lambda: False, seconds)
+
+
+def _unanswered(
+    patience: Patience, default: object, why: str = "the replica of this node is silent or still being filled"
+) -> object:
+    if patience.strict:
+        raise NoAnswer(f"{why}; waited up to {patience.outage_s:g} s")
+    return default

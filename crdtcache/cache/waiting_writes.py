@@ -1,0 +1,438 @@
+"""The calls of a node that wait for other nodes, as steps (`process.steps`). Its lookups are in `waiting_reads`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextvars import copy_context
+from functools import partial
+from math import inf
+from typing import Any, Final, Protocol, TypeVar, cast
+
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.interfaces.cluster_view import Reach, RepairReport, Replicated, Skips
+from crdtcache.cache.local_add import add_here, expire_version
+from crdtcache.cache.prefetch import Prefetch
+from crdtcache.cache.presence import evicted_part, may_be_present, present
+from crdtcache.cache.state.lost_values import may_be_lost
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.waiting_reads import Lookups, Patience
+from crdtcache.config.times_and_sizes import Default, Seconds, seconds
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Key, Value, Version, lacks_marks, version_of
+from crdtcache.core.table.budget import weight
+from crdtcache.core.waits import Done, Wait, cancel
+from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.process.event_loops import aside
+from crdtcache.process.steps import Blocking, Poll, StepsTo, await_, block
+from crdtcache.process.wait import now
+from crdtcache.telemetry.log import span
+from crdtcache.timeouts import TIMEOUTS
+
+T = TypeVar("T")
+
+_LAST_REPLY_S: Final = 0.1  # the extra wait for a reply that the upstream sends just when the timeout ends
+_START_S: Final = 0.5  # the time in which another thread or task may still start the node, before a wait warns
+
+
+def as_version(version: Version | str) -> Version:
+    """`version`, or the one that this text stands for. Raises ValueError."""
+    return Version.parse(version) if isinstance(version, str) else version
+
+
+class Life(Protocol):
+    """The part of `runtime.lifecycle.Lifecycle` that tells whether the node has anyone to ask."""
+
+    began: bool
+
+    @property
+    def is_closed(self) -> bool: ...  # noqa: D102
+
+    @property
+    def is_entering(self) -> bool: ...  # noqa: D102
+
+
+class BlockingCalls:
+    """Runs the calls that wait for other nodes, such as `add` and `wait_replicated`, in threads or event loops.
+
+    `seeks_peers` says that the node's settings name other processes, whether or not it has met any. `start` starts it.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        forms: ArgumentConverter,
+        lookups: Lookups,
+        lifecycle: Life,
+        start: Callable[[], object],
+        *,
+        seeks_peers: bool,
+    ) -> None:
+        self.lookups, self.state, self.as_key = lookups, state, forms.as_key
+        self.encoded = forms.encoded
+        self._seeks_peers = seeks_peers
+        self._start = start
+        self._owes_start = False  # whether a start by `_join` has failed or was interrupted
+        self._joins_until_s = 0.0  # after a start by `_join`: until when elections wait for the node to become ready
+        self._state, self._forms = state, forms
+        self._lifecycle, self._waiters = lifecycle, state.waiters
+        self._until = partial(Poll, state.waiters)
+
+    def wait(self, wait: Wait[T], timeout: Seconds | None, what: str = "") -> T:
+        """Block for at most `timeout`, and return the result of `wait`. `what` names the call in traces."""
+        with span(what):
+            return block(self._result(wait, seconds(timeout)))
+
+    async def await_(self, wait: Wait[T], timeout: Seconds | None, what: str = "") -> T:  # noqa: ASYNC109
+        """The result of `wait`, after at most `timeout`, in trio or asyncio."""
+        with span(what):
+            return await await_(self._result(wait, seconds(timeout)))
+
+    def _expect_start(self, wait: Wait[T], timeout_s: float) -> StepsTo[float]:
+        """Warn unless the node is started soon, as by another task. Returns the time that is left for `wait`."""
+        end_s = now() + timeout_s
+        try:
+            yield self._until(lambda: self._lifecycle.began, min(timeout_s, _START_S))
+        except BaseException:
+            cancel(wait)
+            raise
+        self._state.warn_of_missing_start()
+        return max(0.0, end_s - now())
+
+    def _result(self, wait: Wait[T], timeout_s: float) -> StepsTo[T]:
+        if self._state.missing_start.is_watching:
+            timeout_s = yield from self._expect_start(wait, timeout_s)
+        try:
+            yield (poll := Poll(self._waiters, wait.step, timeout_s, getattr(wait, "read_reply", None)))
+            if not poll.is_done and getattr(wait, "expects_reply", False):
+                yield self._until(wait.step, _LAST_REPLY_S)
+            return wait.result()
+        except BaseException:
+            cancel(wait)
+            raise
+
+    def can_wait(self) -> bool:
+        """Whether this thread may wait for peers. It may not if it would block the network that brings the reply."""
+        return self._state.can_wait()
+
+    def has_left(self) -> bool:
+        """Whether this node is closed, and had other nodes. It no longer hears their bids, so it wins no election."""
+        if not self._lifecycle.is_closed:
+            return False
+        return self._seeks_peers or self._state.remote.exists or bool(self._state.cluster.peers(fresh=False))
+
+    # ---- writes ----------------------------------------------------------------------------------------------------
+
+    async def achange(
+        self,
+        change: Callable[[], T],
+        keys: Iterable[Any] = (),
+        *,
+        pins: bool = False,
+        adds: bool = False,
+        undo: Callable[[T], object] = lambda _: None,
+    ) -> T:
+        """Call `change`, a plain call that depends on the entries of `keys`, without blocking trio or asyncio.
+
+        `change` runs in a thread only if it may have to wait: for the disk, for an evicted value, or, with `pins`, for
+        the upstream to say whether it has room for a pin. If the task is cancelled while that thread runs, `undo` is
+        called with the result of `change`. Unless it `adds`, only an evicted value with tags is awaited.
+        """
+        state, own = self._state, [*map(self._forms.as_key, keys)]
+        state.use()
+        if own and state.may_settle():
+            await self._until(lambda: not state.may_settle(), TIMEOUTS.settle_s).await_()
+        with Prefetch(state, own) as prefetch:
+            await prefetch.await_()
+            refills = any(evicted_part(state.table, key) is not None for key in own)
+            searches = adds and any(may_be_lost(state.table.entries.get(key)) for key in own)
+            if not (refills or searches or self._blocks(pins=pins)):
+                return change()
+            await (step := Blocking(change, undo)).await_()
+            return step.result
+
+    async def aremove(self, remove: Callable[[], T], keys: Iterable[Any], catch_up: Patience | None = None) -> T:
+        """Call `remove`, which deletes or invalidates `keys`, without blocking trio or asyncio.
+
+        `remove` is called even if the task is cancelled, because the caller may be releasing a lock, or may have
+        changed the database already. With `catch_up`, a slow host first waits for the writes that it must beat.
+        """
+        state = self._state
+        with Prefetch(state, [*map(self._forms.as_key, keys)]) as prefetch:
+            try:
+                if catch_up is not None and self.lookups.is_out():
+                    await await_(self.lookups.catch_up(catch_up))
+                await prefetch.await_()
+            except BaseException:
+                state.without_waiting(remove)
+                raise
+            if not self._blocks(pins=False):
+                return remove()
+            await aside(partial(copy_context().run, (step := Blocking(remove)).block))
+            return step.result
+
+    def _blocks(self, *, pins: bool) -> bool:
+        """Whether a write would block its thread even if all entries that it depends on are cached.
+
+        It would with `durability="safe"`, which waits for the disk. With `pins`, it also would on a follower, which
+        must ask its upstream whether there is room for a pin.
+        """
+        return self._state.saved is not None or (pins and self._state.remote.exists)
+
+    def take_back(self, key: Any, version: Version | None) -> None:
+        """Revert an unconfirmed `add` that has written `version`, because its caller will not learn of it."""
+        state, own = self._state, self._forms.as_key(key)
+        if version is not None:
+            state.change_now(lambda at: expire_version(state.backend, own, version, at), False, (own,), patient=False)
+
+    def acks(self, version: Version | str | None, to: Reach, timeout: Seconds | None, skips: Skips) -> Wait[Replicated]:
+        """Begin the wait of `Node.wait_replicated`."""
+        self._state.refuse_interrupt("wait_replicated()")
+        self._state.use()
+        if not isinstance(version, Version | None) and (version.__class__ is not str or "-" not in version):
+            raise ConfigError(f"wait_replicated({version!r}): not a version; did you mean to={version!r}?")
+        wanted = as_version(version) if version is not None else None
+        return self._state.cluster.replicated(wanted, to, seconds(timeout), skips=skips)
+
+    def repairing(self, peer: str | None, timeout: Seconds) -> Wait[RepairReport]:
+        """Begin the wait of `Node.repair`."""
+        self._state.refuse_interrupt("repair()")
+        self._state.use()
+        return self._state.cluster.repair(peer, seconds(timeout))
+
+    def wait_region(self, patience_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
+        """Wait for the acks of the region, or of `to`, and return whether they came. It may block an event loop."""
+        if not self._state.can_wait():
+            return False
+        return self.wait(self.acks(None, to, patience_s, skips), patience_s, "wait_replicated").ok
+
+    async def await_region(self, patience_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
+        """As `wait_region`, in trio or asyncio."""
+        return (await self.await_(self.acks(None, to, patience_s, skips), patience_s, "wait_replicated")).ok
+
+    def write_confirmed(self, write: Callable[[], T], patience_s: float, to: Reach = "region") -> T:
+        """Call `write`, and then `wait_region`. The changes and the request for acks travel in one frame."""
+        try:
+            result = self._waiters.defer(write)
+            self.wait_region(patience_s, to)
+            return result
+        finally:
+            self._send_deferred()
+
+    def _send_deferred(self) -> None:
+        """Send the writes that were held back to share a frame with a request for acks (`Waiters.defer`).
+
+        They are still unsent if the wait for acks failed early, or had no peer to ask.
+        """
+        if self._waiters.unsent and (driver := self._state.driver) is not None and not self._state.interrupts():
+            driver.flush()
+
+    def elect(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> bool:
+        """Run an `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
+        can_wait = self._state.can_wait()
+        if patience_s is not None and not can_wait:
+            if self._state.remote.exists or self.has_left() or not self._state.cluster.readiness().is_authoritative:
+                self._state.refuse_interrupt("add()")
+                return False
+            patience_s = None
+        with span("" if patience_s is None else "add"):
+            add = partial(self._add, key, value, ttl, patience_s, counter=counter, pin=pin, waits=can_wait)
+            return block(add() if patience_s is None else self._contend(self.as_key(key), add, patience_s))
+
+    async def aelect(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> bool:
+        """Run an `add`, confirmed unless `patience_s` is None, in trio or asyncio."""
+        with span("" if patience_s is None else "add"):
+            add = partial(self._add, key, value, ttl, patience_s, counter=counter, pin=pin)
+            return await await_(add() if patience_s is None else self._contend(self.as_key(key), add, patience_s))
+
+    async def aelect_stored(self, key: Key, stored: Value, expires_at: int) -> bool:
+        """Run a confirmed `add` of an encoded value, for the Redis port."""
+        state = self._state
+
+        def add() -> StepsTo[bool]:
+            # Wait for the node to catch up after a pause. Otherwise SET NX would fail even for a free key.
+            yield self._until(lambda: state.cluster.readiness().is_authoritative, TIMEOUTS.election_s)
+            election = state.cluster.elect(key, stored, expires_at, TIMEOUTS.election_s, counter=False)
+            return (yield from self._result(election, TIMEOUTS.election_s))
+
+        return await await_(self._contend(key, add, TIMEOUTS.election_s))
+
+    def _contend(self, key: Key, add: Callable[[], StepsTo[bool]], patience_s: float) -> StepsTo[bool]:
+        """W10: run a confirmed `add`. A slow host must announce it first, also if it has only just left the set."""
+        lookups = self.lookups
+        if not lookups.is_out():
+            has_won = yield from add()
+            if has_won or not lookups.is_out():
+                return has_won
+        is_announced = yield from lookups.catch_up(Patience(patience_s, 0), bid=key)
+        return is_announced and (yield from add())
+
+    def _join(self) -> StepsTo[None]:
+        """Start a node with peers that nobody has started, and wait until it is ready. It must not elect on its own."""
+        life = self._lifecycle
+        if self._seeks_peers and (self._owes_start or not life.began) and not self._state.disabled:
+            self._owes_start = True
+            self._joins_until_s = now() + TIMEOUTS.first_election_s
+            yield self._until(lambda: not life.is_entering, TIMEOUTS.first_election_s)
+            yield Blocking(self._start)
+            self._owes_start = False
+        if self._joins_until_s:
+            yield self._until(lambda: self.lookups.is_sure(strict=True), self._joins_until_s - now())
+            self._joins_until_s = 0.0
+
+    def _add(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        patience_s: float | None,
+        *,
+        counter: bool,
+        pin: bool,
+        waits: bool = True,
+    ) -> StepsTo[bool]:
+        """The steps of an `add`. Without `pin`, the value may be evicted.
+
+        `waits` says that the caller can wait for an evicted value, whose tags decide whether the key is present.
+        """
+        state = self._state
+        if counter and value.__class__ is not int:
+            raise ArgumentTypeError(f"add({key!r}, {value!r}, counter=True): a whole number is needed")
+        state.refuse_interrupt("add()")
+        state.use()
+        if patience_s is not None and not (yield from self._may_elect(patience_s)):
+            return False
+        own = self._forms.as_key(key)
+        stored = cast("int", value) if counter else self._forms.encoded(value, key=key)
+
+        def begin() -> Wait[bool]:
+            expires = self._forms.expiry(ttl, None, state.wall_ms())
+            if state.disabled or self._is_taken(own):
+                return Done(False)
+            if patience_s is None:
+                add = partial(self._add_here, own, stored, expires, counter=counter, pin=pin and not counter)
+            else:
+                add = partial(self._state.cluster.elect, own, stored, expires, patience_s, counter=counter, pin=pin)
+            return self._waiters.defer(add)
+
+        # The upstream decides on a confirmed `add`; a lock or counter needs its entry afterwards.
+        needs_entry = patience_s is None or pin or counter or not state.is_absent(own)
+        # A caller that cannot wait may have asked for a confirmed `add`. A counter keeps its ghost's number.
+        is_plain = patience_s is None and not counter
+        try:
+            if needs_entry:
+                with Prefetch(state, [own]) as prefetch:
+                    yield from self._fetch_for_add(own, prefetch, waits=waits)
+                    if is_plain and waits:
+                        yield from self._expire_if_lost(own)
+                    wait = yield from self._begin_add(begin, pins=is_plain and pin)
+            else:
+                wait = yield from self._begin_add(begin, pins=False)
+            won = yield from self._outcome(wait, patience_s or 0)
+            return won and (patience_s is None or not self.has_left())
+        finally:
+            self._send_deferred()
+
+    def _may_elect(self, patience_s: float) -> StepsTo[bool]:
+        """Wait until this node has the entries of its region. Returns False if it has left."""
+        yield from self._join()
+        if self.has_left():
+            return False
+        if not self.lookups.is_sure(strict=True):
+            yield from self.lookups.outlast(Patience(patience_s, 0, strict=True), now() + patience_s)
+        return True
+
+    def _begin_add(self, begin: Callable[[], Wait[bool]], *, pins: bool) -> StepsTo[Wait[bool]]:
+        if not self._blocks(pins=pins):
+            return begin()
+        yield (step := Blocking(begin, cancel))
+        return step.result
+
+    def _outcome(self, wait: Wait[bool], patience_s: float) -> StepsTo[bool]:
+        if isinstance(wait, Done):
+            self._state.writes += wait.result()
+            return bool(wait.result())
+        self._state.writes += 1
+        return (yield from self._result(wait, patience_s))
+
+    def _fetch_for_add(self, key: Key, prefetch: Prefetch, *, waits: bool) -> StepsTo[None]:
+        """Fetch the entries that tell whether `key` is present."""
+        state = self._state
+        yield prefetch
+        state.fetch_entry(key)
+        if lacks_marks(state.table.entries.get(key)) and state.begin_fetch(key, inf) and waits:
+            yield self._until(lambda: not state.is_fetching(key, inf), TIMEOUTS.evicted_value_s)
+            yield prefetch  # a follower needs the entries of the fetched value's tags to tell if it is valid
+
+    def _expire_if_lost(self, key: Key) -> StepsTo[None]:
+        ghost = self._state.table.entries.get(key)
+        if ghost is None or not may_be_lost(ghost):
+            return
+        version = version_of(ghost)
+
+        def expire() -> None:
+            if self._state.is_lost(key):
+                self.take_back(key, version)
+
+        yield Blocking(expire)
+
+    def _is_taken(self, key: Key) -> bool:
+        """Whether an `add` of `key` has lost before it begins."""
+        state = self._state
+        if state.is_absent(key):
+            return False
+
+        def is_present(reading: Reading) -> bool:
+            return present(state.backend, key, reading) is not None
+
+        def is_open(reading: Reading) -> bool:
+            return may_be_present(state.backend, key, reading)
+
+        if state.remote.exists and state.decide(is_present, tagged=key, refills=False):
+            return True
+        return lacks_marks(state.table.entries.get(key)) and state.decide(is_open, tagged=key, refills=False)
+
+    def _add_here(self, key: Key, stored: Value, expires_at: int, *, counter: bool, pin: bool) -> Wait[bool]:
+        """An `add` that this node decides alone, without confirmation by other members."""
+        state = self._state
+        # Fail while this node cannot tell whether the key exists elsewhere, as during a bootstrap. An adapter may use
+        # this `add` as a lock, which would otherwise get a second holder.
+        if not (counter or self.lookups.is_sure(strict=True)):
+            return Done(False)
+        pin = pin and state.rpc("admits_pin", key, weight(stored)) is not False
+
+        def add(at: Reading) -> Version | None:
+            if state.is_guess(key) or not add_here(
+                state.backend, key, stored, expires_at, at, counter=counter, pin=pin
+            ):
+                return None
+            return state.backend.written
+
+        version = state.change_now(add, None, tagged=key, refills=False)
+        state.save()
+        return Done(False) if version is None else _Added(partial(self.take_back, key, version))
+
+
+class _Added(Done[bool]):
+    """An unconfirmed `add` that has succeeded. `cancel` reverts it."""
+
+    def __init__(self, take_back: Callable[[], None]) -> None:
+        super().__init__(True)
+        self.cancel = take_back

@@ -1,0 +1,73 @@
+"""What the aliases of one Django site mean for each other: their nodes start together, and their keys stay apart.
+
+A deploy stops the old process when the new one is ready. If the sessions' alias started only at its own first use, the
+new process might not have their values by then.
+
+An alias with the option NAMESPACE is to its cluster what a database is to a Redis server. It shares the connections
+and the memory, and has keys and a `clear()` of its own.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+from django.core.cache import caches
+from django.core.exceptions import ImproperlyConfigured
+
+from crdtcache import ConfigError
+from crdtcache.config.names import warn_unless_bare
+from crdtcache.contrib._shared.first_use import FirstUse, failed_start_logged, is_first_request
+from crdtcache.contrib.django_settings import own_aliases
+
+_MOST_CHARACTERS = 64
+
+
+def namespace_of(options: Mapping[str, Any]) -> str:
+    """The option NAMESPACE of an alias; "" if it has none."""
+    name = options.get("NAMESPACE")
+    if name is None:
+        return ""
+    if not isinstance(name, str) or not 0 < len(name) <= _MOST_CHARACTERS or ":" in name:
+        raise ImproperlyConfigured(
+            f'NAMESPACE={name!r} in CACHES: a name such as "sessions", with 1 to {_MOST_CHARACTERS} characters and no '
+            "colon"
+        )
+    warn_unless_bare("NAMESPACE", name)
+    return name
+
+
+def site_namespaces() -> set[str]:
+    """The NAMESPACE of each alias that has one."""
+    return {namespace_of(params.get("OPTIONS", {})) for params in own_aliases().values()} - {""}
+
+
+def join_once(**_: object) -> None:
+    """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
+    if not is_first_request():
+        return
+    for alias in own_aliases():
+        with failed_start_logged(ImproperlyConfigured, ImportError):
+            caches[alias]._first_use.join()  # noqa: SLF001 - of a backend of ours, or of a bridge
+
+
+def has_wrong_alias() -> bool:
+    """Whether the settings of an alias give no node. That must stop a deploy, or the alias would lose its entries."""
+    try:
+        for alias in own_aliases():
+            _ = caches[alias]._first_use  # noqa: SLF001 - of a backend of ours, or of a bridge
+    except (ConfigError, ImproperlyConfigured, ImportError):
+        return True
+    return False
+
+
+def companions_of(first_use: FirstUse) -> list[FirstUse]:
+    """The other nodes of the site, if an alias uses that of `first_use`. An alias with wrong settings is logged."""
+    found: dict[FirstUse, None] = {}
+    for alias in own_aliases():
+        try:
+            found[caches[alias]._first_use] = None  # noqa: SLF001 - of a backend of ours, or of a bridge
+        except (ConfigError, ImproperlyConfigured, ImportError) as error:
+            logging.getLogger("crdtcache").error("the alias %r of CACHES cannot start: %s", alias, error)  # noqa: TRY400
+    return [each for each in found if each is not first_use] if first_use in found else []

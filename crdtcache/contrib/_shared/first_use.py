@@ -1,0 +1,308 @@
+"""For frameworks without a start hook: a node starts at its first use, which waits for the entries of the peers.
+
+Django and Flask-Caching create their cache when a request first needs it. A node that has just started is empty, so
+that request would find no session, and a user who is logged in would be logged out by each restart of a worker.
+
+A quiet host must not wait for that first use. Until it joins, it gets no log-outs, and no entries from a host that
+stops. So adapters also `join` at any request, or `start_early` if their library sees no requests.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from math import inf
+from pathlib import Path
+from typing import Any
+from weakref import WeakValueDictionary
+
+from crdtcache import ConfigError, JoinRefused, Node
+from crdtcache.cache.waiting_reads import UNTRUSTED, Patience
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib._shared.internals import Internals
+from crdtcache.contrib._shared.outages import USUAL
+from crdtcache.contrib._shared.rewrites import note_read
+from crdtcache.contrib.locations import Location, inherited, moved
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.fork_hooks import noticed_pid, same_process
+from crdtcache.process.steps import await_, block
+from crdtcache.process.wait import await_until
+
+__all__ = ["FirstUse", "adapted_nodes", "given", "shared"]
+
+_adapted: WeakValueDictionary[int, Node[str, Any]] = WeakValueDictionary()
+_served: set[int] = set()  # the pids of this process and its ancestors, if they have served a request
+
+
+class FirstUse:
+    """Starts `node` when it is first used; calls then wait until it is ready, `timeout` seconds at most.
+
+    The time counts from the first use in this process, for all threads together. If no peer answers, the node works
+    alone from then on. If its peers refuse it, that is logged as an error; in `wsgi.py` it raises `JoinRefused`.
+
+        first_use = FirstUse(Node.from_env(), timeout=10)
+        first_use.node().get("session:42")
+    """
+
+    def __init__(self, node: Node[str, Any], timeout: float) -> None:
+        self._node = node
+        self.internals = Internals(node)
+        self._lookups = self.internals.lookups
+        _adapted[id(node)] = node
+        self.internals.mark_adapted()
+        self._timeout = timeout
+        self._end: float | None = None  # the monotonic time at which calls stop waiting for readiness
+        self._begun = self._over = False
+        self._process = os.getpid()
+        self._companions: list[FirstUse] = []
+
+    def start_with(self, companions_of: Callable[[FirstUse], list[FirstUse]]) -> None:
+        """Whenever this node starts, start the nodes of `companions_of(self)` too. A first use waits for them all."""
+
+        def start_companions() -> None:
+            self._companions = [each for each in companions_of(self) if each.try_start()]
+
+        self.internals.on_start(start_companions)
+
+    def try_start(self) -> bool:
+        """Start the node as a companion. Its wrong settings fail its own calls, and not those of another cache."""
+        try:
+            self._begin()
+            self._node.start()
+        except ConfigError as error:
+            logging.getLogger("crdtcache").error("another cache of this application cannot start: %s", error)  # noqa: TRY400
+            return False
+        self._left()  # its timeout runs from now on, beside those of the others
+        return True
+
+    def node(self) -> Node[str, Any]:
+        """The node, started. Waits, except in an event loop: there, `await aready()` first."""
+        if self._over and same_process[0] and self._process == noticed_pid[0]:  # `getpid` is a system call
+            return self._node
+        if not self._over or self._process != os.getpid():
+            self._begin()
+            self._node.start()
+            if event_loop() is None:
+                self._left()  # the timeout also runs during the waits for the companions
+                for each in *self._companions, self:
+                    each.wait_ready()
+        return self._node
+
+    def join(self) -> None:
+        """As `node`, for a request that may not need the cache. Wrong settings fail only the requests that do."""
+        if not self._begun or self._process != os.getpid():
+            with failed_start_logged():
+                self.node()
+
+    def start_early(self) -> None:
+        """Start a node that has peers, without a wait. If it cannot run in this process, the first use tries again."""
+        if not self._begun and self.internals.has_peers:
+            with failed_start_logged():
+                self._node.start()
+
+    def started(self) -> Internals:
+        """`internals`, after the start and the wait of `node`."""
+        self.node()
+        return self.internals
+
+    def lazy(self) -> Node[str, Any]:
+        """The node. If no process has used it yet, it starts and waits at its first lookup or write, not now.
+
+        So a decorator at the top of a module opens no port in `manage.py check`.
+        """
+        if self._begun or self._node.running:
+            return self.node()
+        self.internals.start_later(self.node)
+        return self._node
+
+    async def aready(self) -> None:
+        """Start the node and wait, in an event loop."""
+        if not self._over or self._process != os.getpid():
+            self._begin()
+            # Start the node in a thread, because the first start imports trio, which would block the event loop.
+            if not self._node.running:
+                with ThreadPoolExecutor(1, "crdtcache start") as aside:
+                    starting = aside.submit(self._node.start)
+                    await await_until(starting.done, inf)
+                starting.result()
+            self._left()
+            for each in *self._companions, self:
+                await each.await_ready()
+
+    def wait_ready(self) -> None:
+        """Wait for the started node during the rest of the timeout, unless a call has done so."""
+        if not self._over:
+            with _refusal_logged():
+                self._node.wait_ready(self._left())
+            self._over = True
+
+    async def await_ready(self) -> None:
+        """As `wait_ready`, in an event loop."""
+        if not self._over:
+            with _refusal_logged():
+                await self._node.aready(self._left())
+            self._over = True
+
+    def renew(self) -> None:
+        """Prepare the node for a new app. If an earlier app has closed it, the next use starts it and waits again."""
+        if not self._node.running:
+            self._end = None
+            self._over = False
+
+    def fetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
+        """The value, or `default`. It waits for the end of an outage, and for an evicted value."""
+        if not (self._over and same_process[0] and self._process == noticed_pid[0]):
+            self.node()
+        value = self._lookups.look(key, strict=patience.strict)
+        if value is MISSING and self._lookups.is_missing(key, strict=patience.strict):
+            return default
+        if value is MISSING or value is UNTRUSTED:
+            value = self._wait_for(key, self._in_this_thread(patience), missed=value is MISSING)
+        return note_read(key, value, default)
+
+    def _wait_for(self, key: str, patience: Patience, *, missed: bool) -> Any:
+        may_read_disk = missed and patience.value_s and not patience.strict
+        if may_read_disk and (value := self._lookups.from_disk(key, patience.far_s)) is not MISSING:
+            return value
+        return block(self._lookups.fetch(key, MISSING, patience, missed=missed))
+
+    async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
+        """As `fetch`, in an event loop."""
+        await self.aready()
+        value = self._lookups.look_here(key, strict=patience.strict)
+        if value is MISSING or value is UNTRUSTED:
+            value = await await_(self._lookups.fetch(key, MISSING, patience, missed=value is MISSING))
+        return note_read(key, value, default)
+
+    def reach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+        """Wait until the replica answers for `keys`, and return the node.
+
+        Calls that depend on the entries need that.
+        """
+        node = self.node()
+        block(self._lookups.reach(keys, self._in_this_thread(patience)))
+        return node
+
+    async def areach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+        """As `reach`, in an event loop."""
+        await self.aready()
+        await await_(self._lookups.reach(keys, patience))
+        return self._node
+
+    def _in_this_thread(self, patience: Patience) -> Patience:
+        """Reduce `patience` to the waits that this thread can afford.
+
+        In an event loop, a plain call waits out an outage, as a sync Redis client does. It waits for an evicted value
+        only if it is strict, as for a session.
+        """
+        if not self.internals.waiting.can_wait():
+            return patience._replace(outage_s=0, value_s=0)
+        return patience if patience.strict or event_loop() is None else patience._replace(value_s=0)
+
+    def request(self, keys: Iterable[str], patience: Patience = USUAL) -> AbstractContextManager[None]:
+        """Ask for the entries and the evicted values of `keys`. In the returned block, `fetch` needs no round trip."""
+        internals = self.started()
+        has_caught_up = self._lookups.catch_up_here(patience)
+        internals.request(keys)
+        return self._lookups.caught_up() if has_caught_up else nullcontext()
+
+    async def arequest(self, keys: Sequence[str], patience: Patience = USUAL) -> AbstractContextManager[None]:
+        """As `request`, in an event loop."""
+        await self.aready()
+        has_caught_up = self._lookups.is_out() and await await_(self._lookups.catch_up(patience))
+        with self.internals.prefetch(keys) as prefetch:
+            await prefetch.await_()
+            self.internals.request(keys)
+        return self._lookups.caught_up() if has_caught_up else nullcontext()
+
+    def _begin(self) -> None:
+        """Note a use of the node.
+
+        After a fork, the wait for readiness begins again, because the parent may have used it up, as with `gunicorn
+        --preload`.
+        """
+        self._begun = True
+        if self._process != os.getpid():
+            self._process, self._end, self._over = os.getpid(), None, False
+
+    def _left(self) -> float:
+        now = time.monotonic()
+        if self._end is None:
+            self._end = now + self._timeout
+        return max(0.0, self._end - now)
+
+
+@contextmanager
+def failed_start_logged(*more: type[Exception]) -> Iterator[None]:
+    """Log a `ConfigError`, or one of `more`, and go on. This is for a start that no call of the cache has asked for."""
+    errors: tuple[type[Exception], ...] = (ConfigError, *more)
+    try:
+        yield
+    except errors as error:
+        text = "the cache cannot start, so this process has not joined its cluster; each use of it tries again: %s"
+        logging.getLogger("crdtcache").warning(text, error)
+
+
+@contextmanager
+def _refusal_logged() -> Iterator[None]:
+    """Log `JoinRefused` and go on, so that requests are served without the shared cache.
+
+    During the import of `wsgi.py` it is raised instead, which stops a deploy with wrong settings.
+    """
+    try:
+        yield
+    except JoinRefused as refusal:
+        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()) if frame.f_code.co_name == "<module>")  # noqa: SLF001
+        names = ((frame.f_globals.get("__name__", ""), Path(frame.f_code.co_filename).stem) for frame in frames)
+        if any("wsgi" in (module.rpartition(".")[2], file) for module, file in names):
+            raise
+        text = "this process serves from a cache of its own, and its writes and deletes reach no other: %s"
+        logging.getLogger("crdtcache").error(text, refusal)  # noqa: TRY400 - the traceback tells nothing
+
+
+def is_first_request() -> bool:
+    """True at the first call in each process."""
+    if os.getpid() in _served:
+        return False
+    _served.add(os.getpid())
+    return True
+
+
+def adapted_nodes() -> list[Node[str, Any]]:
+    """The nodes behind the adapters of this process. Other threads may add one meanwhile."""
+    return [node for reference in _adapted.valuerefs() if (node := reference()) is not None]
+
+
+# The nodes that the backends of this process share, one for each combination of URL and options.
+_shared: dict[str, FirstUse] = {}
+
+
+def given(node: Node[str, Any], url: str | None, options: Mapping[str, Any], timeout: float) -> FirstUse:
+    """Wrap a node that the application has passed to an adapter, and warn that any URL or options are ignored."""
+    unused = ["the URL"] * bool(url) + [f"{name}=" for name in options]
+    if unused:
+        text = "a cache with node= ignores %s: give the settings to that Node"
+        logging.getLogger("crdtcache").warning(text, ", ".join(unused))
+    return FirstUse(node, timeout)
+
+
+def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: Sequence[Location] = ()) -> FirstUse:
+    """The node with these settings, one for the whole process. Without a URL, it has the CRDTCACHE_ variables.
+
+    Django makes a backend for each thread, and test suites make an app for each test. `beside`: the locations of
+    all caches of the application, in their order.
+    """
+    name = repr((url, sorted(options.items())))
+    if name not in _shared:
+        arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}
+        made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
+        first_use = FirstUse(made, timeout)
+        first_use.internals.mark_adapted(adapted=arguments.get("one_copy_per_host") is not False)
+        _shared.setdefault(name, first_use)
+    return _shared[name]

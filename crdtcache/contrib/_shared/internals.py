@@ -1,0 +1,254 @@
+"""What the adapters need of a node beyond its public methods. No other module of `contrib` reaches into a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeVar
+
+from crdtcache.cache.interfaces.cluster_view import Trace
+from crdtcache.cache.locks.lock_entry import LockEntry
+from crdtcache.cache.partition_ttl import PartitionTtl
+from crdtcache.cache.prefetch import Prefetch, must_ask
+from crdtcache.cache.scans import Scans
+from crdtcache.cache.waiting_reads import Lookups, Patience
+from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.config.settings import Settings
+from crdtcache.config.times_and_sizes import Default, Seconds
+from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Value, Version, may_mark
+from crdtcache.core.map.internal_keys import TAG
+from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.loading.namespaces.sliding_reads import ReadExtension
+from crdtcache.node import Node, assembly_of
+from crdtcache.values.tag_envelope import marks_in
+
+T = TypeVar("T")
+
+_ATTEMPTS: Final = 3  # an attempt to `replace` fails if another change arrives in the middle of it
+
+
+class Internals:
+    """The interface between the adapters and `node`. It has no state, and making one does not start the node."""
+
+    __slots__ = ("_loads", "_parts", "lookups", "partition", "waiting")
+
+    def __init__(self, node: Node[Any, Any]) -> None:
+        self._parts = parts = assembly_of(node)
+        self._loads = parts.loads
+        #: The lookups that wait for the end of an outage, or for an evicted value.
+        self.lookups: Lookups = parts.waiting.lookups
+        #: The rule of `partition_ttl`.
+        self.partition: PartitionTtl = parts.loads.partition
+        #: The writes that wait for the region, in threads and event loops.
+        self.waiting: BlockingCalls = parts.waiting
+
+    # ---- the node --------------------------------------------------------------------------------------------------
+
+    @property
+    def settings(self) -> Settings:
+        """The node's settings. Unlike `status()`, this does not start the node of a forked child."""
+        return self._parts.settings
+
+    @property
+    def is_disabled(self) -> bool:
+        """Whether a `with cache.disabled()` block is open, in any thread."""
+        return self._loads.is_disabled
+
+    def now(self) -> float:
+        """The Unix time by which the node's entries expire."""
+        return self._parts.state.wall_ms() / 1_000
+
+    def warn_once(self, case: str, text: str) -> None:
+        """Log a warning the first time that `case` happens on this node."""
+        self._loads.note_once(case, text)
+
+    def unreachable(self) -> tuple[str, ...]:
+        """The members and seeds that may be beyond a partition."""
+        return self._parts.state.cluster.cuts().unreachable
+
+    def mark_adapted(self, *, adapted: bool = True) -> None:
+        """Tell the node whether it serves a framework, whose workers should share one replica."""
+        self._parts.roles.adapted = adapted
+
+    def start_later(self, begin: Callable[[], object]) -> None:
+        """Call `begin` at the first lookup or write, unless the node is started before."""
+        self._parts.lifecycle.start_later(begin)
+
+    def answer(self, request: Any) -> Any:
+        """The answer to a request of the control socket."""
+        from crdtcache.admin.commands.control_requests import answer
+
+        return answer(self._parts.node, self._loads, request)
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether the node was given `peers=`."""
+        return bool(self._parts.settings.peers)
+
+    def on_start(self, call: Callable[[], object]) -> None:
+        """Make `Node.start` end with `call`, unless the node was running already."""
+        self._parts.on_start = call
+
+    # ---- reads -----------------------------------------------------------------------------------------------------
+
+    @property
+    def scans(self) -> Scans:
+        """Runs the calls that need all keys of the cluster in `known_keys` or `entry_keys`."""
+        return self._parts.scans
+
+    def known_keys(self, prefix: str) -> list[Any]:
+        """The keys of all entries that may begin with `prefix`, including the evicted ones."""
+        return self._parts.reader.known_keys(prefix)
+
+    def trace(self, key: Any) -> Trace:
+        """What the replica stores under `key`, even a tombstone. It does not count as a use."""
+        return self._parts.state.cluster.trace(self._parts.forms.as_key(key))
+
+    def entry_keys(self) -> Iterable[Any]:
+        """The keys of all entries, perhaps also of deleted ones. It is much cheaper than `known_keys`."""
+        return self._parts.reader.entry_keys()
+
+    def declared_prefixes(self) -> list[str]:
+        """The beginnings of the keys of the node's cached functions, and of its namespaces with a loader or TTL."""
+        return self._parts.readers.prefixes()
+
+    def tags_of(self, key: Any) -> list[str]:
+        """The tags that the value of `key` was stored with."""
+        return self._loads.loaded_with(key)[1]
+
+    def entry_here(self, key: Any) -> Entry | None:
+        """The entry of `key`, unless a follower would have to ask for it or for its tags."""
+        state = self._parts.state
+        own = self._parts.forms.as_key(key)
+        if must_ask(state, own):
+            return None
+        return state.table.entries.get(own) or state.table.shared(own, state.wall_ms(), True)
+
+    def is_in_memory(self, key: Any) -> bool:
+        """Whether `peek` would find a value of `key`, which this does not decode."""
+        return self._parts.reader.shown(key) is not None
+
+    def tag_stamps(self, key: Any) -> dict[str, int] | None:
+        """The tags that `set` gave to the value of `key`, with the stamps that they had then. None without a value."""
+        entry = self._parts.reader.shown(key)
+        if entry is None:
+            return None
+        return {str(tag).removeprefix(TAG): stamp for tag, stamp, _ in marks_in(entry)}
+
+    def read_extension(self, ttl: Seconds) -> ReadExtension:
+        """What extends an entry after a read, as in a sliding namespace with this `ttl`."""
+        return ReadExtension(self._loads, self.waiting.achange, ttl, 0)
+
+    def prefetch(self, keys: Iterable[Any]) -> Prefetch:
+        """The step by which a task in a follower awaits the entries of `keys`."""
+        return self._loads.prefetch(keys, to_read=True)
+
+    def request(self, keys: Iterable[Any], far_s: float = 0) -> None:
+        """Ask for the entries and the evicted values of `keys`, so that a `fetch` of each needs no round trip."""
+        reader = self._parts.reader
+        self._loads.begin_fetches((key for key in reader.prefetched(keys) if reader.shown(key) is None), far_s)
+
+    # ---- writes ----------------------------------------------------------------------------------------------------
+
+    def encoded(self, key: Any, value: object) -> Value:
+        """The form in which the node stores `value`. Raises `EncodeError` or `ValueTooLarge`."""
+        return self._parts.forms.encoded(value, key=key)
+
+    def not_stored(self, title: str, key: object, error: Exception) -> None:
+        """Count a value that the adapter `title` could not store, and log its first such failure."""
+        self._loads.not_stored(title, key, error)
+
+    def clear_below(self, *names: str) -> None:
+        """Remove all keys that begin with one of `names` and a colon, on every node."""
+        assert all(names), "in all releases, a clear of the empty name would cover internal keys, such as other clears"
+        self._parts.writer.clear_space(*names)
+
+    def invalidate_tag(self, tag: str) -> None:
+        """As `Node.invalidate_tags`, but it is not repeated when the caller's transaction ends."""
+        self._loads.invalidate_tags([tag])
+
+    def spare(self, namespaces: Iterable[str]) -> None:
+        """Say which namespaces `clear_outside` leaves alone in this application. It stops the loads of other keys."""
+        self._loads.spared = tuple(f"{name}:" for name in sorted(namespaces))
+
+    def last_write(self) -> int:
+        """The stamp of the node's last write, not counting the touches that extend sliding entries."""
+        return self._loads.sliding.last_other_write()
+
+    def last_version(self) -> Version:
+        """The version of this process's last write for which other nodes can `wait_seen`."""
+        state = self._parts.state
+        with state.lock:
+            # A follower's `written` includes increments and touches, which keep no version of its own.
+            return getattr(state.backend, "logged", state.backend.written)
+
+    def mark_session(self, key: Any) -> None:
+        """Have all replicas keep the value that was just stored as a session."""
+        self._loads.sliding.mark_saved(key)
+
+    def note_session_read(self, key: Any, entry: Entry | None = None) -> None:
+        """Note that `key` was just read as a session. Its `entry`, if the caller has it, can save a lookup."""
+        if entry is not None and self._loads.follows and not may_mark(entry):
+            return  # only a replica acts on the read of a marked session
+        self._loads.sliding.note_read(key)
+
+    def begin_load(self, key: Any) -> int:
+        """The start time to pass to `end_load`, so that any change of `key` in between beats the loaded value."""
+        return self._loads.began(key)
+
+    async def awith_entries(self, key: Any, call: Callable[[], T]) -> T:
+        """In an event loop: make a plain `call` about a load of `key`, once a follower has the entries for it."""
+        with self._loads.prefetch([key]) as prefetch:
+            await prefetch.await_()
+            return call()
+
+    def has_changed(self, key: Any, began: int) -> bool:
+        """Whether `key` is known to have been written, deleted or cleared since a load `began`."""
+        return self._loads.latest(key, since=began) > began
+
+    def was_set(self, key: Any) -> bool:
+        """Whether `key` has a value that `set` has stored, and not a load or an `add`."""
+        entry = self._parts.reader.visible(key)
+        return entry is not None and entry[AS_OF] == entry[STAMP]
+
+    def end_load(self, key: Any, stored: Value, ttl: float | Default | None, began: int) -> bool:
+        """Store an `encoded` value, unless `key` has changed since `began`. Returns whether it was stored."""
+        return self._loads.put_loaded(key, stored, ttl, began) is not None
+
+    def replace(self, key: Any, value: object, ttl: float | None) -> bool:
+        """Store `value` if `key` exists, and return whether it did. Raises as `Node.set`.
+
+        A delete may have been confirmed since a slow host has caught up, and nobody would repeat it. So there the value
+        is ordered like a load from a source that lags: it loses to each recent change that is unknown here (A5).
+        """
+        node = self._parts.node
+        if not self.lookups.is_out():
+            return node.set(key, value, ttl, if_present=True) is not None
+        stored = self.encoded(key, value)
+        for _ in range(_ATTEMPTS):
+            began = self.begin_load(key)
+            if node.version(key) is None:
+                break
+            lag = SourceLag(self._parts.state.backend.tuning.silent_ms, self._parts.state.wall_ms(), shortens=False)
+            if self._loads.put_loaded(key, stored, ttl, began, lag=lag) is not None:
+                return True
+        return False
+
+    def touch_if_unchanged(self, key: Any, value: object, ttl: float | None, *, sliding: bool) -> bool:
+        """Give `key` the new `ttl` if it holds `value` already, and return whether it does. Raises as `Node.set`."""
+        loads = self._loads
+        entry, stored = loads.reader.shown(key), self.encoded(key, value)
+        if entry is None or not _is_same(entry[VALUE], stored):
+            return False
+        if not sliding or ttl is None:
+            return (ttl is None and not entry[EXPIRES]) or loads.mapping.touch(key, ttl)
+        ttl_ms = loads.forms.expiry(ttl, None, 0)
+        return loads.sliding.is_settled(entry, ttl_ms) or loads.sliding.extend(key, ttl_ms, shortens=True)
+
+    def lock_entry(self, key: Any, wait_s: float | None, patience: Patience) -> LockEntry:
+        """The entry of a lock, whose elections wait up to `wait_s` for the region."""
+        return LockEntry(self._loads, self.waiting, key, wait_s, patience)
+
+
+def _is_same(one: object, other: object) -> bool:
+    """Whether two stored forms give the same value. `==` alone takes 1 for True, and 0.0 for -0.0."""
+    return type(one) is type(other) and (repr(one) == repr(other) if type(one) is float else one == other)

@@ -1,0 +1,61 @@
+"""The options by which an adapter treats an outage: a time in which its replica is silent or being replaced.
+
+Decision: during an outage, lookups of all keys wait instead of missing. An application that gets a miss stores a fresh
+value, such as an anonymous session or a version 1, and that write replaces the good one on all hosts. The name of a key
+does not show whether a miss would do such harm.
+
+A silent overflow store or disk affects only evicted values, which may be lost in any case. So only strict lookups wait
+for it, and all others miss at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from math import inf
+from typing import Any, Final
+
+from crdtcache import ConfigError
+from crdtcache.cache.waiting_reads import Patience
+from crdtcache.config.times_and_sizes import span_ms
+from crdtcache.timeouts import ADAPTER_VALUE_S, OUTAGE_S
+
+__all__: list[str] = []
+
+OPTIONS: Final = ("OUTAGE_TIMEOUT", "RAISE_ON_OUTAGE")
+"""The names in the settings of Django and Flask."""
+
+ARGUMENTS: Final = ("outage_timeout", "raise_on_outage")
+"""The names for adapters whose options are keyword arguments."""
+
+USUAL: Final = Patience(outage_s=OUTAGE_S, value_s=ADAPTER_VALUE_S, far_s=0)
+"""The default waits of an adapter.
+
+Other regions are not asked for evicted values, because the application's own source is probably quicker.
+"""
+
+
+@lru_cache(maxsize=64)  # each read of a session asks
+def strictly(patience: Patience, far_s: float = inf) -> Patience:
+    """Return the stricter form of `patience` for sessions, where a wrong miss would log a user out.
+
+    A lookup with it waits `far_s` for an evicted value from other regions, and raises if it gets no answer.
+    """
+    return Patience(patience.outage_s, max(patience.outage_s, patience.value_s), far_s, strict=True)
+
+
+def patience_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) -> Patience:
+    """The patience that the options of an adapter ask for. Raises `ConfigError`."""
+    timeout, raises = options.get(names[0], USUAL.outage_s), options.get(names[1], False)
+    if not isinstance(raises, bool):
+        raise ConfigError(f"{names[1]}={raises!r}: True or False")
+    try:
+        patience = USUAL._replace(outage_s=span_ms(timeout, names[0]) / 1_000)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    return strictly(patience) if raises else patience
+
+
+def pop_patience(options: dict[str, Any]) -> Patience:
+    """As `patience_of`, for keyword arguments. They are taken out of `options`, whose rest is for the node."""
+    return patience_of({name: options.pop(name) for name in ARGUMENTS if name in options}, ARGUMENTS)

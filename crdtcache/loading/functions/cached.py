@@ -1,0 +1,626 @@
+"""Cached functions: the result of each call is stored under a key that its arguments make.
+
+A hit costs a key (`call_keys`) and a `get`; `loader` says what happens on a miss.
+
+>>> from crdtcache import Node
+>>> cache = Node(listen=None)
+>>> @cache.cached(ttl=60, key="square:{x}")
+... def square(x):
+...     return x * x
+>>> square(3), cache["square:3"], square.invalidate(3), square.peek(3)
+(9, 9, True, MISSING)
+
+Decision: one decorator for `def` and `async def`, with the same methods (`key`, `peek`, `invalidate`, `refresh`,
+`put`, `cache_info`, `cache_clear`), also on the `obj.method` of a class. A cached function is a `functools.partial`:
+Python calls that without a method of ours in between, `inspect.iscoroutinefunction` looks through it, and
+`obj.method` is one with `obj` as its first argument. The refused alternative, a plain function with attributes, makes
+`obj.method.invalidate(1)` need `obj` twice.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping
+from contextvars import copy_context
+from types import MethodType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    Literal,
+    NamedTuple,
+    ParamSpec,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
+
+from crdtcache.config.times_and_sizes import MISSING, Default, Missing, Seconds, milliseconds, span_ms
+from crdtcache.core.entry import AS_OF, STAMP, VALUE, Version, is_pinned, is_tagged
+from crdtcache.core.map.counter_value import has_pinned_number
+from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.loading.functions.call_result import CallResult, loaded, result_of
+from crdtcache.loading.functions.native_hits import awaiting, native_call
+from crdtcache.loading.functions.stored_rows import StoredRows
+from crdtcache.loading.keys.call_keys import KeyOf, Tags, TagsOf, key_maker, rows_in, tag_maker
+from crdtcache.loading.keys.function_names import Names, function_name
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.misses.loader import Loader
+from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.misses.saved_values import Trust
+from crdtcache.loading.refresh.failure_backoff import Errors, checked_errors
+from crdtcache.loading.results import Load, Rule, Ttl, invalidate, remove
+from crdtcache.loading.routes.gate import RouteGate
+from crdtcache.loading.runs import inside
+from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.transactions.after_commit import Saving
+from crdtcache.loading.transactions.tracking import Transaction, at_end, current, entered, is_changing, unseen
+from crdtcache.process.event_loops import aside
+from crdtcache.process.steps import await_, block
+from crdtcache.values.registry import register_result
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+S = TypeVar("S")
+T = TypeVar("T")
+
+_REMEMBERED: Final = frozenset({str, bytes, int, bool, type(None)})
+#: The longest text argument whose key is memoized, in characters.
+_LONGEST: Final = 200
+_MOST: Final = 1_024  # the limit on the memoized keys of each function
+_NAME_THE_ID: Final = "name the id in key=, beside all other arguments that matter, as in 'orders:{user.id}:{year}'"
+_CHOOSE: Final = (
+    "is renewed in the background, where it has its arguments and context variables, but no thread-local state, such "
+    "as a tenant. Give it background=True if that is enough, and else background=False in place of any soft_timeout="
+)
+
+
+class CacheInfo(NamedTuple):
+    """The statistics that `functools.lru_cache` reports. `maxsize` is the node's limit, which all functions share.
+
+    >>> cache.cache_info().currsize
+    0
+    """
+
+    hits: int
+    misses: int
+    maxsize: int | None
+    currsize: int
+
+
+class Cached(functools.partial[Any], Generic[P, R]):
+    """A cached function. Call it as before; its other methods take the same arguments as the function.
+
+    The calls raise what the function raises, and TypeError if an argument cannot be part of a key. A result that
+    cannot be stored is returned all the same (`results`).
+
+    >>> square = cache.cached(key="square:{x}")(lambda x: x * x)
+    >>> square(3), square.key(3), square.invalidate(3)
+    (9, 'square:3', True)
+    """
+
+    __wrapped__: Callable[P, R]
+    key_of: KeyOf
+    tags_of: TagsOf | None
+    rule: Rule
+    _cache: LoaderApi
+    _call: Callable[..., Any]
+    # The callable that each call reaches first: the C code that serves hits, or else the Python wrapper `_call`.
+    _entry: Callable[..., Any]
+    _loader: Loader
+
+    if TYPE_CHECKING:
+
+        def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+            """The cached result, else that of the function, run once for all callers that miss it meanwhile."""
+
+    def _stand_for(
+        self, function: Any, call: Callable[..., Any], loader: Loader, key_of: KeyOf, tags_of: TagsOf | None
+    ) -> None:
+        register_result(function)
+        functools.update_wrapper(self, function)
+        # Celery finds the parameters of a task in its `__call__`. That of a `partial` does not show them, so expose the
+        # wrapper, which has the function's signature.
+        self.__dict__["__call__"] = call
+        self.key_of, self.tags_of, self.rule = key_of, tags_of, loader.rule
+        self._stored_rows = StoredRows()
+        self._route_gate = loader.gate  # `routes.gate` finds it here
+        loader.key_of, self._entry = key_of, super().func
+        self._cache, self._loader, self._call = loader.cache, loader, call
+
+    @property
+    def func(self) -> Callable[..., Any]:
+        """The Python wrapper of the function, even if C code serves its hits.
+
+        The names in keys are derived from this attribute, and must be the same with and without the extension.
+        """
+        return self._call
+
+    def key(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """The key of the call with these arguments."""
+        if not self.args and self.key_of.names[:1] == ("cls",) and not (args and isinstance(args[0], type)):
+            # From Python 3.13 on, `classmethod` passes the class to `Cls.f(1)` but not to `Cls.f.key(1)`. Raise,
+            # because the 1 would be taken for the class and give a wrong key.
+            name = self.__wrapped__.__qualname__
+            raise ArgumentTypeError(
+                f"the class is missing: write {name}.__func__.key({name.rpartition('.')[0]}, ...), or the like"
+            )
+        return self.rule.stored_key(self.key_of(self.args + args, kwargs))
+
+    @overload
+    def peek(self: Cached[Q, Coroutine[Any, Any, T]], /, *args: Q.args, **kwargs: Q.kwargs) -> T | Missing: ...
+    @overload
+    def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> R | Missing: ...
+    def peek(self, /, *args: Any, **kwargs: Any) -> Any:
+        """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
+        if not self._has_key(args, kwargs):
+            return MISSING
+        key = self.key(*args, **kwargs)
+        return self._cache.partition.screened(key, self._cache.mapping.peek(key, MISSING), self.rule.partition_ms)
+
+    @overload
+    def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool: ...
+    @overload
+    def invalidate(self, /, *args: Any, keep_stale: bool, **kwargs: Any) -> bool: ...
+    def invalidate(self, /, *args: Any, **kwargs: Any) -> bool:
+        """Delete the result of the call with these arguments on every node; whether it was visible here.
+
+        With `keep_stale=True` the next call runs the function too, but it gets the old result if the function fails.
+        Inside a transaction the invalidation is repeated when that ends.
+        """
+        keep_stale = "keep_stale" not in self.key_of.names and kwargs.pop("keep_stale", False)
+        was_visible = self._has_key(args, kwargs) and invalidate(
+            self._cache, self.key(*args, **kwargs), (*args, *kwargs.values()), keep_stale=keep_stale
+        )
+        self._sweep_rows("invalidate", args, kwargs, keep_stale=keep_stale)
+        return was_visible
+
+    def _has_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+        """False for a call with a changed or expired ORM object, whose result is never cached."""
+        call = (self.args + args, kwargs)
+        return not self.key_of.rows(call) or self.key_of.if_any(call) is not MISSING
+
+    def _sweep_rows(
+        self,
+        method: Literal["invalidate", "put", "refresh"],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        *,
+        keep_stale: bool = False,
+    ) -> None:
+        """If the call has ORM objects, remove the results for all such objects: the same row has many keys.
+
+        `put` and `refresh` leave the results that they have stored for other rows.
+        """
+        if not (rows := self.key_of.rows(call := (self.args + args, kwargs))):
+            return
+        text = f"a change of one result of {self.key_of.name} removes others, because its keys hold ORM objects"
+        self._cache.note_once(f"rows {self.key_of.name}", f"{text}; {_NAME_THE_ID}")
+        below, is_variant = self.key_of.variants(call, rows)
+        chosen = is_variant
+        if method != "invalidate":
+            bound = self.key_of.bound(*call)
+            may_be_same = self._stored_rows.note(self.key_of.if_any(call), rows_in(bound[name] for name in rows))
+            chosen = lambda key: may_be_same(key) and is_variant(key)  # noqa: E731
+        transactions = current((*call[0], *kwargs.values()))
+        if method == "refresh":  # a transaction that waits for a sweep counts as dirty, and would store no result
+            transactions = tuple(each for each in transactions if each.is_dirty())
+        self._plan_sweep(below, chosen, transactions, keep_stale=keep_stale)()
+
+    def with_status(self, /, *args: P.args, **kwargs: P.kwargs) -> CallResult[R]:
+        """Make the usual call, and return `(value, status, age)`. The status is "hit", "stale" or "loaded"."""
+        if not self._has_key(args, kwargs):
+            return loaded(self(*args, **kwargs))
+        call = self._new_call(args, kwargs, plain=True)
+        block(call.steps([self._cache.mapping.get(call.loads[0].key, MISSING)]))
+        call.raise_error()
+        return result_of(call.loads[0], self._cache.now_ms())
+
+    def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the function whatever is cached, and store what it returns."""
+        self._sweep_rows("refresh", args, kwargs)
+        if not self._has_key(args, kwargs):
+            return self(*args, **kwargs)
+        call = self._new_call(args, kwargs, plain=True)
+        block(call.steps(None))
+        return cast("R", call.result())
+
+    def put(self, value: Any, /, *args: P.args, **kwargs: P.kwargs) -> Version:
+        """Store `value` as the result of the call with these arguments.
+
+        Inside a transaction the old result is deleted now, `value` is stored after the commit, and None is returned.
+        If a run of the function has inherited or added tags, the key is deleted and None is returned.
+        """
+        self._sweep_rows("put", args, kwargs)
+        if not self._has_key(args, kwargs):
+            return cast("Version", None)
+        cache, key, ttl = self._cache, self.key(*args, **kwargs), self.rule.ttl_of(value)
+        tags = [*self._tags(args, kwargs), *cache.loaded_with(key)[1]]
+        self._loader.learn_from(key)
+        if self._loader.has_learned():
+            text = f"put() of {self.rule.name} deletes its key, because that function inherits or adds tags"
+            cache.note_once(f"put {self.rule.name}", f"{text}; refresh() stores a result with them")
+            invalidate(cache, key, (value, *args, *kwargs.values()))
+            return cast("Version", None)
+        transactions = current((value, *args, *kwargs.values()))
+        if not transactions:
+            unseen.note(cache.mapping.delete, key)
+            ttl = cache.partition.shortened(self.rule.with_stale_time(cache, ttl), self.rule.partition_ms)
+            return self._put_now(key, value, ttl, tags)
+        check_times(ttl=ttl)
+        marks = cache.writer.marks(tags)
+        stored = cache.forms.encoded(value, key=key, marks=marks)
+        Saving(cache, self.rule.name, key, marks).finish(stored, *self.rule.times_now(cache, ttl), transactions)
+        return cast("Version", None)
+
+    def _put_now(self, key: Hashable, value: object, ttl: Seconds | Default | None, tags: list[str]) -> Version:
+        """Store `value`. If the function may yet turn out to learn tags, `Source.rejects` can recognize the value."""
+        cache = self._cache
+        if self.rule.home is None and self._loader.trust is Trust.UNTIL_ANY_INVALIDATION:
+            marks = cache.writer.marks(tags)
+            stored = cache.forms.encoded(value, key=key, marks=marks)
+            as_of = cache.began(key, writes=True)
+            if marks is not None and (version := cache.put_loaded(key, stored, ttl, as_of, writes=True, marks=marks)):
+                return version
+        return cast("Version", cache.mapping.set(key, value, ttl, tags=tags))
+
+    def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
+        """Split a call into one call for each of its keys. Only a call of `cached_many` has several."""
+        return [(args, kwargs)]
+
+    def _tags(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        return self.tags_of(self.args + args, kwargs) if self.tags_of else []
+
+    def _new_call(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, plain: bool) -> Miss:
+        load = Load(self.key(*args, **kwargs), self._tags(args, kwargs))
+        return Miss(self._loader, [load], functools.partial(self.__wrapped__, *args, **kwargs), plain=plain)
+
+    def cache_info(self) -> CacheInfo:
+        """Hits and misses of this function in this process; `currsize` counts its results that are here.
+
+        For `key=function` it is not known which keys are its own: `currsize` is then that of the whole node.
+        """
+        try:
+            size = sum(map(self.key_of.owns, self._loader.present_keys(self.key_of.below)))
+        except TypeError:
+            size = len(self._cache.mapping)
+        hits = self._loader.hits + (self._loader.native.hits if self._loader.native is not None else 0)
+        return CacheInfo(hits, self._loader.misses, self._cache.mapping.maxsize, size)
+
+    def cache_clear(self) -> None:
+        """Delete every result of this function on every node: all keys that its `key=` can produce.
+
+        That is every key without a pin that matches the template, so "user:{id}" also covers "user:1:cart". Raises
+        TypeError for `key=function`. It misses results that this node has not heard of: one that another node is
+        computing just now, or has stored beyond a partition. `invalidate_tags` and `Namespace.clear` remove those.
+
+        It waits until a new node has all keys, also in an event loop, and raises `NoAnswer` if they do not come.
+        """
+        self._plan_sweep(self.key_of.below, self.key_of.owns, current())()
+        self._loader.hits = self._loader.misses = 0
+        if self._loader.native is not None:
+            self._loader.native.hits = 0
+
+    def _plan_sweep(
+        self,
+        below: str,
+        chosen: Callable[[Any], bool],
+        transactions: tuple[Transaction, ...],
+        *,
+        keep_stale: bool = False,
+    ) -> Callable[[], None]:
+        """Return a function that invalidates the `chosen` keys with the prefix `below`.
+
+        It is also registered to run when each of `transactions` ends.
+        """
+
+        def remove_chosen() -> None:
+            keys = list(filter(chosen, self._loader.known_keys(below)))
+            if not self.key_of.by_arguments:
+                keys = list(filter(self._may_be_result, self._cache.reader.prefetched(keys)))
+            remove(self._cache, keys, keep_stale=keep_stale)
+
+        sweep = functools.partial(self._cache.scans.run, remove_chosen)
+        at_end(transactions, self._cache, sweep, sweep)
+        # Until these transactions end, their calls ignore all cached results of this function.
+        if transactions:
+            at_end(transactions, self._cache, self._loader, lambda: None)
+        return sweep
+
+    def _may_be_result(self, key: Any) -> bool:
+        """Whether a sweep removes `key`, which matches the template. Only a pin shows that it is no result.
+
+        What `set` or `incr` has written must go, because the function would return it. That may be a surprise, so it is
+        logged, but without the key, which may be a secret.
+        """
+        entry, name = self._cache.reader.visible(key), self.rule.name
+        if entry is not None and (is_pinned(entry) or has_pinned_number(entry)):
+            return False
+        if entry is not None and entry[AS_OF] == entry[STAMP] and not is_tagged(entry[VALUE]):
+            self._cache.note_once(
+                f"sweep {name}",
+                f"a key that set or put has stored is removed as a result of {name}, whose key= matches it; if other "
+                f"code uses keys below {self.key_of.first!r}, give that function a prefix of its own",
+            )
+        return True
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        """Drop the `__call__` attribute when the function becomes a method of a class.
+
+        Otherwise a mock from `mock.create_autospec` would require `self` as an explicit argument.
+        """
+        self.__dict__.pop("__call__", None)
+
+    # `self` is a Callable here, because only then does mypy choose an overload by the first parameter.
+    @overload  # the first parameter takes anything, so the kind of method is unknown
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[object, ...], R], obj: object, owner: type
+    ) -> Cached[..., R]: ...
+    @overload  # a class method
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[type[Any], Q], R], obj: object, owner: type
+    ) -> Cached[Q, R]: ...
+    @overload
+    def __get__(self, obj: None, owner: type | None = None) -> Self: ...
+    @overload
+    def __get__(self: Callable[Concatenate[S, Q], R], obj: S, owner: type | None = None) -> Cached[Q, R]: ...
+    @overload  # a static method
+    def __get__(self, obj: object, owner: type | None = None) -> Self: ...
+    def __get__(self, obj: object, owner: type | None = None) -> Any:
+        if obj is None:
+            return self
+        bound = self.__class__(self._entry, obj)
+        methods = {"__wrapped__": MethodType(self.__wrapped__, obj), "__call__": MethodType(self._call, obj)}
+        bound.__dict__.update(self.__dict__, **methods)
+        return bound
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Pickle the function by its name, as a plain function is.
+
+        The process that unpickles it imports the module, and so uses its own node.
+        """
+        name = self.__wrapped__.__name__
+        return (getattr, (*self.args, name)) if self.args else self.__wrapped__.__qualname__
+
+    def __repr__(self) -> str:
+        return f"<cached {self.key_of.name}>"
+
+    @property
+    def __cache_key__(self) -> str:
+        """The text that stands for this function in a key, when it is an argument of another cached function."""
+        return function_name(self, ())
+
+
+class AsyncCached(Cached[P, Coroutine[Any, Any, T]]):
+    """As `Cached`, for a coroutine function. Calls, `with_status` and `refresh` are awaited, and no other method."""
+
+    if TYPE_CHECKING:
+
+        def peek(self, /, *args: P.args, **kwargs: P.kwargs) -> T | Missing:  # type: ignore[override]
+            """The cached result of the call with these arguments, or MISSING; nothing is run or counted."""
+
+    async def with_status(self, /, *args: P.args, **kwargs: P.kwargs) -> CallResult[T]:  # type: ignore[override]
+        """Make the usual call, and return `(value, status, age)`. The status is "hit", "stale" or "loaded"."""
+        if not self._has_key(args, kwargs):
+            return loaded(await self(*args, **kwargs))
+        call = self._new_call(args, kwargs, plain=False)
+        await await_(call.steps([await self._cache.aget(call.loads[0].key)]))
+        call.raise_error()
+        return result_of(call.loads[0], self._cache.now_ms())
+
+    async def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run the function whatever is cached, and store what it returns."""
+        if self.key_of.rows((self.args + args, kwargs)):  # a follower waits for the list of keys
+            await aside(functools.partial(copy_context().run, self._sweep_rows, "refresh", args, kwargs))
+        if not self._has_key(args, kwargs):
+            return await self(*args, **kwargs)
+        call = self._new_call(args, kwargs, plain=False)
+        await await_(call.steps(None))
+        return cast("T", call.result())
+
+
+def _caller(
+    loader: Loader, gate: RouteGate, key_of: KeyOf, tags_of: TagsOf | None, function: Callable[..., Any]
+) -> Callable[..., Any]:
+    """Build the wrapper that returns the cached result of a call, and runs `function` on a miss.
+
+    The sync and the async wrapper both inline `Loader.is_hit`, because calling it would make a hit a fifth slower.
+    """
+    stored_key, remembered = loader.rule.stored_key, _remembered(key_of)
+    key_for, cache, checks_age, in_transaction, in_run = (
+        remembered if loader.rule.home is None else lambda *args, **kwargs: stored_key(remembered(*args, **kwargs)),
+        loader.cache,
+        loader.checks_age,
+        entered.get,
+        inside.get,
+    )
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        try:
+            key = key_for(*args, **kwargs) if kwargs else key_for(*args)
+        except TypeError:
+            key = None
+        if key is None:
+            key = _key_if_any(loader, key_of, args, kwargs)
+        if key is MISSING or (gate.is_route and gate.refuses(key)):
+            return function(*args, **kwargs)
+        value = cache.mapping.get(key, MISSING)
+        if (
+            value is MISSING
+            or ((checks_age or loader.checks_saves) and loader.is_due(key))
+            or in_run()
+            or (in_transaction() and is_changing())
+        ):
+            tags = tags_of(args, kwargs) if tags_of else ()
+            return loader.load(key, functools.partial(function, *args, **kwargs), value, tags)
+        loader.hits += 1
+        return value
+
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        try:
+            key = key_for(*args, **kwargs) if kwargs else key_for(*args)
+        except TypeError:
+            key = None
+        if key is None:
+            key = _key_if_any(loader, key_of, args, kwargs)
+        if key is MISSING or (gate.is_route and gate.refuses(key)):
+            return await function(*args, **kwargs)
+        if checks_age or loader.checks_saves:
+            value, is_hit = await loader.alook_up(key)
+        else:
+            value = await cache.aget(key)
+            is_hit = not (value is MISSING or in_run() or (in_transaction() and is_changing()))
+            loader.hits += is_hit
+        if is_hit:
+            return value
+        tags = tags_of(args, kwargs) if tags_of else ()
+        return await loader.aload(key, functools.partial(function, *args, **kwargs), value, tags)
+
+    return functools.wraps(function)(acall if is_async(function) else call)
+
+
+def _key_if_any(loader: Loader, key_of: KeyOf, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """The stored key of a call. If it has none, the result is MISSING, and the caller runs the function uncached."""
+    if (key := key_of.if_any((args, kwargs))) is not MISSING:
+        return loader.rule.stored_key(key)
+    loader.check_place()
+    loader.cache.note_once(
+        f"row {key_of.name}",
+        f"a call of {key_of.name} is not cached, because an ORM object among its arguments is changed or expired; "
+        f"{_NAME_THE_ID}",
+    )
+    return MISSING
+
+
+def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
+    """Return a memoizing version of `key_of` that is called with the cached function's own arguments.
+
+    It accepts only short text or bytes, whole numbers, booleans and None. For others it raises TypeError, and the
+    caller uses `key_of` directly. The memo would keep such arguments alive, and would confuse equal ones with different
+    keys, such as 0.0 and -0.0. It also raises TypeError while the function's name in keys may still change.
+    """
+
+    def key_for(*args: Any, **kwargs: Any) -> Hashable:
+        if not kwargs and (key := key_of.quick(args)) is not None:
+            return key
+        if key_of.later:
+            raise ArgumentTypeError(key_of)
+        for argument in (*args, *kwargs.values()):
+            kind = argument.__class__
+            if kind not in _REMEMBERED or (kind in (str, bytes) and len(argument) > _LONGEST):
+                raise ArgumentTypeError(argument)
+        return key_of(args, kwargs)
+
+    # With `typed`, the memo keeps separate keys for 1 and True, although they are equal.
+    return functools.lru_cache(_MOST, typed=True)(key_for) if key_of.repeats else lambda *a, **kw: key_of(a, kw)
+
+
+class Options(NamedTuple):
+    """The arguments of `Node.cached` and `Node.cached_many`, which document them."""
+
+    ttl: Ttl
+    key: str | Callable[..., Hashable] | None
+    ignore: Collection[str]
+    cache_if: Callable[[Any], object] | None
+    negative_ttl: Seconds | None
+    stale_ttl: Seconds
+    stale_on: Errors
+    refresh_ahead: float | None
+    soft_timeout: Seconds | None
+    tags: Tags
+    single_flight: bool
+    version: int
+    regional: bool
+    source_lag: Seconds | Default
+    background: bool | None
+    partition_ttl: Seconds | None
+
+    @classmethod
+    def of(cls, arguments: Mapping[str, Any]) -> Options:
+        """Pick the options out of `arguments`, the `locals()` of `Node.cached` or `Node.cached_many`."""
+        return cls(*[arguments[name] for name in cls._fields])
+
+    def rule(self, cache: LoaderApi, name: str) -> Rule:
+        """Check the options, and turn them into the `Rule` for storing and renewing the results of function `name`.
+
+        Raises `ConfigError` for options that are invalid or would have no effect.
+        """
+        check_times(ttl=self.ttl, negative_ttl=self.negative_ttl)
+        stale_ms, share = span_ms(self.stale_ttl, "stale_ttl"), self.refresh_ahead
+        if share is not None and not (issubclass(type(share), float) and 0 < share < 1):
+            raise ConfigError(f"refresh_ahead={share!r}: a share of the ttl between 0 and 1, such as 0.8")
+        if share is not None and self.ttl is None:
+            raise ConfigError(f"refresh_ahead={share!r} has no effect with ttl=None")
+        soft_s, errors = self._soft_timeout_s(stale_ms), checked_errors(self.stale_on, stale_ms)
+        rule = Rule(
+            name, self.ttl, stale_ms, self.negative_ttl, self.cache_if, self.single_flight, errors, share, soft_s
+        )
+        is_uniform = self.cache_if is None and self.negative_ttl is None and not callable(self.ttl)
+        lag_ms, home = cache.lag_ms(self.source_lag), cache.home(self.regional)
+        if soft_s is not None and self.background is None:
+            cache.note_once(f"choose {name}", f"{name} {_CHOOSE}")
+        rule = rule._replace(partition_ms=cache.partition.checked(self.partition_ttl))
+        return rule._replace(lag_ms=lag_ms, home=home, is_uniform=is_uniform, background=self.background)
+
+    def _soft_timeout_s(self, stale_ms: int) -> float | None:
+        """How long a caller waits for a renewal in the background; None if renewals run in their callers."""
+        timeout, background = self.soft_timeout, self.background
+        if not isinstance(background, bool | None):
+            raise ConfigError(f"background={background!r}: True or False")
+        if timeout is not None:
+            if background is False:
+                raise ConfigError(f"soft_timeout={timeout!r} contradicts background=False")
+            if not stale_ms:
+                raise ConfigError(
+                    f"soft_timeout={timeout!r} has no effect without stale_ttl=, the time to serve an old result"
+                )
+            return span_ms(timeout, "soft_timeout") / 1_000
+        if background and not (stale_ms or self.refresh_ahead):
+            raise ConfigError("background=True has no effect without refresh_ahead= or stale_ttl=")
+        return 0.0 if background or (background is None and self.refresh_ahead) else None
+
+
+def make_cached(
+    cache: LoaderApi, flights: Flights, names: Names, function: Callable[P, Any], options: Options
+) -> Cached[P, Any]:
+    """The cached `function`, for `Node.cached`. Raises `ConfigError`, the caller's fault, for what cannot be cached."""
+    check_function(function, "cached")
+    key_of = key_maker(function, options.key, options.ignore, options.version, names)
+    loader, tags_of = Loader(cache, flights, options.rule(cache, key_of.name)), tag_maker(function, options.tags)
+    loader.gate = gate = RouteGate(cache, loader.rule, key_of)
+    call = _caller(loader, gate, key_of, tags_of, function)
+    native = native_call(call, function, loader, key_of, tags_of, is_async=is_async(function))
+    if native is not None and is_async(function):
+        call = awaiting(native, function)
+    cached: Cached[P, Any] = AsyncCached(call) if is_async(function) else Cached(native or call)
+    cached._stand_for(function, call, loader, key_of, tags_of)  # noqa: SLF001 - it is being made here
+    loader.native = native
+    gate.await_requests(native)
+    return cached
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Whether `function` is a coroutine function, or an object whose `__call__` is one."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def check_times(**times: Ttl) -> None:
+    """Raises `ConfigError`, the caller's fault, for an invalid time to live."""
+    for name, time in times.items():
+        if time is not None and not isinstance(time, Default) and not callable(time) and milliseconds(time, name) <= 0:
+            raise ConfigError(f"{name}={time!r}: must be positive; ttl=None means never")
+
+
+def check_function(function: Any, decorator: str) -> None:
+    """Raises `ConfigError`, the caller's fault, if `decorator` cannot go around `function`."""
+    if isinstance(function, (classmethod, staticmethod)):
+        raise ConfigError(f"{decorator} goes below @{type(function).__name__}, next to the function")
+    if not callable(function):
+        raise ConfigError(f"{decorator}({function!r}): not a function; the arguments of {decorator} are given by name")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{function.__qualname__} is a generator: it can be used up only once; return a list")

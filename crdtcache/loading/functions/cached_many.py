@@ -1,0 +1,300 @@
+"""Cached functions that load many results at once: `cached_many`.
+
+>>> from crdtcache import Node
+>>> cache = Node(listen=None)
+>>> @cache.cached_many(key="square:{}")
+... def squares(numbers):
+...     print("computing", numbers)
+...     return {x: x * x for x in numbers}
+>>> squares([1, 2])
+computing [1, 2]
+{1: 1, 2: 4}
+>>> squares([2, 3]), cache["square:3"]
+computing [3]
+({2: 4, 3: 9}, 9)
+
+The key and the tags of an id are those of a call that has this id in the place of the list. So they are made by the
+same code as those of `cached`, and the two share their entries. An id without a result is stored as None, which is what
+a `cached` function returns for it.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
+
+from crdtcache.cache.reading import checking_lists_once
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.loading.functions import id_spellings
+from crdtcache.loading.functions.cached import Cached, Options, check_function, is_async
+from crdtcache.loading.functions.call_result import loaded, result_of
+from crdtcache.loading.keys.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.misses.loader import Loader
+from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.results import Load
+from crdtcache.loading.runs import Steps
+from crdtcache.loading.single_flight import Flights
+from crdtcache.process.steps import await_, block
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+S = TypeVar("S")
+
+_ID_FIELD: Final = re.compile(r"\{\{|\{0?(?=[}:!.\[])")  # the beginning of "{}", "{0}" or "{:08d}"; or a literal brace
+
+
+class _Ids:
+    """Finds the parameter of `function` that takes the list of ids, and reads or replaces its argument."""
+
+    def __init__(self, function: Callable[..., Any], options: Options) -> None:
+        plain = KeyOf(function, options.ignore)
+        named = re.findall(r"\{(\w+)", options.key) if isinstance(options.key, str) else []
+        others = {"self", "cls", *plain.ignored, *(named if options.key != _named(options.key, "_") else ())}
+        found = [each for each in plain.signature.parameters.values() if each.name not in others]
+        if not found or found[0].kind in (found[0].VAR_POSITIONAL, found[0].VAR_KEYWORD):
+            raise ConfigError(f"cached_many: {plain.name} needs a parameter that takes a list of ids")
+        self.function = plain.name
+        self.name = found[0].name
+        self._position = (
+            plain.names.index(self.name) if found[0].kind is not found[0].KEYWORD_ONLY else len(plain.names)
+        )
+
+    def given(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        """The argument that a call passes for the list of ids."""
+        if len(args) <= self._position and self.name not in kwargs:
+            raise ArgumentTypeError(f"{self.function}() is missing its argument {self.name}")
+        return args[self._position] if len(args) > self._position else kwargs[self.name]
+
+    def of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[Any]:
+        """The ids of a call, each once."""
+        ids = self.given(args, kwargs)
+        if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
+            raise ArgumentTypeError(
+                f"the argument {self.name} of {self.function} is a {type(ids).__name__}, and a list of ids is needed; "
+                f"if another parameter takes the list, name {{{self.name}}} in key=, or write ignore=[{self.name!r}] "
+                f"if the results do not depend on it"
+            )
+        return list(dict.fromkeys(ids))
+
+    def replaced(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], by: object) -> tuple[tuple[Any, ...], Any]:
+        """The arguments of the call, with `by` in the place of the list of ids."""
+        if len(args) > self._position:
+            return (*args[: self._position], by, *args[self._position + 1 :]), kwargs
+        return args, {**kwargs, self.name: by}
+
+
+class _Batch(Miss):
+    """One call of a function of `cached_many`."""
+
+    # A batch waits longer for the acks of its region than a single load. Hundreds of announcements take a while, and
+    # two nodes that missed each other's would both load all these ids.
+    near_s = 0.5
+    #: Whether hits get a `Load` too, which records their age.
+    _tracks_hits = False
+
+    def __init__(self, function: CachedMany[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self._function, self._args, self._kwargs = function, args, kwargs
+        #: Each id that was asked for, with its key. Two ids may have one key, as 7 and "7".
+        self._keys: dict[Hashable, Hashable] = {}
+        #: For each key, the first id of the call that maps to it. The function is called with that id.
+        self._ids: dict[Hashable, Hashable] = {}
+        #: The values that were found in the cache, by key.
+        self._hits: dict[Hashable, Any] = {}
+        #: The rows that the function has returned under other spellings of the ids.
+        self._strays: dict[Hashable, Any] = {}
+        ids, key_of, stored_key = function.ids, function.key_of, function.rule.stored_key
+        for each in ids.of(args, kwargs):
+            key = self._keys[each] = stored_key(key_of(*ids.replaced(args, kwargs, each)))
+            self._ids.setdefault(key, each)
+        produce = functools.partial(function.__wrapped__, *args, **kwargs)
+        super().__init__(function._loader, [], produce, plain=not function.is_async)  # noqa: SLF001
+
+    def lookups(self) -> Steps:
+        """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
+        cache, found = self._cache, []
+        with cache.prefetch(self._ids, to_read=True) as prefetch:
+            yield prefetch
+            with checking_lists_once():
+                for key in cache.reader.prefetched(self._ids):
+                    value = cache.mapping.get(key, MISSING)
+                    if not self._tracks_hits and self._source.is_hit(key, value):
+                        self._hits[key] = value
+                    else:
+                        self._add_load(key)
+                        found.append(value)
+        yield from self.steps(found)
+
+    def reloads(self) -> Steps:
+        """The steps of a `refresh`: run the function for all ids, whatever is cached, and store the results."""
+        for key in self._ids:
+            self._add_load(key)
+        return self.steps(None)
+
+    def _add_load(self, key: Hashable) -> None:
+        ids, tags_of = self._function.ids, self._function.tags_of
+        self.loads.append(
+            Load(key, tags_of(*ids.replaced(self._args, self._kwargs, self._ids[key])) if tags_of else ())
+        )
+
+    def bind(self, loads: list[Load]) -> Callable[[], Any]:
+        args, kwargs = self._function.ids.replaced(self._args, self._kwargs, [self._ids[load.key] for load in loads])
+        return functools.partial(self._function.__wrapped__, *args, **kwargs)
+
+    def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:
+        if not isinstance(result, Mapping):
+            name, kind = self._function.ids.function, type(result).__name__
+            raise ArgumentTypeError(
+                f"{name} has returned a {kind}; cached_many needs a mapping, such as {{row.id: row, ...}}"
+            )
+        # Match the returned rows to the requested ids by their cache keys. The id "7" from a URL comes back from the
+        # database as 7, and must not be stored as missing.
+        by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
+        unasked = dict.fromkeys(each for each in result if each not in self._keys)
+        for each in list(unasked):
+            # The function may return extra ids. It is no error if no key can be made of one.
+            with suppress(Exception):
+                key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
+                if (key := self._function.rule.stored_key(key)) in self._ids:
+                    by_key.setdefault(key, result[each])
+                    del unasked[each]
+        missing = {self._ids[load.key]: load for load in loads if load.key not in by_key}
+        doubted, strays = id_spellings.match(missing, unasked, result)
+        self._strays.update(strays)
+        for each, row in doubted.items():
+            by_key[missing[each].key], missing[each].is_doubted = row, True
+        return [by_key.get(load.key) for load in loads]
+
+    def calls(self, produce: functools.partial[Any]) -> list[Any]:
+        return [self._function.ids.replaced(produce.args, produce.keywords, each) for each in self._ids.values()]
+
+    def result(self) -> dict[Any, Any]:
+        self.raise_error()
+        values = self._hits | {load.key: load.value for load in self.loads}
+        return {each: values[key] for each, key in self._keys.items() if values[key] is not None} | self._strays
+
+
+class _BatchWithStatus(_Batch):
+    """One call of `CachedMany.with_status`."""
+
+    _tracks_hits = True
+
+    def result(self) -> dict[Any, Any]:
+        now_ms = self._cache.now_ms()
+        loads = {load.key: load for load in self.loads}
+        return {
+            each: result_of(loads[self._keys[each]], now_ms) if each in self._keys else loaded(value)
+            for each, value in super().result().items()
+        }
+
+
+class CachedMany(Cached[P, R]):
+    """As `Cached`, for a function of `cached_many`. `key`, `peek` and `put` take one id in the place of the list."""
+
+    ids: _Ids
+    is_async: bool
+    # The object that the decorator returned. `obj.method` is a bound copy, which finds the original here.
+    _declared: Any
+
+    # These overloads tell type checkers that `obj.method` is a `CachedMany`, and not just a `Cached`.
+    if TYPE_CHECKING:
+
+        @overload  # the first parameter takes anything, so the kind of method is unknown
+        def __get__(  # type: ignore[misc]
+            self: Callable[Concatenate[object, ...], R], obj: object, owner: type
+        ) -> CachedMany[..., R]: ...
+        @overload  # a class method
+        def __get__(  # type: ignore[misc]
+            self: Callable[Concatenate[type[Any], Q], R], obj: object, owner: type
+        ) -> CachedMany[Q, R]: ...
+        @overload
+        def __get__(self, obj: None, owner: type | None = None) -> Self: ...
+        @overload
+        def __get__(self: Callable[Concatenate[S, Q], R], obj: S, owner: type | None = None) -> CachedMany[Q, R]: ...
+        @overload  # a static method
+        def __get__(self, obj: object, owner: type | None = None) -> Self: ...
+        def __get__(self, obj: object, owner: type | None = None) -> Any: ...
+
+    def key(self, /, *args: Any, **kwargs: Any) -> Any:
+        """The key of one id."""
+        return super().key(*args, **kwargs)
+
+    def peek(self, /, *args: Any, **kwargs: Any) -> Any:
+        """The cached result of one id, or MISSING."""
+        return super().peek(*args, **kwargs)
+
+    def put(self, value: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Store `value` as the result of one id."""
+        return super().put(value, *args, **kwargs)
+
+    def invalidate(self, /, *args: Any, **kwargs: Any) -> bool:
+        """Delete the result of one id, or of each in a list or set. Returns whether any was visible here."""
+        invalidate, skip = super().invalidate, len(self.args)
+        visible = [invalidate(*each[skip:], **named) for each, named in self._calls(self.args + args, kwargs)]
+        return any(visible)
+
+    def _calls(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[tuple[tuple[Any, ...], Any]]:
+        """Split a call with a list of ids into one call for each id. A tuple counts as one id: a composite key."""
+        given = self.ids.given(args, kwargs)
+        if isinstance(given, str | bytes | tuple) or not isinstance(given, Iterable):
+            return [(args, kwargs)]
+        return [self.ids.replaced(args, kwargs, each) for each in given]
+
+    def with_status(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Make the usual call, and return a `CallResult` in place of the value of each id."""
+        batch = _BatchWithStatus(self._declared, self.args + args, kwargs)
+        return (_await_result if self.is_async else _result)(batch, batch.lookups())
+
+    def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Run the function for all these ids whatever is cached, and store what it returns."""
+        batch = _Batch(self._declared, self.args + args, kwargs)
+        return (_await_result if self.is_async else _result)(batch, batch.reloads())
+
+
+def _result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+    block(steps)
+    return batch.result()
+
+
+async def _await_result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+    await await_(steps)
+    return batch.result()
+
+
+def _named(template: Any, name: str) -> Any:
+    """Turn each "{}" in `template` into "{name}". A key function is returned unchanged."""
+    if not isinstance(template, str):
+        return template
+    return _ID_FIELD.sub(lambda found: "{{" if found[0] == "{{" else f"{{{name}", template)
+
+
+def make_cached_many(
+    cache: LoaderApi, flights: Flights, function: Callable[P, R], options: Options
+) -> CachedMany[P, R]:
+    """The cached `function`, for `Node.cached_many`. Raises `ConfigError`, the caller's fault."""
+    check_function(function, "cached_many")
+    ids = _Ids(function, options)
+    key_of = explicit_key(function, _named(options.key, ids.name), options.ignore, options.version)
+    if isinstance(options.key, str) and not key_of.depends_on(ids.name):
+        raise ConfigError(f"cached_many(key={options.key!r}): write {{}} where the id goes, as in 'user:{{}}'")
+    tags = options.tags if callable(options.tags) else [_named(each, ids.name) for each in listed(options.tags)]
+    tags_of: TagsOf | None = tag_maker(function, tags)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        batch = _Batch(many, args, kwargs)
+        return _result(batch, batch.lookups())
+
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        batch = _Batch(many, args, kwargs)
+        return await _await_result(batch, batch.lookups())
+
+    caller = functools.wraps(function)(acall if is_async(function) else call)
+    many: CachedMany[P, R] = CachedMany(caller)
+    many._stand_for(function, caller, Loader(cache, flights, options.rule(cache, key_of.name)), key_of, tags_of)  # noqa: SLF001
+    many.ids, many.is_async, many._declared = ids, is_async(function), many  # noqa: SLF001
+    return many

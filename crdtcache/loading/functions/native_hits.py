@@ -1,0 +1,87 @@
+"""Hits of cached functions in C (`crdtcache/native/cached.c`), where the extension runs.
+
+The C code binds the arguments, makes the key if it has the usual form (`UsualKey`), looks it up, and checks that
+the value is fresh. For other arguments, in a transaction, and inside another load, it calls the Python function.
+So it does if an async function has to await a follower's upstream.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.loading.keys.call_keys import KeyOf, TagsOf
+from crdtcache.loading.misses.loader import Loader
+from crdtcache.loading.runs import inside
+from crdtcache.loading.transactions.tracking import entered
+from crdtcache.native import compiled
+
+_MOST_PARAMETERS: Final = 16
+
+
+class _Pending(NamedTuple):
+    """Wraps the awaitable that an async function returns on a miss, to tell it from a cached value."""
+
+    result: Awaitable[Any]
+
+
+def native_call(
+    call: Callable[..., Any],
+    function: Callable[..., Any],
+    loader: Loader,
+    key_of: KeyOf,
+    tags_of: TagsOf | None,
+    *,
+    is_async: bool,
+) -> compiled.CachedCall | None:
+    """Put the C code for hits in front of `call`, the wrapper of `function`. None if it cannot make the keys.
+
+    For a coroutine function, call the result through `awaiting`.
+    """
+    fast_path = loader.cache.fast_path
+    rule, parameters = loader.rule, key_of.signature.parameters.values()
+    if fast_path is None or rule.home is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
+        return None
+    if rule.partition_ms:  # the C code knows nothing of partitions
+        return None
+
+    def missed(key: Any, found: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        produce, tags = functools.partial(function, *args, **kwargs), tags_of(args, kwargs) if tags_of else ()
+        return _Pending(loader.aload(key, produce, found, tags)) if is_async else loader.load(key, produce, found, tags)
+
+    native = compiled.CachedCall(
+        function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
+        # The C code calls this to load a key that is missing, or whose value must be renewed.
+        missed=missed,
+        # The C code calls this to ask whether a value that it has found must be loaded again. It skips the call if the
+        # value is certainly fresh and `checks_saves` is off.
+        is_due=loader.is_due,
+        stale_ms=rule.stale_ms,
+        share=rule.refresh_ahead or 1.0,
+        mapping=loader.cache.mapping,
+        fast_path=fast_path,
+        missing=MISSING,
+        transactions=entered,
+        runs=inside,
+        names=tuple(None if each.kind is each.POSITIONAL_ONLY else each.name for each in parameters),
+        defaults=tuple(MISSING if each.default is each.empty else each.default for each in parameters),
+        positional=sum(each.kind is not each.KEYWORD_ONLY for each in parameters),
+        uuid=UUID,
+        is_async=is_async,
+    )
+    key_of.on_usual(native.use_keys)
+    return native
+
+
+def awaiting(native: compiled.CachedCall, function: Callable[..., Any]) -> Callable[..., Any]:
+    """The coroutine function around `native`. It looks the key up when it is awaited, not when it is called."""
+
+    @functools.wraps(function)
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        found = native(*args, **kwargs)
+        return await found.result if type(found) is _Pending else found
+
+    return acall

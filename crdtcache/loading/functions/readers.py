@@ -1,0 +1,99 @@
+"""Finds the cached functions and namespaces that read a key, so that a writer can store it as they would."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Hashable, Iterator
+from typing import Any, NamedTuple, TypeVar
+
+from crdtcache.config.times_and_sizes import Default
+from crdtcache.loading.functions.cached import Cached
+from crdtcache.loading.keys.call_keys import Call, KeyOf, by_name
+from crdtcache.loading.misses.run_and_store import Source
+from crdtcache.loading.misses.saved_values import Trust
+from crdtcache.loading.results import Rule
+from crdtcache.values.second_attempt import unless_failing
+
+C = TypeVar("C", bound=Cached[Any, Any])
+
+_MOST_NAMESPACES = 1_000
+
+
+class StoreOptions(NamedTuple):
+    """How one reader stores its results. `tags` is None if the writer cannot work out the reader's tags."""
+
+    rule: Rule
+    tags: list[str] | None
+    #: Whether a run of it has inherited or added tags. Those follow from the data, so no writer can tell them.
+    learns_tags: bool = False
+    #: The reader itself, if it is a cached function.
+    function: Source | None = None
+
+
+class Readers:
+    """Finds the cached functions and namespaces that read a key, so that `writes` can use their TTL and tags.
+
+    The writer's arguments are matched by name to a cached function's parameters. If they give the same key, that
+    function is a reader, and they also give its tags. Otherwise it is a reader only if the key fits its template. The
+    functions are held by weak references.
+    """
+
+    def __init__(self) -> None:
+        self._functions: dict[int, weakref.ref[Cached[Any, Any]]] = {}
+        self._namespaces: dict[str, Rule] = {}
+
+    def add(self, function: C) -> C:
+        """Note a cached function, and return it."""
+        number = id(function)
+        self._functions[number] = weakref.ref(function, lambda _: self._functions.pop(number, None))
+        function._loader.set_trust(Trust.UNTIL_ANY_INVALIDATION)  # noqa: SLF001
+        return function
+
+    def add_namespace(self, name: str, rule: Rule, *, has_loader: bool) -> None:
+        """Note a namespace, if it is regional, or has a loader, a time to live or a stale time of its own."""
+        is_reader = has_loader or rule.stale_ms or rule.partition_ms or not isinstance(rule.ttl, Default)
+        if rule.home is not None or (is_reader and len(self._namespaces) < _MOST_NAMESPACES):
+            self._namespaces[name] = rule
+
+    def prefixes(self) -> list[str]:
+        """The beginnings of the keys of all cached functions and noted namespaces."""
+        functions = [each for reference in list(self._functions.values()) if (each := reference()) is not None]
+        return [function.key_of.below for function in functions] + [f"{name}:" for name in list(self._namespaces)]
+
+    def of(self, key: Hashable, writer: KeyOf, call: Call) -> list[StoreOptions]:
+        """The options of each cached function that reads `key`, or else those of its namespace.
+
+        `writer` has made the key from the arguments in `call`.
+        """
+        return list(self._of_functions(key, writer, call)) or list(self._of_namespaces(key))
+
+    def _of_functions(self, key: Hashable, writer: KeyOf, call: Call) -> Iterator[StoreOptions]:
+        for reference in list(self._functions.values()):
+            reader = reference()
+            if reader is None or not reader.key_of.may_make(key):
+                continue
+            # The reader's `key=` and `tags=` get the writer's arguments, which may not suit them. If they raise, the
+            # reader's tags stay unknown.
+            is_same = unless_failing(_for_reader, reader.key_of, reader.key_of, writer, call) == key
+            tags = None
+            if is_same and reader.tags_of:
+                tags = unless_failing(_for_reader, reader.tags_of, reader.key_of, writer, call)
+            if is_same or reader.key_of.fits(key, writer):
+                tags = tags if reader.tags_of else []
+                yield StoreOptions(reader.rule, tags, reader._loader.has_learned(), reader._loader)  # noqa: SLF001
+
+    def _of_namespaces(self, key: Hashable) -> Iterator[StoreOptions]:
+        for name, rule in list(self._namespaces.items()):
+            if _is_in_namespace(key, name):
+                yield StoreOptions(rule, [])
+
+
+def _is_in_namespace(key: Hashable, name: str) -> bool:
+    if isinstance(key, str):
+        return key.startswith(f"{name}:")
+    return isinstance(key, tuple) and key[:-1] == (name,)
+
+
+def _for_reader(function: Callable[..., Any], reader: KeyOf, writer: KeyOf, call: Call) -> Any:
+    """Call a function of `reader` with the arguments that `writer` has in `call`."""
+    return function(*by_name(reader, writer.bound(*call)))

@@ -1,0 +1,726 @@
+"""From a call to a key: the arguments that tell one result from another, written the same in every process.
+
+Calls that mean the same have the same key: arguments are bound to parameters and defaults applied, so `f(1)` and
+`f(x=1)` share one, and dicts with the same items are one argument in any order, except an `OrderedDict`. Other calls
+have different keys, whatever text a visitor sends.
+
+Without `key=` the key is a tuple: the function's name (`function_names`), then each argument. Text, bytes and
+whole numbers stand as they are. An object with a `__cache_key__` (a value, or a method that returns one) stands
+as its class and that. A class stands as its name, anything else as its stored bytes.
+
+Decision: an argument that has no encoding is a TypeError that names the parameter. The refused alternative is its
+`repr()`: it may hold an address of memory, and such a key is never found again. This also goes for the `self` of a
+method. Without it in the key, one customer's object would be given the results of another.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import re
+import string
+import sys
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from types import CellType
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
+from uuid import UUID
+
+from crdtcache.cache.long_keys import SHORT_TEXT
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.core.entry import key_bytes
+from crdtcache.core.map.internal_keys import begins_with
+from crdtcache.errors import ArgumentTypeError, ConfigError, EncodeError, ValueTooLarge
+from crdtcache.loading.keys.argument_bytes import (
+    LargeArgument,
+    digest_in_pieces,
+    digest_of,
+    encoded_argument,
+    in_order,
+    is_endless,
+    is_large,
+)
+from crdtcache.loading.keys.function_names import (
+    Names,
+    class_name,
+    function_name,
+    has_identity,
+    identity,
+    outer_names,
+    plain_name,
+)
+from crdtcache.values.format import encode, encode_tree
+from crdtcache.values.libraries import name_of
+from crdtcache.values.object_graphs import Table, writing
+from crdtcache.values.second_attempt import fails_again
+from crdtcache.values.subclasses import scalar_of
+from crdtcache.values.type_hints import signature
+
+_PLAIN: Final = (str, int, float, bool, type(None), date, time, timedelta, Decimal, UUID, Enum)
+#: The classes whose text is a URL or its query. Templates accept them.
+_URLS: Final = frozenset(
+    {
+        *("starlette.datastructures:URL", "starlette.datastructures:QueryParams", "httpx:URL", "yarl:URL"),
+        *("pydantic.networks:AnyUrl", "pydantic_core:Url", "pydantic_core._pydantic_core:Url"),
+    }
+)
+_REQUESTS: Final = frozenset({"starlette.requests:HTTPConnection", "werkzeug.sansio.request:Request"})
+_IS_REQUEST: Final = (
+    "it is a request; cache the function that loads the data, or the whole answer by cached_response or cached_view of "
+    "crdtcache.contrib.responses"
+)
+#: The most bytes of a tuple key. In a longer one, a digest replaces the arguments.
+_LONGEST: Final = 200
+#: The most bytes that the encoding adds to each item of a tuple key.
+_MOST_OVERHEAD: Final = 9
+#: A key that is too long is shortened, but keeps at least this many of its first characters.
+_KEPT_OF_LONG: Final = 48
+_UNMEASURED_BYTES: Final = 100_000
+_BIG: Final = 1 << 63
+_AS_THEY_ARE: Final = (str, bytes, int)
+#: ASCII's unit separator. In a key from a template, it precedes the appended field lengths and version.
+_MARK: Final = "\x1f"
+_DOTTED: Final = re.compile(r"\w+(\.\w+)*")  # a parameter, perhaps with attributes
+_formatter: Final = string.Formatter()
+
+Call: TypeAlias = "tuple[tuple[Any, ...], Mapping[str, Any]]"
+"""The arguments of a call, by position and by name."""
+Tags: TypeAlias = "Iterable[str] | Callable[..., Iterable[str]]"
+"""`tags=` of a decorator: templates such as "team:{team_id}", or a function of the same arguments that returns tags."""
+Variants: TypeAlias = "tuple[str, Callable[[Any], bool]]"
+"""A group of keys: their common prefix (`KeyOf.below`), and a function that tests whether a key belongs.
+
+A shortened key has lost its end, so the test accepts it whenever it might belong.
+"""
+TagsOf: TypeAlias = "Callable[[tuple[Any, ...], Mapping[str, Any]], list[str]]"
+
+
+class UsualKey(NamedTuple):
+    """Tells the C code how to build a function's keys from arguments that are short ASCII text or whole numbers."""
+
+    #: The fixed pieces of text around the fields of a key template. For a tuple key, only the function's name.
+    literals: tuple[str, ...]
+    #: For each argument that goes into the key, the position of its parameter in the function's signature.
+    parameters: bytes
+    #: The characters that would make a template's key ambiguous. If an argument contains one, Python builds the key
+    #: instead. None if the key is a tuple.
+    separators: bytes | None
+    #: The limit on the total characters of the text arguments in a tuple key. Beyond it, Python makes the key.
+    room: int = 0
+    #: For each field of a template, the attributes that lead from its argument to its value.
+    attributes: tuple[tuple[str, ...], ...] = ()
+
+
+class KeyOf:
+    """Computes the cache key of each call of one function: from its arguments, a template or a key function.
+
+    `repeats` says that equal arguments always give the same key, so keys can be memoized. `by_arguments` says that the
+    function has no `key=`, so its keys consist of its name and arguments.
+
+    `later` has the closure variables that are not assigned yet. Assigning one changes the function's name in all keys.
+    `has_usual_keys` says that the C code can build the keys, from the form that `on_usual` reports.
+    """
+
+    repeats = True
+    by_arguments = False
+    later: Sequence[CellType] = ()
+    has_usual_keys = False
+
+    def __init__(self, function: Callable[..., object], ignore: Collection[str] = (), version: int = 0) -> None:
+        self.name = plain_name(function) + (f"@{version}" if version else "")
+        self.version = version
+        try:
+            self.signature = signature(function)
+        except ValueError:
+            # Some functions written in C have no signature. Treat them as taking any arguments.
+            self.signature = signature(lambda *args, **kwargs: None)  # noqa: ARG005
+        self.names = tuple(self.signature.parameters)
+        outer = outer_names(function)
+        unknown = [name for name in ignore if name not in self.names and name not in outer]
+        if unknown:
+            raise ConfigError(f"ignore={unknown!r}: {self.name} has the parameters {', '.join(self.names) or 'none'}")
+        self.ignored = frozenset(ignore)
+        # Whether every parameter can be passed by position. A call that passes them all so can then skip the slow
+        # `Signature.bind`.
+        self.plain = all(
+            p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD) for p in self.signature.parameters.values()
+        )
+        self._is_variadic = any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in self.signature.parameters.values())
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        """Call `notify` with the `UsualKey` from which the C code builds keys, as soon as that can no longer change."""
+        raise NotImplementedError
+
+    def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
+        """The key of the call `f(*args, **kwargs)`. Raises TypeError if the call or an argument does not fit."""
+        raise NotImplementedError
+
+    def with_version(self, key: Hashable) -> Hashable:
+        """The key of a call for which a key function has returned `key`."""
+        return (key, f"@{self.version}") if self.version else key
+
+    def quick(self, args: tuple[Any, ...]) -> Hashable:  # noqa: ARG002
+        """The key of `f(*args)` in the usual case: one short text or whole number for each parameter. Else None."""
+        return None
+
+    @property
+    def first(self) -> str:
+        """The common beginning of all keys of the function: a text prefix, or the first item of a tuple."""
+        return ""
+
+    @property
+    def below(self) -> str:
+        """The prefix under which `Reader.keys_below` lists all keys of the function."""
+        return self.first
+
+    @property
+    def shape(self) -> str:
+        """Text that differs between functions with different keys, even if they are closures of one `def`."""
+        return self.first
+
+    def owns(self, key: object) -> bool:
+        """Whether `key` is one that this function's calls can have. Raises TypeError if that cannot be known."""
+        raise NotImplementedError
+
+    def depends_on(self, name: str) -> bool:
+        """Whether the key may depend on the parameter `name`."""
+        return name not in self.ignored
+
+    def mentions(self, name: str) -> bool:
+        """As `depends_on`, but a key function must have a parameter with this `name`."""
+        return self.depends_on(name)
+
+    def attributes_of(self, name: str) -> list[str]:  # noqa: ARG002
+        """What a template takes from the parameter `name`, such as "url.path" for `{request.url.path}`."""
+        return []
+
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        """Describe the keys of all calls that differ from `call` only in the parameters `free`.
+
+        `invalidates` uses this to delete the results for all values of those parameters. It is not available for a key
+        function, whose keys cannot be predicted.
+        """
+        raise NotImplementedError
+
+    def rows(self, call: Call) -> list[str]:  # noqa: ARG002
+        """The parameters in which `call` has an ORM object that goes into the key, with all that it has loaded.
+
+        The same row then has many keys, and none at all while it is changed or expired.
+        """
+        return []
+
+    def if_any(self, call: Call) -> Hashable:
+        """The key of `call`, or MISSING if one of its `rows` has none. Other arguments raise as usual."""
+        try:
+            return self(*call)
+        except ArgumentTypeError:
+            if not (rows := self.rows(call)):
+                raise
+        self.variants(call, rows)  # raises if another argument cannot be a part of a key
+        return MISSING
+
+    def may_make(self, key: object) -> bool:
+        """Whether some call of the function may have `key`. If that cannot be known, the answer is True."""
+        return self.owns(key)
+
+    def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
+        """Whether `key`, which a function under `writes` saves, is meant to hold a result of this cached function.
+
+        `writer` is the `KeyOf` that has made the key. This is asked only for keys that pass `may_make`.
+        """
+        return True
+
+    def bound(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Every parameter with its argument or default."""
+        if self.plain and not kwargs and len(args) == len(self.names):
+            return dict(zip(self.names, args, strict=True))
+        call = self.signature.bind(*args, **kwargs)
+        call.apply_defaults()
+        return call.arguments
+
+
+class _ByArguments(KeyOf):
+    """Makes the keys of a function without `key=`: tuples of its name and its arguments."""
+
+    by_arguments = True
+
+    def __init__(self, function: Callable[..., object], ignore: Collection[str], version: int, names: Names) -> None:
+        super().__init__(function, ignore, version)
+        self._add = functools.partial(names.add, function, ignore)
+        self._first, self.later = self._add(needed=False)
+        #: The first item of the keys that `quick` makes. It is empty until the function's name is final.
+        self._head: tuple[str, ...] = ()
+        #: How many characters the arguments may have together, before the key must become a digest.
+        self._room = 0
+        self._notify: Callable[[UsualKey], None] | None = None
+        self.has_usual_keys = not self._is_variadic
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        self._notify = notify
+
+    @property
+    def first(self) -> str:
+        """The name of the function, with which all of its keys begin."""
+        if not self._first or (self.later and any(map(_is_assigned, self.later))):
+            self._first, self.later = self._add(needed=True)
+        return self._first + (f"@{self.version}" if self.version else "")
+
+    def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
+        if not (self._room or self.later) and self.first.isascii():
+            kept = [number for number, name in enumerate(self.names) if name not in self.ignored]
+            self._room = _LONGEST - len(self.first) - _MOST_OVERHEAD * (len(kept) + 1)
+            self._head = (self.first,) if self.plain and not self.ignored else ()
+            if self._notify is not None:
+                self._notify(UsualKey((self.first,), bytes(kept), None, self._room))
+        bound = self.bound(args, kwargs)
+        key = self._items(bound, encoded_argument)
+        try:
+            if any(map(is_large, key)):
+                digest = digest_in_pieces(key)
+            elif len(written := key_bytes(key)) > _LONGEST:
+                digest = digest_of(written)
+            else:
+                return key
+        except EncodeError:
+            # An argument cannot be written as UTF-8, as with some file names. Hash the key's escaped text instead.
+            digest = digest_of(ascii(self._items(bound, encode_tree)).encode())
+        # The arguments are replaced by their digest. It is paired with b"", a form that no real argument can have.
+        return (key[0], (b"", digest))
+
+    def _items(self, bound: Mapping[str, Any], encoder: Callable[[object], Any]) -> tuple[Any, ...]:
+        """The name of the function, and an item for each argument that is not ignored."""
+        items: list[object] = [self.first]
+        for name, argument in bound.items():
+            if name in self.ignored:
+                continue
+            kind = argument.__class__
+            if kind in _AS_THEY_ARE and (kind is not int or -_BIG < argument < _BIG):
+                items.append(argument)
+            else:
+                items.append(self._encoded(name, argument, encoder))
+        return tuple(items)
+
+    def quick(self, args: tuple[Any, ...]) -> Hashable:
+        if not self._head or len(args) != len(self.names):
+            return None
+        room = self._room
+        for argument in args:
+            if argument.__class__ is str and argument.isascii():
+                room -= len(argument)
+            elif argument.__class__ is not int or not -_BIG < argument < _BIG:
+                return None
+        return self._head + args if room >= 0 else None
+
+    def _encoded(self, name: str, argument: Any, encoder: Callable[[object], Any] = encoded_argument) -> object:
+        """As `item_for`, with an error that names the parameter and the cure."""
+        try:
+            return item_for(argument, encoder)
+        except EncodeError as error:
+            self._refuse(name, argument, error)
+
+    def _refuse(self, name: str, argument: object, error: EncodeError) -> NoReturn:
+        problem = f"the argument {name} of {self.name} cannot be part of a key"
+        if _is_request(argument):
+            raise ArgumentTypeError(f"{problem}: {_IS_REQUEST}") from None
+        condition = "all objects share their results" if name == "self" else "the result does not depend on it"
+        example = f" such as key={self._template_with(name, 'id')!r}" if "id" in dir(argument) else " in key="
+        raise ArgumentTypeError(
+            f"{problem}: {error}; leave it out with ignore=[{name!r}] if {condition}, give its class a __cache_key__, "
+            f"or name what identifies it in a template{example}"
+        ) from None
+
+    def _template_with(self, name: str, attribute: str) -> str:
+        """A template of this function alone, with all its parameters, in which an `attribute` stands for `name`."""
+        fields = [f"{each}.{attribute}" if each == name else each for each in self.names if each not in self.ignored]
+        return self.name + "".join(f":{{{field}}}" for field in fields)
+
+    @property
+    def below(self) -> str:
+        return f"{self.first}:"
+
+    def owns(self, key: object) -> bool:
+        return begins_with(key, self.first)
+
+    def rows(self, call: Call) -> list[str]:
+        if "sqlalchemy" not in sys.modules or all(isinstance(each, _PLAIN) for each in (*call[0], *call[1].values())):
+            return []
+        return [name for name, each in self.bound(*call).items() if name not in self.ignored and rows_in([each])]
+
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        first, bound = self.first, self.bound(*call)
+        names = [name for name in bound if name not in self.ignored]
+        fixed = [(at, self._encoded(name, bound[name])) for at, name in enumerate(names, 1) if name not in free]
+
+        def is_variant(key: Any) -> bool:
+            if key.__class__ is not tuple or not begins_with(key, first):
+                return False
+            if len(key) == 2 and begins_with(key[1], b""):
+                return True
+            return len(key) == len(names) + 1 and all(key[at] == part for at, part in fixed)
+
+        return self.below, is_variant
+
+
+def item_for(argument: Any, encoder: Callable[[object], Any]) -> object:
+    """The item that stands for `argument` in a key. Raises `EncodeError`.
+
+    An argument that is stored as text, bytes or a whole number stands as that. Any other is wrapped in a tuple, so that
+    it cannot collide with those.
+    """
+    if isinstance(argument, type):
+        return (class_name(argument),)
+    if isinstance(argument, Enum) and not (isinstance(argument, str | int) and scalar_of(type(argument))):
+        return (class_name(argument.__class__), argument.name or str(argument.value))  # some flags have no name
+    try:
+        if has_identity(argument):
+            kind, own = identity(argument)
+            return (kind, in_order(encode_tree(own)))
+        stored = encoder(argument)
+        if stored.__class__ is LargeArgument:
+            return stored
+        if stored.__class__ in _AS_THEY_ARE and (stored.__class__ is not int or -_BIG < stored < _BIG):
+            return stored
+        return (in_order(stored),)
+    except EncodeError:
+        if any(base.__name__ == "PurePath" for base in argument.__class__.__mro__):
+            # A subclass of a path, such as `trio.Path`, has no encoding. Its class and text identify it.
+            return (class_name(argument.__class__), str(argument))
+        raise
+
+
+def rows_in(arguments: Iterable[object]) -> list[object]:
+    """The ORM objects whose content goes into a key of these arguments: those that the encoder meets."""
+    with writing(table := Table()):
+        for argument in arguments:
+            with suppress(EncodeError):  # making the key reports it
+                _search(identity(argument)[1] if has_identity(argument) else argument)
+    return table.objects
+
+
+def _search(content: object) -> None:
+    """Let the encoder meet all parts of `content`, unless they have no end. Only a large one is measured for that."""
+    try:
+        encode(content, _UNMEASURED_BYTES)
+    except ValueTooLarge:
+        if _can_be_searched(content):
+            encode(content)
+
+
+def _can_be_searched(content: object) -> bool:
+    # The size is unknown if a part cannot be encoded on its own, such as an ORM object. The encoder then decides.
+    try:
+        return not is_endless(content)
+    except Exception as error:
+        if not fails_again(error, is_endless, content):
+            raise
+        return True
+
+
+@functools.lru_cache(maxsize=256)
+def _extends(kind: type, names: frozenset[str]) -> bool:
+    return not names.isdisjoint(map(name_of, kind.__mro__))
+
+
+def _is_request(argument: Any) -> bool:
+    return _extends(argument.__class__, _REQUESTS)
+
+
+def _is_assigned(variable: CellType) -> bool:
+    try:
+        variable.cell_contents  # noqa: B018 - it raises if there is none
+    except ValueError:
+        return False
+    return True
+
+
+class _ByTemplate(KeyOf):
+    """Makes keys from a template such as "user:{user_id}", with the fields of `str.format`.
+
+    With "doc:{owner}:{name}", the arguments ("a:b", "c") and ("a", "b:c") would give the same key, and one user would
+    get the document of another. The lengths of the fields are therefore appended to the first key. A field that is None
+    is told from the text "None" in the same way.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., object],
+        ignore: Collection[str],
+        version: int,
+        template: str,
+        *,
+        of_tag: bool = False,
+    ) -> None:
+        super().__init__(function, ignore, version)
+        self.template = template
+        #: Whether the template makes tags. They get no field lengths, because an ambiguous tag only costs a miss.
+        self.of_tag = of_tag
+        self.given = f"tags=[{template!r}]" if of_tag else f"key={template!r}"
+        self.suffix = f"{_MARK}@{version}" if version else ""
+        self.begin = ""
+        self.fields: list[tuple[str, str, str | None]] = []  # name, format, conversion
+        self.after: list[str] = []  # the literal text behind each field
+        self._parse(template)
+        pattern = re.escape(self.begin) + "".join(".*" + re.escape(literal) for literal in self.after)
+        self.pattern = re.compile(f"{pattern}({_MARK}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
+        #: The characters that make a key ambiguous if a field contains them: `_MARK`, and the first character of each
+        #: text between two fields.
+        self._separators = _MARK + "".join(each[:1] for each in self.after[:-1])
+        self._unclear = re.compile(f"[{re.escape(self._separators)}]").search
+        bare = all(_DOTTED.fullmatch(field) and not spec and not conversion for field, spec, conversion in self.fields)
+        direct = all(field in self.names for field, _, _ in self.fields)
+        ambiguous = any(each[:1] in "-0123456789" for each in self.after[:-1])
+        self.has_usual_keys = bare and not ambiguous and not self._is_variadic
+        self._format = self._positional() if self.has_usual_keys and self.plain and direct else None
+
+    def _parse(self, template: str) -> None:
+        """Fill `begin`, `fields` and `after`. Raises `ConfigError` for a bad template."""
+        try:
+            pieces = list(_formatter.parse(template))
+        except ValueError as error:
+            raise ConfigError(f"{self.given} is no template: {error}") from None
+        for literal, field, spec, conversion in pieces:
+            if self.after:
+                self.after[-1] += literal
+            else:
+                self.begin += literal
+            if field is None:
+                continue
+            if _parameter_of(field) not in self.names:
+                raise ConfigError(
+                    f"{self.given}: {{{field}}} is no parameter of {self.name} ({', '.join(self.names) or 'none'})"
+                )
+            self.fields.append((field, spec or "", conversion))
+            self.after.append("")
+
+    def on_usual(self, notify: Callable[[UsualKey], None]) -> None:
+        *literals, last = self.begin, *self.after
+        paths = [field.split(".") for field, _, _ in self.fields]
+        parameters = bytes(self.names.index(path[0]) for path in paths)
+        attributes = tuple(tuple(map(sys.intern, path[1:])) for path in paths)
+        separators = self._separators.encode(errors="ignore")
+        notify(UsualKey((*literals, last + self.suffix), parameters, separators, 0, attributes))
+
+    def _positional(self) -> Callable[..., str]:
+        """Compile the template into a `str.format` that takes all of the function's arguments by position."""
+        begin, *after = (each.replace("{", "{{").replace("}", "}}") for each in (self.begin, *self.after))
+        fields = (f"{{{self.names.index(field)}}}" for field, _, _ in self.fields)
+        return (begin + "".join(map(str.__add__, fields, after)) + self.suffix).format
+
+    def quick(self, args: tuple[Any, ...]) -> Hashable:
+        if self._format is None or len(args) != len(self.names):
+            return None
+        for argument in args:
+            if argument.__class__ is not int and (
+                argument.__class__ is not str or len(argument) > _LONGEST or self._unclear(argument)
+            ):
+                return None
+        return self._format(*args)
+
+    def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
+        if not kwargs and (usual := self.quick(args)) is not None:
+            return usual
+        bound = self.bound(args, kwargs)
+        key, lengths, clear = self.begin, [], True
+        last = len(self.fields) - 1
+        for number, (field, spec, conversion) in enumerate(self.fields):
+            value, text = self._field(bound, field, spec, conversion)
+            after = self.after[number]
+            key += text + after
+            lengths.append("-" if value is None else str(len(text)))
+            # The key is ambiguous if the separator that follows a field also occurs within the field.
+            ends = number == last or (text + after).index(after) == len(text)
+            clear = clear and ends and value is not None and _MARK not in text
+        return (key if clear or self.of_tag else f"{key}{_MARK}{','.join(lengths)}") + self.suffix
+
+    def _field(self, bound: Mapping[str, Any], field: str, spec: str, conversion: Any) -> tuple[object, str]:
+        """The value of a field, and its text."""
+        value, _ = _formatter.get_field(field, (), bound)
+        if not (isinstance(value, _PLAIN) or _extends(value.__class__, _URLS)):
+            if _is_request(value):
+                raise ArgumentTypeError(f"{self.given} of {self.name}: {{{field}}} has no text: {_IS_REQUEST}")
+            example = f", such as {{{field}.id}}" if "id" in dir(value) else ""
+            raise ArgumentTypeError(
+                f"{self.given} of {self.name}: {{{field}}} is a {value.__class__.__name__}, whose text "
+                f"may differ from run to run; use an attribute that identifies it{example}, or give a function instead"
+            )
+        return value, format(_formatter.convert_field(value, conversion) if conversion else value, spec)
+
+    def depends_on(self, name: str) -> bool:
+        return any(_parameter_of(field) == name for field, _, _ in self.fields)
+
+    def attributes_of(self, name: str) -> list[str]:
+        return [field.partition(".")[2] for field, _, _ in self.fields if _parameter_of(field) == name]
+
+    def variants(self, call: Call, free: Collection[str]) -> Variants:
+        # Fill in the fields whose arguments are known. `pieces` collects the resulting text before, between and after
+        # the fields of the `free` parameters, which may hold anything.
+        bound, pieces = self.bound(*call), [self.begin]
+        for field, after in zip(self.fields, self.after, strict=True):
+            if _parameter_of(field[0]) in free:
+                pieces.append(after)
+            else:
+                pieces[-1] += self._field(bound, *field)[1] + after
+        below = pieces[0][:_KEPT_OF_LONG]
+
+        def is_variant(key: Any) -> bool:
+            if not (isinstance(key, str) and key.startswith(below) and self.owns(key)):
+                return False
+            # Strip the version and the field lengths, to check that the key ends with the last known text. If it only
+            # had to contain that text, invalidating the id 1 would also delete the results for the id 10.
+            text = key.removesuffix(self.suffix).rpartition(_MARK)[0] or key.removesuffix(self.suffix)
+            fits = text.startswith(pieces[0]) and text.endswith(pieces[-1]) and all(each in text for each in pieces)
+            return fits or SHORT_TEXT.search(key) is not None
+
+        return below, is_variant
+
+    @property
+    def first(self) -> str:
+        return self.begin
+
+    @property
+    def shape(self) -> str:
+        return self.template
+
+    def owns(self, key: object) -> bool:
+        if not isinstance(key, str):
+            return False
+        if self.begin and self.fields and SHORT_TEXT.search(key):
+            # A key that was too long has a digest in place of its end, so only its beginning can be compared.
+            return key.startswith(self.begin)
+        return self.pattern.fullmatch(key) is not None
+
+    def fits(self, key: object, writer: KeyOf) -> bool:
+        """Whether a saved `key` has the shape of this template, so that it is meant as a result of this function.
+
+        The template "user:{id}" fits a writer's "user:{user.id}" and "user:admin", but not "user:{id}:cart".
+        """
+        literals = [self.begin, *self.after]
+        if isinstance(writer, _ByTemplate) and literals == [writer.begin, *writer.after]:
+            return True
+        text = "".join(literals)
+        return bool(text) and all(str(key).count(each) == text.count(each) for each in re.findall(r"\W", text))
+
+
+def _parameter_of(field: str) -> str:
+    return re.split(r"[.\[]", field, maxsplit=1)[0]
+
+
+class _ByFunction(KeyOf):
+    """Makes keys by calling the user's `key=` function with the arguments of each call."""
+
+    repeats = False  # equal arguments may give different keys, as when it reads the time or the request's tenant
+
+    def __init__(
+        self,
+        function: Callable[..., object],
+        ignore: Collection[str],
+        version: int,
+        make: Callable[..., Hashable],
+    ) -> None:
+        super().__init__(function, ignore, version)
+        self.make = make
+
+    def __call__(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Hashable:
+        return self.with_version(self.make(*args, **kwargs))
+
+    def mentions(self, name: str) -> bool:
+        return name in KeyOf(self.make).names
+
+    @functools.cached_property
+    def shape(self) -> str:
+        try:
+            return function_name(self.make, ())
+        except EncodeError:  # it uses a value that can change, so its keys may be those of any closure of its `def`
+            return ""
+
+    def may_make(self, key: object) -> bool:  # noqa: ARG002
+        return True
+
+    def fits(self, key: object, writer: KeyOf) -> bool:  # noqa: ARG002
+        return isinstance(writer, _ByFunction) and writer.make is self.make and not self.version
+
+    def owns(self, key: object) -> bool:  # noqa: ARG002 - it cannot be known from the key
+        raise ArgumentTypeError(
+            f"cache_clear() of {self.name}: key= is a function, which does not say which keys it can make; "
+            f"use invalidate(...) per call"
+        )
+
+
+def key_maker(
+    function: Callable[..., object],
+    key: str | Callable[..., Hashable] | None,
+    ignore: Collection[str],
+    version: int,
+    names: Names,
+) -> KeyOf:
+    """Build the `KeyOf` that computes the keys of `function`. Raises `ConfigError` for a bad `key=` or `ignore=`."""
+    if isinstance(ignore, str):
+        raise ConfigError(f"ignore={ignore!r}: a list of parameter names, such as [{ignore!r}]")
+    if key is None:
+        return _ByArguments(function, ignore, version, names)
+    return explicit_key(function, key, ignore, version)
+
+
+def explicit_key(
+    function: Callable[..., object],
+    key: str | Callable[..., Hashable],
+    ignore: Collection[str] = (),
+    version: int = 0,
+) -> KeyOf:
+    """How `key=`, a template or a function, makes the keys of `function`. Raises `ConfigError`, the caller's fault."""
+    if isinstance(key, str):
+        return _ByTemplate(function, ignore, version, key)
+    if callable(key):
+        return _ByFunction(function, ignore, version, key)
+    raise ConfigError(f"key={key!r}: a template such as 'user:{{user_id}}', a function, or None")
+
+
+def tag_maker(function: Callable[..., object], tags: Tags) -> TagsOf | None:
+    """How the tags of a call of `function` are made; None without tags. Raises `ConfigError`, the caller's fault."""
+    if callable(tags):
+        return lambda args, kwargs: listed(tags(*args, **kwargs))
+    templates = listed(tags)
+    if not all(issubclass(type(template), str) and template for template in templates):
+        raise ConfigError(f"tags={tags!r}: a list of templates such as ['team:{{team_id}}'], or a function")
+    makers = [_ByTemplate(function, (), 0, template, of_tag=True) for template in templates]
+    return (lambda args, kwargs: [str(make(args, kwargs)) for make in makers]) if makers else None
+
+
+def listed(tags: Iterable[str]) -> list[str]:
+    """`tags` as a list. Raises `ConfigError` for one text, of which each letter would be a tag."""
+    if tags == ():
+        return []
+    if isinstance(tags, str | bytes) or not isinstance(tags, Iterable):
+        raise ConfigError(f"tags={tags!r}: a list is needed, such as ['team:7']")
+    return list(tags)
+
+
+def flattened(given: Iterable[Any]) -> list[str]:
+    """The tags among the arguments of a call. Each argument is a tag, or several."""
+    lists = [each if isinstance(each, Iterable) and not isinstance(each, str | bytes) else [each] for each in given]
+    return [tag for each in lists for tag in each]
+
+
+def by_name(key_of: KeyOf, bound: Mapping[str, Any]) -> Call:
+    """Build arguments for the function of `key_of` from those of another call (`bound`), matching them by name.
+
+    Parameters without a match get their defaults, and None if they are ignored. Raises TypeError if one is still
+    missing.
+    """
+    given = {}
+    for name, parameter in key_of.signature.parameters.items():
+        if name in bound:
+            given[name] = bound[name]
+        elif parameter.default is parameter.empty and parameter.kind not in _VARIADIC:
+            if name not in key_of.ignored:
+                raise ArgumentTypeError(f"{key_of.name} needs {name}")
+            given[name] = None
+    call = inspect.BoundArguments(key_of.signature, given)
+    call.apply_defaults()
+    return call.args, call.kwargs
+
+
+_VARIADIC: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)

@@ -1,0 +1,6 @@
+"""The path of a miss.
+
+`loader` looks the key up. `miss` waits for another caller or node (`cluster_single_flight`, which also limits the
+wait for a load that hangs). `run_and_store` runs the function. `core.map.load_order` decides whether its result
+beats an invalidation.
+"""

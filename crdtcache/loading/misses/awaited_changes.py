@@ -1,0 +1,48 @@
+"""Makes the changes that follow the run of an `async def` function, without blocking its event loop.
+
+Decision: the change itself stays in the caller's task, which has the caller's transactions. Only the waits move: that
+for the upstream comes before it, and that for the disk after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable
+
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.results import suppress_not_saved
+from crdtcache.loading.runs import Steps
+from crdtcache.process.steps import Blocking, await_
+
+
+def saved(cache: LoaderApi, name: str, change: Callable[[], object]) -> Steps:
+    """Call `change`, which updates the cache after the function `name`, and then wait for the disk if needed.
+
+    The wait is yielded as a step, so that it does not block an event loop.
+    """
+
+    def save() -> None:
+        with suppress_not_saved(cache, name):
+            cache.save()
+
+    if cache.without_saving(change):
+        yield Blocking(save)
+
+
+async def make(
+    cache: LoaderApi,
+    name: str,
+    keys: Iterable[Hashable],
+    change: Callable[[], object],
+    if_cancelled: Callable[[], object],
+) -> None:
+    """Await the entries of `keys` from the upstream, and then call `change`, which updates the cache.
+
+    If the task is cancelled while it awaits the entries, `if_cancelled` is called instead.
+    """
+    with cache.prefetch(keys) as prefetch:
+        try:
+            await prefetch.await_()
+        except BaseException:
+            cache.without_waiting(if_cancelled)
+            raise
+        await await_(saved(cache, name, change))

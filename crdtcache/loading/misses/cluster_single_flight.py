@@ -1,0 +1,298 @@
+"""The waits that let one node load a key for all nodes that need it together.
+
+A value that this node has evicted, or a large one that is on its way, is fetched. The load of a slow function is
+announced (rule A4). If two nodes do that at once, the earlier one loads. So a node first waits for the acks of the
+others, for a short time at most. A load inside another one waits for no other load: that might wait for this one.
+
+An announcement is a lease, which `keep_announced` extends while the function runs. If the run fails or its result is
+refused, the next one would probably end alike. So its process dismisses the waiting ones, which all run the function at
+once. If the announcement ends without that, as after a kill or an invalidation, one of them takes the load over.
+
+Decision: a dismissal is the tombstone of a key of its own. In the announcement, the next caller would overwrite it
+before the waiting processes have seen it.
+
+Another region is asked, for an ack or for a value, only if it can answer within `SourceStats.far_s` (L7). So two
+regions that miss a quick function together both run it. A load that another region has already announced is awaited as
+long as the function takes here, and again if its lease was extended meanwhile. After that, one node of this region
+takes the announcement over, and the others wait for it.
+
+An announcement cannot stand where a value is. So the renewal of a stale or invalidated value is announced under a key
+of its own (`LoaderApi.announcement_key`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Hashable
+from functools import partial
+from itertools import starmap
+from math import inf
+from types import FunctionType, MethodType
+from typing import Any, Final
+
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.refresh.failure_backoff import Outages
+from crdtcache.loading.results import Load, Rule
+from crdtcache.loading.runs import Steps, Until
+from crdtcache.loading.single_flight import Flights
+from crdtcache.process.steps import Step
+from crdtcache.process.wait import now
+from crdtcache.timeouts import TIMEOUTS
+
+#: The loads of a function that takes at least this long are announced to other nodes.
+SLOW_S: Final = 0.01
+#: The higher threshold that replaces `SLOW_S` for a key of which this node has no entry or tombstone.
+_SLOW_FOR_NEW_KEY_S: Final = 0.025
+#: A run of this length is slow by itself, and not because the machine was busy.
+_SURELY_SLOW_S: Final = 2.0
+#: The lifetime of an announcement, and so the longest wait for a process that is frozen or cut off.
+_LEASE_MS: Final = 8_000
+#: The longest wait for this region's acks of an announcement. Meanwhile a rival announcement can arrive.
+PAUSE_S: Final = 0.25
+#: The longest wait for the acks of other regions, however slow the function is. A region may be cut off.
+_FAR_PAUSE_S: Final = 0.5
+#: The share of a function's time that a caller stakes on an answer from another region.
+_FAR_SHARE: Final = 0.25
+#: The final share of the wait for another region's load. During it, this region's nodes announce the load themselves,
+#: so that only one of them runs the function if no result arrives.
+_TAKEOVER_SHARE: Final = 0.1
+#: The share of a long run that still counts as usual after each shorter one.
+_REMEMBERED_SHARE: Final = 0.8
+#: The most functions of `get_or_set` that are timed separately.
+_MOST_FUNCTIONS: Final = 1_000
+
+
+class SourceStats:
+    """How long the runs of a function take, and which have failed."""
+
+    __slots__ = ("_by_code", "_hang_ended_s", "_is_doubted", "far_s", "outages", "took_s", "usual_s")
+
+    def __init__(self, *, one_source: bool = False) -> None:
+        #: The estimated duration of a run. It starts high, so that the first load is announced to other nodes, and
+        #: waits for the acks of this region for up to the full `PAUSE_S`.
+        self.took_s = 10 * PAUSE_S
+        #: The time within which another region must be able to answer, or else it is not asked. The answer is mostly
+        #: "not here", so it may cost only a small part of a run, and nothing until a run was timed.
+        self.far_s = 0.0
+        #: The duration of the slower ones among the recent runs that have returned. None before the first.
+        self.usual_s: float | None = None
+        self._hang_ended_s = inf  # when a hung run returned, if no timely one has since
+        self._is_doubted = False  # whether `usual_s` rests only on runs that may have hung
+        self.outages = Outages(one_source=one_source)
+        self._by_code: dict[object, SourceStats] = {}
+
+    def of(self, function: Callable[[], Any]) -> SourceStats:
+        """The durations of one of the many functions that callers pass to `get_or_set`."""
+        code = _code_of(function)
+        if code not in self._by_code and len(self._by_code) < _MOST_FUNCTIONS:
+            self._by_code[code] = SourceStats()
+        return self._by_code.get(code, self)
+
+    def note(self, took_s: float) -> None:
+        """Record the duration of a run.
+
+        A short run at most doubles the estimate, so that one hiccup does not make the next load wait for acks.
+        """
+        self.took_s = took_s if took_s >= _SURELY_SLOW_S else min(took_s, 2 * self.took_s)
+        self.far_s = self.took_s * _FAR_SHARE
+
+    def note_success(self, began_s: float, took_s: float) -> None:
+        """Record that a run has returned. A refused connection or a timeout says nothing about the usual duration.
+
+        Nor does a hang, however many runs it holds. But if the run after it is overdue too, the function has slowed.
+        An overdue first run is believed only until the next one.
+        """
+        if self.usual_s is None or self._is_doubted:
+            self._is_doubted = took_s > TIMEOUTS.flight_s and began_s < self._hang_ended_s
+            self._hang_ended_s = min(self._hang_ended_s, began_s + took_s) if self._is_doubted else inf
+            self.usual_s = took_s
+            return
+        is_overdue = took_s > self.patience_s
+        if is_overdue and began_s < self._hang_ended_s:
+            self._hang_ended_s = min(self._hang_ended_s, began_s + took_s)
+            return
+        self._hang_ended_s = inf
+        self.usual_s = max(took_s, _REMEMBERED_SHARE * self.usual_s)
+
+    @property
+    def patience_s(self) -> float:
+        """The time after which a run counts as hung, so that another caller runs the function too."""
+        if self.usual_s is None:
+            return TIMEOUTS.flight_s
+        ample_s = max(TIMEOUTS.quick_flight_s, 5 * self.usual_s)
+        return max(min(ample_s, TIMEOUTS.flight_s), 2 * self.usual_s)
+
+    @property
+    def remote_patience_s(self) -> float:
+        """How long to wait for another process. Without a run of its own, this one leaves the verdict to that."""
+        return self.longest_wait_s if self.usual_s is None else self.patience_s
+
+    @property
+    def longest_wait_s(self) -> float:
+        """The time after which any caller stops waiting for others, and runs the function itself."""
+        return 4 * self.patience_s
+
+
+def _code_of(function: Any) -> object:
+    """What all closures, partials and bound methods of one function have in common."""
+    if isinstance(function, partial):
+        return _code_of(function.func)
+    if not isinstance(function, (FunctionType, MethodType)):
+        return type(function)
+    wrapped = getattr(function, "__wrapped__", function)
+    return getattr(function, "__code__", None) if wrapped is function else _code_of(wrapped)
+
+
+def fetch(cache: LoaderApi, name: str, loads: list[Load], far_s: float, coming_s: float) -> Generator[Step, None, bool]:
+    """Fetch the evicted values of `loads` from the disk or other nodes, and wait for them.
+
+    Other regions get at most `far_s` seconds, or `coming_s` for a large value that is already on its way. Returns
+    whether any value was requested.
+    """
+    keys = [load.key for load in loads if load.old is MISSING]
+    # Also fetch the evicted guards of regional values. A guard's value records whether an invalidation had
+    # `keep_stale`, and thus whether the old result may still be served if the source fails.
+    if cache.has_regional:
+        keys += [guard for key in keys if cache.has_entry(key) for guard in cache.forms.guards(key, ())]
+    coming = dict.fromkeys(filter(cache.is_on_its_way, keys))
+    asked = [(key, coming_s) for key in cache.begin_fetches(coming, coming_s)]
+    asked += [(key, far_s) for key in cache.begin_fetches((key for key in keys if key not in coming), far_s)]
+    if asked:
+        yield Until(name, cache.waiters, lambda: not any(starmap(cache.is_fetching, asked)), TIMEOUTS.remote_load_s)
+    return bool(asked)
+
+
+def is_worth_announcing(cache: LoaderApi, loads: list[Load], took_s: float) -> bool:
+    """Whether a run of `took_s` for `loads` probably saves the other nodes more than its announcement costs.
+
+    Decision: a higher threshold for new keys. An announcement costs six workers 5 to 11 ms of CPU. All nodes miss a key
+    together after its expiry or invalidation, but rarely at its first use.
+    """
+    return took_s >= _SLOW_FOR_NEW_KEY_S or (took_s >= SLOW_S and any(cache.has_history(load.key) for load in loads))
+
+
+def announce(cache: LoaderApi, rule: Rule, loads: list[Load], near_s: float, far_s: float) -> Steps:
+    """Announce those `loads` that no other node has announced, and wait until earlier announcements would be here.
+
+    The nodes of this region get `near_s` for their acks. Other regions are asked if they can answer within `far_s`.
+    """
+    for load in loads:
+        load.announced = cache.announcement_key(load.key, renewed=bool(rule.refresh_ahead))
+    sent = cache.announce_new([load.announced for load in loads], _LEASE_MS)
+    far_s = min(far_s, _FAR_PAUSE_S) if sent and rule.home is None else 0.0
+    have_answered, end_s = cache.ask_regions(far_s), now() + far_s
+    yield from _await_acks(cache, rule.name, [*sent], near_s)
+    if not have_answered():
+        yield Until(
+            rule.name, cache.waiters, lambda: have_answered() or all(map(cache.loads_elsewhere, sent)), end_s - now()
+        )
+
+
+def _await_acks(cache: LoaderApi, name: str, sent: list[Hashable], most_s: float) -> Steps:
+    """Wait until this region has acknowledged the announcement of each key in `sent`, or another node loads the key.
+
+    Such keys are removed from `sent`.
+    """
+
+    def is_settled() -> bool:
+        while sent and (cache.loads_elsewhere(sent[-1]) or cache.is_announced(sent[-1])):
+            sent.pop()
+        return not sent
+
+    if sent and most_s > 0:
+        yield Until(name, cache.waiters, is_settled, most_s)
+
+
+def is_loaded_elsewhere(cache: LoaderApi, load: Load) -> bool:
+    """Whether another process runs the function for the key of `load`, because its announcement took precedence."""
+    return load.announced is not None and cache.loads_elsewhere(load.announced)
+
+
+def keep_announced(cache: LoaderApi, flights: Flights, loads: list[Load], began_s: float, patience_s: float) -> bool:
+    """Extend the announcements of `loads`, whose run began at `began_s`. Returns False once that counts as hung.
+
+    The thread of `heartbeats` calls this, so a load may end at any moment.
+    """
+    age_s = now() - began_s
+    if age_s < TIMEOUTS.load_heartbeat_s / 2:
+        return True
+    is_hung = age_s >= patience_s
+    announced = {key: load for load in loads if (key := load.announced) is not None}
+    useful = {key: load for key, load in announced.items() if not is_hung and _may_be_stored(cache, load)}
+    cache.announce_new(list(useful), _LEASE_MS)
+    for key, load in announced.items():
+        # If another caller of this process leads a newer flight, the announcement has become that caller's.
+        is_own = flights.find(load.key) in (None, load.flight)
+        if is_own and (key not in useful or load.announced is None):
+            cache.announce(key, 0)
+    return not is_hung
+
+
+def _may_be_stored(cache: LoaderApi, load: Load) -> bool:
+    """Whether the running `load` is still worth a wait: it was not given up, and its key and tags are unchanged."""
+    flight = load.flight
+    if flight is None or flight.ended or cache.latest(load.key) > load.as_of:
+        return False
+    return all(starmap(cache.reader.accepts, flight.marks or ()))
+
+
+def watch_dismissals(cache: LoaderApi, loads: list[Load]) -> Steps:
+    """Begin to notice the dismissals of `loads`, which other processes run."""
+    keys = {load: cache.dismissal_key(load.key) for load in loads if load.dismissal is None}
+    with cache.prefetch(keys.values()) as prefetch:
+        yield prefetch
+        for load, key in keys.items():
+            load.dismissal = (key, cache.stamp_of(key))
+
+
+def is_dismissed(cache: LoaderApi, load: Load) -> bool:
+    """Whether a run for the key of `load` has stored nothing, since the caller began to wait."""
+    if load.dismissal is None:
+        return False
+    key, stamp = load.dismissal
+    return cache.stamp_of(key) > stamp
+
+
+def dismiss_waiters(cache: LoaderApi, load: Load) -> None:
+    """Tell the processes that wait for `load` that its run has stored nothing. Call it before `withdraw`.
+
+    After an invalidation, the next run will probably serve them all. So they get one takeover, but no second one.
+    """
+    has_waited = load.dismissal is not None
+    if cache.is_member and (has_waited or _may_be_stored(cache, load)):
+        cache.dismiss(load.key)
+
+
+def await_loads(cache: LoaderApi, name: str, loads: list[Load], took_s: float, until_s: float) -> Steps:
+    """Wait until the other processes have ended `loads`, at most until the time `until_s`.
+
+    A load of another region is taken over if it gives no sign of life for about `took_s`.
+    """
+    keys = [load.announced for load in loads if load.announced is not None]
+    until = partial(Until, name, cache.waiters)
+
+    def is_awaited(load: Load) -> bool:
+        return is_loaded_elsewhere(cache, load) and not is_dismissed(cache, load)
+
+    def have_ended() -> bool:
+        return not any(map(is_awaited, loads))
+
+    def have_ended_nearby() -> bool:
+        return not any(is_awaited(load) and not cache.loads_far(load.announced) for load in loads)
+
+    while True:
+        leases = list(map(cache.lease_end_ms, keys))
+        end_s = now() + took_s
+        yield until(have_ended, min(took_s * (1 - _TAKEOVER_SHARE), until_s - now()))
+        if have_ended() or now() >= until_s or leases == list(map(cache.lease_end_ms, keys)):
+            break
+    taken = [key for key in keys if cache.loads_far(key) and cache.announce(key, _LEASE_MS)]
+    yield from _await_acks(cache, name, taken, min(took_s * _TAKEOVER_SHARE, PAUSE_S))
+    yield until(have_ended_nearby, until_s - now())
+    yield from fetch(cache, name, loads, 0.0, max(0.0, end_s - now()))  # a large value arrives after its write
+
+
+def withdraw(cache: LoaderApi, load: Load) -> None:
+    """End the announcement of `load`, unless its result has replaced it."""
+    key, load.announced = load.announced, None
+    cache.announce(key, 0)

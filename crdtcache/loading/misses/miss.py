@@ -1,0 +1,529 @@
+"""Gets the values that a caller has missed: from another caller, from another node, or by running the function.
+
+The first caller that misses a key runs the function, in its own thread or task, and the others wait for it
+(`single_flight`, `cluster_single_flight`). A caller in a transaction that has written runs it for itself alone
+(`transactions`).
+
+In the last `stale_ms` of its time a loaded value is stale. The first caller that finds it so runs the function again,
+and the other callers get the stale value.
+
+Decision: a renewal is the caller's own run, unless the function's options move it to the `refresh.background`, where
+a user's code runs without the caller's thread, transaction and cancellation. Those options only move a renewal. If it
+cannot run in the background, or has stored nothing there, callers go on as without them. So a
+stale value is served only while its renewal is under way or its source fails.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from math import inf
+from typing import Any, Final
+
+from crdtcache.cache.special_marks import is_shared
+from crdtcache.cache.tags import VOID
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.loading.keys.call_keys import Call as Arguments
+from crdtcache.loading.misses import cluster_single_flight
+from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
+from crdtcache.loading.misses.shared_marks import SharedMarks
+from crdtcache.loading.refresh import caller_state
+from crdtcache.loading.refresh.background import Renewal
+from crdtcache.loading.refresh.failure_backoff import is_outage
+from crdtcache.loading.results import Load
+from crdtcache.loading.runs import Steps, inherit, running
+from crdtcache.loading.single_flight import Flight, Flights, FlightWait
+from crdtcache.loading.transactions.tracking import Transaction, current, has_changed
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.steps import StepsTo
+from crdtcache.process.wait import now
+from crdtcache.timeouts import TIMEOUTS
+from crdtcache.values.registry import expect_results
+
+_OTHER_KEY: Final = "its key= depends on the thread, or its arguments change after the call"
+
+
+def _without_value(loads: list[Load]) -> list[Load]:
+    return [load for load in loads if load.value is MISSING]
+
+
+class Miss(Execution):
+    """One call of a cached function that has to load keys. `plain` is False if `produce` is async."""
+
+    #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
+    near_s = 0.0
+
+    def __init__(self, source: Source, loads: list[Load], produce: Callable[[], Any], *, plain: bool) -> None:
+        super().__init__(source, loads, produce)
+        self._plain = plain
+
+    def calls(self, produce: functools.partial[Any]) -> list[Arguments]:
+        """For each key of this call, the arguments that make it. A batch has one set for each id."""
+        return [(produce.args, produce.keywords)]
+
+    def steps(self, found: Sequence[object] | None) -> Steps:
+        """The steps that get a value for each key: from the cache, another caller, another node or the function.
+
+        `found` has the result of the caller's lookup of each key. It is None for a refresh, which ignores the cache.
+        """
+        transactions = current(arguments_of(self.produce))
+        self._source.check_place()
+        try:
+            yield from self._prefetch(self.loads)
+            if found is None:
+                yield from self._refresh(transactions)
+            else:
+                pairs = zip(self.loads, found, strict=False)
+                yield from self._load([load for load, value in pairs if self._needs_load(load, value, transactions)])
+        # A cancelled renewal counts as a failure of the source. The source may have been too slow for the caller's
+        # deadline, so the next callers get the stale value without waiting.
+        except GeneratorExit:
+            self._cache.without_waiting(self._note_cancelled)
+            raise
+        finally:
+            self._let_go()
+            for load in self.loads:
+                self._end(load)
+            self._pass_tags_on()
+
+    def _load(self, loads: list[Load]) -> Steps:
+        """Get a value for each of `loads`, unless the function fails."""
+        soft_timeout_s = self._source.rule.soft_timeout_s
+        if soft_timeout_s is not None and loads and all(map(self._may_detach, loads)):
+            yield from self._detach(loads, soft_timeout_s)
+            loads = _without_value(loads)
+        while loads and self._error is None:
+            own, joined = self._lead_or_join(loads)
+            if own:
+                yield from self._lead(own)
+            must_run = False
+            for load in joined:
+                # A batch that one flight has released waits for no other, which may have released another batch.
+                if not must_run:
+                    yield from self._await_flight(load)
+                yield from self._take_outcome(load)
+                must_run |= load.is_alone and load.flight is not None
+            loads = _without_value(joined)
+
+    def _pass_tags_on(self) -> None:
+        """Let the cached function that has made this call inherit the tags and the expiry limit of its values."""
+        if self.loads and running():
+            marks = self._shared.expanded(tuple(mark for load in self.loads for mark in load.marks))
+            inherit(self._cache, marks, min(load.until_ms for load in self.loads))
+
+    def _note_cancelled(self) -> None:
+        if self._is_detached:
+            return
+        for load in self.loads:
+            if load.old is not MISSING and load.value is MISSING and (load.leads or load.as_of):
+                self._source.pace.outages.failed(load.key, self._cache.latest(load.key), self._cache.now_ms())
+
+    def _end(self, load: Load) -> None:
+        self._release(load)
+        if load.old is not MISSING:
+            self._source.pace.outages.tried(load.key)
+            if not self._is_detached:
+                self._cache.stale_answers += load.is_overdue and self._error is None
+                self._cache.failed_renewals += bool(load.as_of) and not load.is_stored
+
+    # ---- what is here ------------------------------------------------------------------------------------------------
+
+    def _needs_load(self, load: Load, found: object, transactions: tuple[Transaction, ...]) -> bool:
+        """Whether the key of `load` must be loaded.
+
+        Counts the hit or miss. No load is needed for a fresh value, or for an old one that is served while a failing
+        source is left alone.
+        """
+        if found is not MISSING or not self._cache.is_unknown(load.key):
+            self._read_cached(load, found)
+        if transactions:
+            self._isolate(load, transactions)
+        if not self._is_detached:
+            self._count(load, found)
+        if load.value is not MISSING:
+            return False
+        return load.old is MISSING or self._is_detached or self._may_try(load)
+
+    def _isolate(self, load: Load, transactions: tuple[Transaction, ...]) -> None:
+        """Drop a cached value that the caller's transactions have outdated, and decide whether its load is private."""
+        marks = load.marks or load.old_marks
+        tags = [*self._cache.forms.guards(load.key, load.tags), *(mark[0] for mark in marks)]
+        if has_changed(self._cache, (load.key, self._source, *tags)) or self._shared.has_changed(marks):
+            load.value = load.old = MISSING
+            load.stamp = 0
+            load.marks = ()
+            load.is_stale = load.is_early = False
+        load.is_private = load.value is MISSING and self._is_private([load.key, *tags], transactions)
+        if load.is_private and load.is_early and self._source.rule.soft_timeout_s is None:
+            load.serve_old()  # this caller could not store its result, so it leaves the renewal to another
+
+    def _count(self, load: Load, found: object) -> None:
+        was_here = found is not MISSING or any(map(is_shared, load.marks or load.old_marks))
+        if was_here and (load.value is not MISSING or load.is_early):
+            self._source.hits += 1
+        else:
+            self._source.misses += 1
+
+    def _may_try(self, load: Load) -> bool:
+        """Whether to renew the old value of `load` now. In the pause after a failure, serve that value instead."""
+        if self._source.pace.outages.may_try(load.key, self._cache.latest(load.key), self._cache.now_ms()):
+            return True
+        load.serve_old()
+        return False
+
+    def _read_cached(self, load: Load, found: object = MISSING) -> None:
+        """Read the cached value of the key into `load.value` if it is fresh, and else into `load.old` as a fallback."""
+        source, cache = self._source, self._cache
+        if limit_ms := source.rule.partition_ms:
+            if cache.partition.rejects(load.key, limit_ms):
+                return
+            found = MISSING  # the entry that has passed may have replaced the found one just now
+        if found is MISSING:
+            self._expect_classes()
+        value, marks, stamp, is_valid = cache.value_with_marks(load.key, found, self._shared.checked)
+        if value is not MISSING and source.rejects(load.key):
+            return
+        if VOID in marks and cache.partition.applies(limit_ms):
+            return  # `keep_stale` has written the value anew, so it may be of any age
+        until_ms = cache.trusted_until_ms(load.key, marks, source.rule.lag_ms) if is_valid else inf
+        if is_valid and not source.needs_refresh(load.key):
+            load.value, load.marks, load.until_ms = value, marks, until_ms
+            load.stamp = stamp
+            return
+        load.old, load.old_marks, load.old_until_ms, load.is_stale = value, marks, until_ms, is_valid
+        load.old_stamp = stamp
+        load.is_early = is_valid and bool(source.rule.refresh_ahead) and cache.is_fresh(load.key, source.rule.stale_ms)
+
+    def _expect_classes(self) -> None:
+        """Let this process read another's result if its class is an argument, as in `ask(prompt, schema=Answer)`."""
+        for argument in arguments_of(self.produce):
+            if issubclass(type(argument), type):  # `isinstance` would evaluate a lazy proxy
+                expect_results(argument)
+
+    # ---- other callers -----------------------------------------------------------------------------------------------
+
+    def _may_wait(self) -> bool:
+        """Whether this caller may wait for others.
+
+        A signal handler or finalizer may not if the interrupted code holds a lock that they need.
+        """
+        return not (self._cache.interrupts() or Flights.interrupts())
+
+    def _lead_or_join(self, loads: list[Load]) -> tuple[list[Load], list[Load]]:
+        """The loads for which this caller runs the function, and those for which it waits for another one."""
+        flights, own, joined, may_wait = self._source.flights, [], [], self._may_wait()
+        for load in loads:
+            if (
+                load.is_alone
+                or load.is_private
+                or not (may_wait and (self._source.rule.single_flight or load.is_stale))
+            ):
+                own.append(load)
+                continue
+            load.flight = flights.lead(load.key, load, None, plain=self._plain)
+            while load.flight is None and not self._joins(load, flight := flights.find(load.key)):
+                load.flight = flights.lead(load.key, load, flight, plain=self._plain)
+            if load.flight is not None:
+                load.leads = True
+                own.append(load)
+            elif load.is_stale:
+                load.serve_old()  # another caller is renewing it
+            else:
+                load.flight = flight
+                joined.append(load)
+        return own, joined
+
+    def _joins(self, load: Load, flight: Flight | None) -> bool:
+        """Whether the caller may wait for `flight`. It may not if the key or a tag has changed since that began."""
+        if flight is None or self._cache.latest(load.key) > flight.as_of:
+            return False
+        load.joined_s = load.joined_s or now()
+        flight.is_joined = True
+        tags = self._cache.forms.guards(load.key, load.tags)
+        return flight.marks is None or flight.marks == self._cache.marks_now(tags)
+
+    def _await_flight(self, load: Load) -> Steps:
+        """Wait for the caller that leads the flight, or until another process has overtaken it with a value."""
+        until_s = load.joined_s + self._pace.longest_wait_s
+        while load.flight is not None and self._error is None and now() < until_s:
+            self._let_go()
+            joining = FlightWait(load.flight, min(until_s - now(), TIMEOUTS.load_heartbeat_s))
+            yield joining
+            if not joining.has_timed_out:
+                return
+            yield from self._prefetch([load])
+            self._still_needed([load])
+            load.stamp = 0
+
+    def _take_outcome(self, load: Load) -> Steps:
+        """Take the value or the error of the flight. If that gives `load` neither, `_load` tries again."""
+        flight, cache = load.flight, self._cache
+        if flight is None or self._error is not None:
+            return
+        if flight.read is None or flight.learned:
+            yield from self._prefetch([load], flight.learned)
+        if not flight.ended:
+            load.is_alone = True
+            return
+        load.flight, load.until_ms = None, flight.until_ms
+        if not flight.shared:
+            load.is_alone = True
+        elif flight.read is not None:
+            # The run's learned tags were unknown when this caller joined. One may have been invalidated before that, so
+            # they are checked now.
+            learned = self._shared.checked(flight.learned)
+            if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in learned):
+                load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
+        elif (error := flight.error()) is None:
+            self._read_cached(load)
+            if load.value is MISSING and load.old is not MISSING:
+                self._may_try(load)
+        elif load.old is not MISSING and is_outage(error, self._source.rule.stale_on):
+            load.serve_old()
+        else:
+            self._error, load.marks = error, (*(flight.marks or ()), *flight.learned)
+
+    # ---- other nodes -------------------------------------------------------------------------------------------------
+
+    def _lead(self, loads: list[Load]) -> Steps:
+        """Run the function for `loads`, except for those whose value the disk or another node supplies."""
+        may_wait = self._may_wait() and not (self._plain and event_loop() is not None)
+        loads = self._still_needed(loads)
+        if may_wait:
+            loads = yield from self._fetch_evicted(loads)
+        loads = yield from self._run_unless_announced(loads, may_wait=may_wait)
+        if not loads:
+            return
+        until_s = (loads[0].joined_s or now()) + self._pace.remote_patience_s
+        loads = yield from self._await_other_nodes(loads, until_s)
+        if loads and now() < until_s and all(map(self._is_abandoned, loads)):
+            loads = yield from self._run_unless_announced(loads, may_wait=may_wait)
+            loads = yield from self._await_other_nodes(loads, until_s)
+        if loads:
+            yield from self._run(loads)
+
+    def _fetch_evicted(self, loads: list[Load]) -> StepsTo[list[Load]]:
+        """Ask the disk and other nodes for the evicted values of `loads`. Returns the loads that are still needed."""
+        pace = self._pace
+        shared = [load for load in loads if not load.is_private]
+        fetch = cluster_single_flight.fetch(self._cache, self._source.rule.name, shared, pace.far_s, pace.took_s)
+        if (yield from fetch):
+            # The values that have arrived may have tags, whose entries a follower must fetch too.
+            yield from self._prefetch(loads)
+            loads = self._still_needed(loads)
+            for load in {*shared} - {*loads}:
+                self._cache.usage.note_fetch(load.key)
+        return loads
+
+    def _run_unless_announced(self, loads: list[Load], *, may_wait: bool) -> StepsTo[list[Load]]:
+        """Run the function for those of `loads` that no other process is loading. Returns the loads to wait for."""
+        if not loads:
+            return []
+        theirs: set[Load] = set()
+        if (yield from self._announce(loads, may_wait=may_wait)):
+            # Check the announcements before the values. A node stores its result before it withdraws its announcement,
+            # so this order cannot miss both.
+            theirs = {load for load in loads if cluster_single_flight.is_loaded_elsewhere(self._cache, load)}
+            loads = self._still_needed(loads)
+        if awaited := [load for load in loads if load in theirs and not load.is_stale]:
+            yield from cluster_single_flight.watch_dismissals(self._cache, awaited)
+        if own := [load for load in loads if load not in theirs]:
+            # Load this node's keys before waiting for those of other nodes, which may in turn be waiting for these.
+            yield from self._run(own)
+        for load in theirs.intersection(loads):
+            if load.is_stale:
+                load.serve_old()
+                self._release(load)
+        return _without_value(loads) if self._error is None else []
+
+    def _announce(self, loads: list[Load], *, may_wait: bool) -> StepsTo[bool]:
+        """Announce `loads` if the function is slow or their values are stale. Returns whether that is so."""
+        source = self._source
+        # Announce a background renewal to other nodes even if the function is usually quick. The announcement delays no
+        # caller, and if this run hangs, it keeps the other nodes from starting the same renewal.
+        is_slow = self._is_detached or cluster_single_flight.is_worth_announcing(self._cache, loads, self._pace.took_s)
+        if not (is_slow or any(load.is_stale for load in loads)):
+            return False
+        waits = is_slow and may_wait
+        is_inside_a_load = any(run.flights for run in running())  # then it must wait for no other process's load
+        joins = waits and not is_inside_a_load
+        announced = [load for load in loads if load.leads and (joins or load.is_stale)]
+        pauses = self._pauses_s(loads) if waits else (0.0, 0.0)
+        yield from cluster_single_flight.announce(self._cache, source.rule, announced, *pauses)
+        return True
+
+    def _await_other_nodes(self, loads: list[Load], until_s: float) -> StepsTo[list[Load]]:
+        """Wait for the processes that have announced `loads`. Returns the loads that are still needed."""
+        if not loads:
+            return []
+        source = self._source
+        for load in loads:
+            if load.flight is not None:
+                load.flight.hold_for(inf)  # this caller only waits, so it cannot hang
+        yield from cluster_single_flight.await_loads(self._cache, source.rule.name, loads, self._pace.took_s, until_s)
+        yield from self._prefetch(loads)
+        needed = self._still_needed(loads)
+        for load in loads:
+            load.stamp = 0  # a value that was waited for counts as just loaded, and not as a hit
+        return needed
+
+    def _is_abandoned(self, load: Load) -> bool:
+        """Whether the awaited run has had no outcome, as after a kill. Then one waiting process takes it over."""
+        cache = self._cache
+        if cluster_single_flight.is_dismissed(cache, load):
+            return False
+        if cache.loads_far(load.announced):
+            return False  # the wait for another region is over
+        # A value that has replaced its announcement is of no use here, as when its class is unknown.
+        return not (load.announced == load.key and cache.version_of(load.key))
+
+    def _pauses_s(self, loads: list[Load]) -> tuple[float, float]:
+        """How long to wait for the acks of an announcement: from this region, and from the others.
+
+        This region usually gets a tenth of the function's run time. An early renewal in the background may use half of
+        the time that it can spare before the value turns stale. If no caller waits, other regions get as much.
+        """
+        pace, rule = self._pace, self._source.rule
+        pause_s, is_early = pace.took_s / 10, self._is_detached and loads[0].is_early
+        if is_early:
+            fresh_s = self._cache.left_s(loads[0].key) - rule.stale_ms / 1_000
+            pause_s = max(pause_s, (fresh_s - pace.took_s) / 2)
+        is_unattended = is_early or (self._is_detached and not rule.soft_timeout_s)
+        near_s = max(min(pause_s, cluster_single_flight.PAUSE_S), self.near_s)
+        return near_s, max(pace.far_s, pause_s) if is_unattended else pace.far_s
+
+    def _still_needed(self, loads: list[Load]) -> list[Load]:
+        """Those of `loads` whose value has not arrived since the caller missed it."""
+        for load in loads:
+            if not (load.is_private or self._cache.is_unknown(load.key)):
+                self._read_cached(load)
+                if load.value is not MISSING:
+                    self._release(load)
+        return _without_value(loads)
+
+    # ---- in the background -------------------------------------------------------------------------------------------
+
+    def _may_detach(self, load: Load) -> bool:
+        """Whether `load` may be renewed in the background.
+
+        Inside another background renewal, a stale value is renewed at once. Otherwise the outer result would be built
+        from it, and could not be stored.
+        """
+        is_needed_now = not load.is_early and any(run.is_detached for run in running())
+        return load.is_stale and not (self._is_detached or is_needed_now)
+
+    def _detach(self, loads: list[Load], most_s: float) -> Steps:
+        """Renew `loads` in the background, and wait at most `most_s` for that.
+
+        The caller must itself run those loads that still have no value afterwards.
+        """
+        cache, flights, outages = self._cache, self._source.flights, self._source.pace.outages
+        if self._may_wait():
+            flights.end_lost()
+            versions = {load: cache.version_of(load.key) for load in loads if not self._is_being_renewed(load.key)}
+            idle = {load: old for load, old in versions.items() if not outages.is_left_to_callers(load.key, old)}
+            if idle and flights.background.has_room(self._source):
+                yield from self._renew_in_background(idle, most_s)
+            for load in loads:
+                if load.value is MISSING and (load not in versions or self._is_being_renewed(load.key)):
+                    load.serve_old()
+        for load in loads:
+            if load.value is MISSING and load.is_early:
+                load.serve_old()
+
+    def _is_being_renewed(self, key: Hashable) -> bool:
+        cache, flights = self._cache, self._source.flights
+        is_here = flights.find(key) is not None or flights.background.is_renewing(key)
+        return is_here or cache.loads_elsewhere(cache.announcement_key(key))
+
+    def _state_to_carry(self) -> AbstractContextManager[None] | None:
+        """The caller's state for a renewal in the background. None if the renewal is not safe there."""
+        why: str | None = self._source.needs_caller
+        try:
+            if not why and self._source.rule.background is None:
+                why = caller_state.tie_to_caller(self.produce)
+            if not why:
+                return caller_state.of_frameworks()
+        except Exception as error:  # noqa: BLE001 - as from the application's choice of a language
+            why = f"the state of its caller cannot be read: {error!r}"
+        name = self._source.rule.name
+        self._cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
+        return None
+
+    def _renew_in_background(self, idle: Mapping[Load, object], most_s: float) -> Steps:
+        """Start a background renewal of the loads in `idle`, and wait up to `most_s` for its results.
+
+        `idle` maps each load to the version of its old value. If the renewal cannot start, the loads stay without
+        values.
+        """
+        source, outages, ended = self._source, self._source.pace.outages, Flight(None)
+        if (state := self._state_to_carry()) is None:
+            for load, version in idle.items():
+                outages.leave_to_callers(load.key, version)
+            return
+        twin = copy.copy(self)
+        twin._shared, twin._held = SharedMarks(source.cache), ()  # noqa: SLF001 - of this class
+        twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
+
+        def end() -> None:
+            for load, version in zip(twin.loads, idle.values(), strict=True):
+                # A load that got a value without ever starting (`as_of` is 0) was handled by another caller or node. It
+                # does not count as a failed renewal.
+                was_needed = load.as_of or load.value is MISSING
+                if was_needed and not load.is_stored:
+                    source.cache.failed_renewals += 1
+                    # Let a caller run the next renewal, since running in the background may have caused the failure.
+                    # That is pointless if the source was unreachable. With `needs_caller`, the next call of
+                    # `_renew_in_background` arranges it, and also logs the reason.
+                    if not (load.is_unreachable or source.needs_caller):
+                        outages.leave_to_callers(load.key, version)
+            ended.end()
+
+        renewal, steps = Renewal(source, [load.key for load in idle], end), twin._background_steps()  # noqa: SLF001
+        if not source.flights.background.start(renewal, steps, state, plain=self._plain):
+            return
+        waits = most_s and not all(load.is_early for load in idle)
+        if waits:
+            ended.releases_at = inf
+            yield FlightWait(ended, most_s)
+        for load in idle:
+            load.serve_old()
+        if waits and ended.ended:
+            self._error = twin._error  # noqa: SLF001 - of this class
+            for load, renewed in zip(idle, twin.loads, strict=True):
+                if renewed.value is not MISSING:
+                    load.value, load.marks, load.is_overdue = renewed.value, renewed.marks, renewed.is_overdue
+                    load.until_ms = renewed.until_ms
+                    load.stamp = renewed.stamp
+
+    def _background_steps(self) -> Steps:
+        """Renew the loads, if the arguments still give the same keys in the background.
+
+        They may not, if `key=` reads a thread-local variable or the caller has changed an argument.
+        """
+        if self._has_same_keys():
+            yield from self.steps([MISSING] * len(self.loads))
+        else:
+            self._source.needs_caller = _OTHER_KEY
+
+    def _fits_keys(self) -> bool:
+        if not self._is_detached or self._has_same_keys():
+            return True
+        key_of = self._source.key_of
+        # The key has changed during the run. If keys depend only on the arguments, the caller has modified those, so
+        # stop renewing this function in the background. Do not stop for a key function, which may just read the time.
+        if key_of is not None and key_of.repeats:
+            self._source.needs_caller = _OTHER_KEY
+        return False
+
+    def _has_same_keys(self) -> bool:
+        key_of, produce = self._source.key_of, self.produce
+        if key_of is None or not isinstance(produce, functools.partial):
+            return True
+        try:
+            keys = {self._source.rule.stored_key(key_of(*call)) for call in self.calls(produce)}
+        except Exception:  # noqa: BLE001 - a variable of the caller's thread is missing
+            return False
+        return keys >= {load.key for load in self.loads}

@@ -1,0 +1,1 @@
+"""`Namespace`: the keys with one prefix as a mapping, with its locks and its sliding expiry."""

@@ -1,0 +1,615 @@
+"""A namespace: the keys of a node that begin with one name, as a mapping of its own.
+
+>>> from crdtcache import Node
+>>> cache = Node(listen=None)
+>>> users = cache.namespace("user", ttl="1h")
+>>> users["42"] = "Ada"
+>>> cache["user:42"]
+'Ada'
+
+A key that is not text stands in a tuple: `users[42]` is `cache["user", 42]`. So events, `inspect` and other languages
+see ordinary keys, and all namespaces share the limits of the node.
+
+Decision: a view, not a map of its own. Any node can write below a name, also before this one has heard of it. `len`,
+iteration and `clear` find their keys in an index of the node (`core.table.prefixes`), which their first use builds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Hashable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    ValuesView,
+)
+from datetime import datetime
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
+
+from crdtcache.cache.arguments import several
+from crdtcache.cache.counter import Counter
+from crdtcache.cache.locks.lock import Lock
+from crdtcache.cache.long_keys import may_be_short
+from crdtcache.cache.reading import Items, Values, checking_lists_once
+from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Missing, Seconds, span_ms
+from crdtcache.core.entry import Version, is_key, key_bytes
+from crdtcache.core.map.internal_keys import begins_with
+from crdtcache.errors import ConfigError
+from crdtcache.loading.keys.call_keys import listed
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.misses.loader import Loader
+from crdtcache.loading.misses.regional_keys import regional_keys
+from crdtcache.loading.namespaces.lock import NamespaceLock, advice
+from crdtcache.loading.namespaces.sliding_reads import ReadExtension, refuse_stale_time
+from crdtcache.loading.refresh.failure_backoff import Errors, checked_errors
+from crdtcache.loading.results import Rule, Ttl, awaited, plainly, source
+from crdtcache.loading.single_flight import Flights
+from crdtcache.process.event_loops import event_loop, refuse_loop, sleeper
+from crdtcache.values.subclasses import plain_key
+
+# For type checkers, K and V default to Any, so that `Node` and `Namespace` need no type arguments. At run time they are
+# plain type variables, because `typing.TypeVar` accepts a default only from Python 3.13 on.
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar as DefaultTypeVar
+
+    K = DefaultTypeVar("K", bound=Hashable, default=Any)
+    V = DefaultTypeVar("V", default=Any)
+else:
+    K = TypeVar("K")
+    V = TypeVar("V")
+T = TypeVar("T")
+
+#: The limit on a namespace's name, in bytes. A shortened key keeps only this much, and peers refuse to clear a longer
+#: name.
+_LONGEST = 200
+_STEP = 200  # keys that `aclear` deletes at a time, which takes some 5 ms
+# `popitem` lists the namespace once and remembers this many keys, so that its next calls need no new listing.
+_POPPED = 4_096
+#: Marks a `pop` without a default. MISSING cannot serve for that, because callers may pass it as the default.
+_REQUIRED = object()
+
+
+class SetOptions(TypedDict, total=False):
+    """The keywords of `Node.set`. A namespace passes on only those given, so that a plain `set` can run in C."""
+
+    expires_at: datetime | float | None
+    if_absent: bool
+    if_present: bool
+    keep_ttl: bool
+    tags: Iterable[str]
+    pin: bool
+
+
+class Namespace(MutableMapping[K, V]):
+    """The result of `Node.namespace`. Its methods are the node's, for its own keys and with its own `ttl`.
+
+    >>> users = cache.namespace("user")
+    >>> users["42"] = "Ada"
+    >>> list(users), list(cache)
+    (['42'], ['user:42'])
+    """
+
+    __slots__ = (
+        "_cache",
+        "_extension",
+        "_loader",
+        "_loading",
+        "_next_popped",
+        "_partition_ms",
+        "_prefix",
+        "_ttl",
+        "name",
+    )
+
+    def __init__(
+        self,
+        cache: LoaderApi,
+        flights: Flights,
+        name: str,
+        ttl: Seconds | Default | None,
+        rule: Rule,
+        loader: Callable[[K], V | Awaitable[V]] | None,
+        extension: ReadExtension | None = None,
+    ) -> None:
+        if name.__class__ is not str or not name:
+            raise ConfigError(f"namespace({name!r}): a name is text, and not empty")
+        if (size := len(key_bytes(name))) > _LONGEST:
+            raise ConfigError(f"namespace({name!r}): {size} bytes encoded; the limit is {_LONGEST}, use a shorter name")
+        self.name = name
+        self._cache = cache
+        self._prefix = f"{name}:"
+        self._ttl = ttl
+        self._partition_ms = rule.partition_ms
+        self._loader = loader
+        self._extension = extension
+        self._loading = Loader(cache, flights, rule)
+        self._next_popped: Iterator[K] = iter(())
+
+    def key(self, key: K) -> Any:
+        """The full key under which the node stores `key`: in the namespace "user", "42" becomes "user:42"."""
+        if isinstance(key, str):
+            return self._prefix + key
+        # Convert the key as the node would, so that a UUID and its text name the same entry.
+        plain = key if key.__class__ is int else plain_key(key)
+        return self._prefix + plain if isinstance(plain, str) else (self.name, plain)
+
+    def _own(self, keys: Iterable[Any]) -> Iterator[tuple[Any, K]]:
+        """Those of the node's `keys` that belong to this namespace, each paired with its key within the namespace."""
+        prefix, skip = self._prefix, len(self._prefix)
+        for key in keys:
+            if isinstance(key, str):
+                if key.startswith(prefix):
+                    yield key, cast("K", key[skip:])
+            elif (
+                isinstance(key, tuple) and len(key) == 2 and begins_with(key, self.name) and not isinstance(key[1], str)
+            ):
+                yield key, cast("K", key[1])
+
+    def _lasting(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """The time to live of a write: the caller's `ttl`, or the namespace's if the caller gives no expiry."""
+        if ttl is not DEFAULT:
+            return ttl
+        if self._extension is not None:
+            return self._extension.written_ttl
+        loading = self._loading
+        return loading.rule.with_stale_time(self._cache, self._ttl) if loading.renews else self._ttl
+
+    def _shortened(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """As `_lasting`, for a value that is subject to `partition_ttl`."""
+        lasting = self._lasting(ttl)
+        return self._cache.partition.shortened(lasting, self._partition_ms) if self._partition_ms else lasting
+
+    def _is_too_old(self, stored_key: Any) -> bool:
+        return bool(self._partition_ms) and self._cache.partition.rejects(stored_key, self._partition_ms)
+
+    def _extended(self, stored_key: Any, value: Any) -> Any:
+        """Return the `value` of a call that never misses. With `sliding=True`, extend its entry."""
+        if self._extension is not None:
+            self._extension.after_read(stored_key)
+        return value
+
+    def _read(self, stored_key: Any, value: Any, default: Any = MISSING) -> Any:
+        """The `value` that a lookup has found, or `default` for MISSING. With `sliding=True`, extend its entry."""
+        if self._partition_ms:
+            value = self._cache.partition.screened(stored_key, value, self._partition_ms)
+        if value is MISSING:
+            return default
+        if self._extension is not None:
+            self._extension.after_read(stored_key)
+        return value
+
+    async def _aread(self, stored_key: Any, value: Any, default: Any = MISSING) -> Any:
+        if value is MISSING:
+            return default
+        if self._extension is not None:
+            await self._extension.aafter_read(stored_key)
+        return value
+
+    def __getitem__(self, key: K) -> V:
+        if self._loader is not None and self._loading.renews and event_loop() is None:
+            return self.get_or_set(key)
+        value = self.get(key, MISSING)
+        if value is MISSING:
+            if self._loader is None:
+                raise KeyError(key)
+            refuse_loop("the loader of [], for a key that is not here,", "await namespace.aget_or_set(key)")
+            return self.get_or_set(key)
+        return cast("V", value)
+
+    def get(self, key: K, default: Any = None) -> Any:
+        """As `Node.get`."""
+        own = self.key(key)
+        return self._read(own, self._cache.mapping.get(own, MISSING), default)
+
+    def fetch(self, key: K, default: Any = None, timeout: Seconds = 10.0) -> Any:
+        """As `Node.fetch`."""
+        own = self.key(key)
+        return self._read(own, self._cache.mapping.fetch(own, MISSING, timeout), default)
+
+    async def afetch(self, key: K, default: Any = None, timeout: Seconds = 10.0) -> Any:  # noqa: ASYNC109
+        """As `Node.afetch`."""
+        own = self.key(key)
+        found = await self._cache.mapping.afetch(own, MISSING, timeout)
+        return await self._aread(own, self._cache.partition.screened(own, found, self._partition_ms), default)
+
+    def peek(self, key: K, default: Any = None) -> Any:
+        """As `Node.peek`."""
+        own = self.key(key)
+        value = self._cache.partition.screened(own, self._cache.mapping.peek(own, MISSING), self._partition_ms)
+        return default if value is MISSING else value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self.set(key, value)
+
+    def set(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
+        """As `Node.set`; `ttl` left out is the namespace's, with its `stale_ttl` added."""
+        lasting = self._ttl_of_set(ttl, options)
+        own = self.key(key)
+        if options.get("if_absent"):
+            self._delete_old(own)
+        return self._saved([own], self._cache.mapping.set(own, value, lasting, **options))
+
+    put = set  # noqa: A003 - the method above is meant
+
+    async def aset(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
+        """As `set`, in trio or asyncio."""
+        lasting = self._ttl_of_set(ttl, options)
+        own = self.key(key)
+        if options.get("if_absent"):
+            await self._adelete_old(own)
+        return self._saved([own], await self._cache.mapping.aset(own, value, lasting, **options))
+
+    def _saved(self, stored_keys: Iterable[Any], result: T) -> T:
+        """Return the `result` of a write. What a sliding namespace has stored is kept as a session (V6)."""
+        if self._extension is not None and result:
+            for key in stored_keys:
+                self._cache.sliding.mark_saved(key)
+        return result
+
+    def _ttl_of_set(self, ttl: Seconds | Default | None, options: SetOptions) -> Seconds | Default | None:
+        """The TTL of a `set`. In a sliding namespace, it turns the `expires_at` of `options` into a deadline."""
+        if (expires_at := options.get("expires_at")) is None:
+            return self._lasting(ttl) if options.get("pin") else self._shortened(ttl)
+        if self._extension is not None:
+            options["expires_at"] = self._extension.deadline(expires_at)
+        return ttl
+
+    def add(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 2.0,
+        counter: bool = False,
+    ) -> bool:
+        """As `Node.add`; `ttl` left out is the namespace's. A regional namespace refuses `confirm` and `counter`."""
+        own, ttl = self.key(key), self._ttl_of_add(ttl, confirm, counter=counter)
+        if not (confirm or counter):
+            self._delete_old(own)
+        is_added = self._cache.mapping.add(own, value, ttl, confirm=confirm, timeout=timeout, counter=counter)
+        return self._saved([own], is_added)
+
+    async def aadd(
+        self,
+        key: K,
+        value: V,
+        ttl: Seconds | Default | None = DEFAULT,
+        *,
+        confirm: Literal["region"] | None = None,
+        timeout: Seconds = 2.0,  # noqa: ASYNC109
+        counter: bool = False,
+    ) -> bool:
+        """As `add`, in trio or asyncio."""
+        own, ttl = self.key(key), self._ttl_of_add(ttl, confirm, counter=counter)
+        if not (confirm or counter):
+            await self._adelete_old(own)
+        is_added = await self._cache.mapping.aadd(own, value, ttl, confirm=confirm, timeout=timeout, counter=counter)
+        return self._saved([own], is_added)
+
+    def lock(self, name: K, ttl: Seconds | None = 60.0, *, timeout: Seconds | None = None, renew: bool = False) -> Lock:
+        """As `Node.lock`. The lock is the entry `name` itself, so give locks a namespace of their own.
+
+        Entering it raises `LockError` at once if that entry is a value. A regional namespace refuses all locks.
+        """
+        if self._loading.rule.home is not None:
+            raise ConfigError("a regional value cannot be a lock; use the node or an ordinary namespace for lock()")
+        if self._loader is not None:
+            text = f"readers of {self.name} get the token of a lock in place of the loader's value: {advice(self.name)}"
+            self._cache.note_once(f"lock {self.name}", text)
+        own = self.key(name)
+        lock = self._cache.mapping.lock(own, ttl, timeout=timeout, renew=renew)
+        return NamespaceLock(self._cache, self.name, own, cast("Lock", lock))
+
+    def _ttl_of_add(self, ttl: Seconds | Default | None, confirm: object, *, counter: bool) -> Seconds | Default | None:
+        """The time to live of an `add`. Raises ValueError for options that a regional value cannot have."""
+        if self._loading.rule.home is not None and (confirm or counter):
+            raise ConfigError(
+                "a regional value can be neither pinned nor a counter; use an ordinary namespace for add(confirm=...) "
+                "and add(counter=True)"
+            )
+        if counter:
+            return self._ttl_of_counter(ttl)
+        return self._lasting(ttl) if confirm else self._shortened(ttl)
+
+    def _ttl_of_counter(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """The TTL of a counter: the caller's, or the namespace's without `stale_ttl`, because nothing renews it."""
+        return self._ttl if ttl is DEFAULT else ttl
+
+    def set_many(
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Seconds | Default | None = DEFAULT
+    ) -> Version | None:
+        """As `Node.set_many`."""
+        pairs = items.items() if isinstance(items, Mapping) else items
+        own = [(self.key(key), value) for key, value in pairs]
+        return self._saved((key for key, _ in own), self._cache.mapping.set_many(own, self._shortened(ttl)))
+
+    def update(self, items: Any = (), /, **named: V) -> None:
+        """As `Node.update`."""
+        self.set_many(dict(items.items() if isinstance(items, Mapping) else items, **named))
+
+    def __ior__(self, items: Any) -> Self:
+        self.update(items)
+        return self
+
+    def get_many(self, keys: Iterable[K]) -> dict[K, V]:
+        """As `Node.get_many`."""
+        with checking_lists_once():
+            found = {key: self.get(key, MISSING) for key in self._prefetched(several(keys))}
+        return {key: value for key, value in found.items() if value is not MISSING}
+
+    def _prefetched(self, keys: Iterable[K]) -> Iterable[K]:
+        return self._cache.reader.prefetched(keys, self.key)
+
+    def incr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `Node.incr`; `ttl` left out is the namespace's."""
+        return self._cache.mapping.incr(self.key(key), delta, self._ttl_of_counter(ttl))
+
+    async def aincr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `incr`, in trio or asyncio."""
+        return await self._cache.mapping.aincr(self.key(key), delta, self._ttl_of_counter(ttl))
+
+    def counter(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> Counter:
+        """As `Node.counter`; `ttl` left out is the namespace's."""
+        return Counter(self, key, ttl)
+
+    def decr(self, key: K, delta: int = 1, ttl: Seconds | Default | None = DEFAULT) -> int:
+        """As `Node.decr`; `ttl` left out is the namespace's."""
+        return self.incr(key, -delta, ttl)
+
+    def delete(self, key: K) -> bool:
+        """As `Node.delete`."""
+        return self._cache.mapping.delete(self.key(key))
+
+    remove = delete
+
+    async def adelete(self, key: K) -> bool:
+        """As `Node.adelete`."""
+        return await self._cache.mapping.adelete(self.key(key))
+
+    def evict(self, key: K) -> bool:
+        """As `Node.evict`."""
+        return self._cache.mapping.evict(self.key(key))
+
+    def delete_many(self, keys: Iterable[K]) -> int:
+        """As `Node.delete_many`."""
+        return self._cache.mapping.delete_many([self.key(key) for key in several(keys)])
+
+    def __delitem__(self, key: K) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def pop(self, key: K, default: Any = _REQUIRED) -> Any:
+        """As `Node.pop`: the loader is not called."""
+        own = self.key(key)
+        self._delete_old(own)
+        value = self._cache.mapping.pop(own, default)
+        if value is _REQUIRED:
+            raise KeyError(key)
+        return value
+
+    def _delete_old(self, stored_key: Any) -> None:
+        """Delete a value that `partition_ttl` hides, before a call of the node that would find it."""
+        if self._is_too_old(stored_key):
+            self._cache.mapping.delete(stored_key)
+
+    async def _adelete_old(self, stored_key: Any) -> None:
+        if self._is_too_old(stored_key):
+            await self._cache.mapping.adelete(stored_key)
+
+    def popitem(self) -> tuple[K, V]:
+        """Delete any item on every node, and return it. Raises KeyError if there is none."""
+        item = self._pop_first(filter(self.__contains__, self._next_popped))
+        if item is None:
+            keys = iter(self)
+            item = self._pop_first(keys)
+            self._next_popped = iter(list(islice(keys, _POPPED)))
+        if item is None:
+            raise KeyError("popitem(): the namespace is empty")
+        return item
+
+    def _pop_first(self, keys: Iterator[K]) -> tuple[K, V] | None:
+        for key in keys:
+            value = self._cache.mapping.pop(self.key(key), MISSING)
+            # The value is MISSING if another thread or node has removed the key since it was listed. Try the next key.
+            if value is not MISSING:
+                return key, cast("V", value)
+        return None
+
+    def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
+        """As `Node.setdefault`, with the namespace's `ttl`: the loader is not called."""
+        own = self.key(key)
+        self._delete_old(own)
+        return self._extended(own, self._cache.mapping.setdefault(own, default, self._shortened(ttl)))
+
+    def clear(self, *, local: bool = False) -> None:
+        """Remove every key of the namespace that was written until now, on every node.
+
+        That includes keys that are still on their way to this node, and values whose load began before. With
+        `local=True`, nothing is deleted, and this node only evicts the values, as `Node.evict` does.
+        """
+        if local:
+            for key in self:
+                self.evict(key)
+        else:
+            self._cache.writer.clear_space(self.name)
+
+    async def aclear(self) -> None:
+        """As `clear`, in trio or asyncio: other tasks run in between."""
+        # A follower lists no keys, because its upstream removes them for the `clear` below.
+        known = [] if self._cache.follows else self._loading.known_keys(below=self._prefix)
+        keys = [key for key, _ in self._own(known)]
+        for start in range(0, len(keys), _STEP):
+            self._cache.mapping.delete_many(keys[start : start + _STEP])
+            wake, asleep = sleeper()
+            wake()
+            await asleep()  # let the other tasks of the event loop run
+        # This also removes the keys that have not reached this node yet.
+        self.clear()
+
+    def __contains__(self, key: object) -> bool:
+        own = self.key(cast("K", key))
+        return own in self._cache.mapping and not self._is_too_old(own)
+
+    def __iter__(self) -> Iterator[K]:
+        return (key for own, key in self._own(self._loading.present_keys(self._prefix)) if not self._is_too_old(own))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def values(self) -> ValuesView[V]:
+        """As `Node.values`: without keys that are removed meanwhile, and without a call of the loader."""
+        return Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """As `Node.items`: without keys that are removed meanwhile, and without a call of the loader."""
+        return Items(self, self._prefetched)
+
+    def ttl(self, key: K) -> float | None:
+        """As `Node.ttl`."""
+        return self._cache.mapping.ttl(self.key(key))
+
+    def expires_at(self, key: K) -> datetime | None:
+        """As `Node.expires_at`."""
+        return self._cache.mapping.expires_at(self.key(key))
+
+    def version(self, key: K) -> Version | None:
+        """As `Node.version`."""
+        return self._cache.mapping.version(self.key(key))
+
+    def inspect(self, key: K) -> str:
+        """As `Node.inspect`."""
+        return self._cache.mapping.inspect(self.key(key))
+
+    def touch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """As `Node.touch`; `ttl` left out is the namespace's."""
+        return self._cache.mapping.touch(self.key(key), self._ttl_of_touch(ttl))
+
+    async def atouch(self, key: K, ttl: Seconds | Default | None = DEFAULT) -> bool:
+        """As `touch`, in trio or asyncio."""
+        return await self._cache.mapping.atouch(self.key(key), self._ttl_of_touch(ttl))
+
+    def _ttl_of_touch(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
+        """The TTL of a `touch`: the caller's, or else the namespace's.
+
+        A sliding namespace adds a 30th to the TTL of its writes (`with_margin`), but not to that of a `touch`.
+        """
+        return self._ttl if ttl is DEFAULT and self._extension is not None else self._lasting(ttl)
+
+    def expire(self, key: K, ttl: Seconds | None) -> bool:
+        """As `Node.expire`. In a sliding namespace, no read extends this time."""
+        return (self._extension or self._cache.mapping).expire(self.key(key), ttl)
+
+    def get_or_set(
+        self,
+        key: K,
+        default_or_factory: V | Callable[[], V] | Missing = MISSING,
+        ttl: Ttl = DEFAULT,
+        *,
+        stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
+        single_flight: bool = True,
+    ) -> V:
+        """As `Node.get_or_set`. The function, `ttl` and `stale_ttl` are the namespace's if left out."""
+        refuse_loop("get_or_set()", "await namespace.aget_or_set(...)")
+        loading = self._loading_with(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        own, produce = self.key(key), plainly(self._source(key, default_or_factory))
+        return cast("V", self._extended(own, loading.get(own, produce, listed(tags))))
+
+    async def aget_or_set(
+        self,
+        key: K,
+        default_or_factory: V | Callable[[], V | Awaitable[V]] | Missing = MISSING,
+        ttl: Ttl = DEFAULT,
+        *,
+        stale_ttl: Seconds | Default = DEFAULT,
+        stale_on: Errors = Exception,
+        tags: Iterable[str] = (),
+        single_flight: bool = True,
+    ) -> V:
+        """As `get_or_set`, in trio or asyncio; the function may be async."""
+        loading = self._loading_with(ttl, stale_ttl, stale_on, single_flight=single_flight)
+        own, produce = self.key(key), awaited(self._source(key, default_or_factory))
+        return cast("V", await self._aread(own, await loading.aget(own, produce, listed(tags))))
+
+    def _loading_with(self, ttl: Ttl, stale_ttl: Seconds | Default, stale_on: Errors, *, single_flight: bool) -> Loader:
+        """The namespace's loader, with the options of one call in the place of its own."""
+        usual = self._loading
+        if ttl is DEFAULT and stale_ttl is DEFAULT and stale_on is Exception and single_flight:
+            return usual
+        stale_ms = usual.rule.stale_ms if isinstance(stale_ttl, Default) else span_ms(stale_ttl, "stale_ttl")
+        if self._extension is not None:
+            refuse_stale_time(stale_ms)
+        rule = usual.rule._replace(
+            ttl=usual.rule.ttl if ttl is DEFAULT else ttl,
+            stale_ms=stale_ms,
+            stale_on=checked_errors(stale_on, stale_ms),
+            single_flight=single_flight,
+        )
+        return Loader(self._cache, usual.flights, rule, usual.pace)
+
+    def _source(self, key: K, default_or_factory: object) -> Callable[[], object]:
+        return source(default_or_factory, self._loader, key)
+
+    def __repr__(self) -> str:
+        return f"<Namespace {self.name} {len(self)} keys of {self._cache.mapping!r}>"
+
+
+class RegionalNamespace(Namespace[K, V]):
+    """The result of `Node.namespace(regional=True)`, whose values never leave their region.
+
+    Each value is stored under a key that includes the region. The plain key, such as "user:42", holds only its guard.
+    """
+
+    __slots__ = ("_defaults", "_short_keys")
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        #: The loader of `setdefault`. It renews nothing, because a default must not replace a stale value.
+        self._defaults = Loader(self._cache, self._loading.flights, self._loading.rule)
+        self._defaults.renews = False
+        #: A listing returns long keys in their shortened form. This maps those of the last listing to the keys of their
+        #: regional values, so that the caller can look them up.
+        self._short_keys: dict[Any, Any] = {}
+
+    def key(self, key: K) -> Any:
+        """The key of the node under which this region keeps the value of `key`."""
+        plain = super().key(key)
+        known = self._short_keys.get(plain) if self._short_keys and is_key(plain) else None
+        return known or self._loading.rule.stored_key(plain)
+
+    def __iter__(self) -> Iterator[K]:
+        found = regional_keys(self._cache, self._prefix)
+        self._short_keys = {guard: key for guard, key in found.items() if may_be_short(guard)}
+        return (key for guard, key in self._own(found) if not self._is_too_old(found[guard]))
+
+    def set(
+        self, key: K, value: V, ttl: Seconds | Default | None = DEFAULT, **options: Unpack[SetOptions]
+    ) -> Version | None:
+        """As `Namespace.set`. It invalidates the key in all other regions."""
+        # Pass a keyword to force the Python path. A `set` without keywords may run in C, which would not write the
+        # guard that invalidates the key in other regions.
+        options.setdefault("tags", ())
+        return super().set(key, value, ttl, **options)
+
+    put = set  # noqa: A003 - the method above is meant
+
+    def setdefault(self, key: K, default: Any = None, ttl: Seconds | Default | None = DEFAULT) -> Any:
+        """As `Namespace.setdefault`. Unlike `set`, it does not invalidate the key in other regions."""
+        own, defaults = self.key(key), self._defaults
+        # An explicit `ttl` gets no stale time added, as in `set`.
+        if ttl is not DEFAULT:
+            rule = defaults.rule._replace(ttl=ttl, stale_ms=0, negative_ttl=None)
+            defaults = Loader(self._cache, defaults.flights, rule, defaults.pace)
+        return self._extended(own, defaults.get(own, lambda: default))

@@ -1,0 +1,70 @@
+"""What a read does to the expiry of its entry in a namespace with `sliding=True`. `cache.sliding` has the rule."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, TypeAlias
+
+from crdtcache.cache.arguments import Deadline
+from crdtcache.cache.sliding import with_margin
+from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds, milliseconds
+from crdtcache.core.entry import Entry
+from crdtcache.errors import ConfigError
+from crdtcache.loading.loader_api import LoaderApi
+
+AsyncChange: TypeAlias = Callable[[Callable[[], Any], Iterable[Any]], Awaitable[Any]]
+"""Makes a plain change of these keys without blocking the event loop, as `BlockingCalls.achange` does."""
+
+
+def refuse_stale_time(stale_ms: int) -> None:
+    """Raises `ConfigError` if a sliding namespace, or one of its calls, has a `stale_ttl`."""
+    if stale_ms:
+        raise ConfigError("sliding=True contradicts stale_ttl=: a value that is read would never become stale")
+
+
+class ReadExtension:
+    """Restarts the TTL of entries that are read in a namespace with `sliding=True`.
+
+    Raises `ConfigError` if the namespace has no `ttl`, or has a `stale_ttl`.
+    """
+
+    __slots__ = ("_achange", "_aread", "_cache", "_sliding", "_ttl_ms", "written_ttl")
+
+    def __init__(self, cache: LoaderApi, achange: AsyncChange, ttl: Seconds | Default | None, stale_ms: int) -> None:
+        self._cache, self._sliding, self._aread, self._achange = cache, cache.sliding, cache.aread, achange
+        self._ttl_ms = cache.forms.ttl_ms if ttl is DEFAULT else cache.forms.expiry(ttl, None, 0)
+        if not self._ttl_ms:
+            raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
+        refuse_stale_time(stale_ms)
+        #: The TTL of the namespace's writes: its `ttl` plus a 30th. Reads during that extra time need not extend the
+        #: expiry, and so send nothing.
+        self.written_ttl = timedelta(milliseconds=with_margin(self._ttl_ms))
+
+    def is_due(self, key: Any, entry: Entry) -> bool:
+        """Whether a read of `key`, which has this `entry`, must extend it."""
+        return self._sliding.is_entry_due(key, entry, self._ttl_ms, self._cache.now_ms())
+
+    def after_read(self, key: Any) -> None:
+        """Extend the expiry of `key`, which a lookup has just found, if less than the namespace's TTL is left."""
+        if self._sliding.is_due(key, self._ttl_ms):
+            self._sliding.extend(key, self._ttl_ms)
+        self._sliding.note_read(key)
+
+    async def aafter_read(self, key: Any) -> None:
+        """As `after_read`, in trio or asyncio."""
+        if await self._aread(key, partial(self._sliding.is_due, key, self._ttl_ms)):
+            await self._achange(partial(self._sliding.extend, key, self._ttl_ms), [key])
+        self._sliding.note_read(key)
+
+    def deadline(self, expires_at: datetime | float) -> Deadline:
+        """The `expires_at=` of a `set`, marked so that no read extends it. Raises as `Node.set` does."""
+        expires_ms = self._cache.forms.expiry(DEFAULT, expires_at, self._cache.now_ms())
+        return Deadline((expires_ms - 0.5) / 1_000)  # `set` rounds up to whole ms
+
+    def expire(self, key: Any, ttl: Seconds | None) -> bool:
+        """As `Node.expire`, but no read extends the new time."""
+        if ttl is None or milliseconds(ttl, "ttl") <= 0:
+            return self._cache.mapping.expire(key, ttl)
+        return self._sliding.end(key, self._cache.forms.expiry(ttl, None, self._cache.now_ms()))

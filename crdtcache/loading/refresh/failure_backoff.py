@@ -1,0 +1,145 @@
+"""A source that fails is asked again after a growing pause. Meanwhile callers are given the stale value at once.
+
+Each key has a pause of its own, so one record that cannot be loaded does not keep the others from being renewed. When
+several keys have failed in a row, the source itself is taken for down, and one caller at a time tries it for all keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Final, NamedTuple, TypeAlias
+
+from crdtcache.errors import ConfigError
+from crdtcache.timeouts import TIMEOUTS
+
+Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
+
+_KEYS_OF_OUTAGE: Final = 3  # so many different keys that fail in a row mean that the source is down
+_MOST_KEYS: Final = 10_000
+_MOST_CAUSES: Final = 10
+
+
+class _Pause(NamedTuple):
+    until_ms: int = 0
+    length_ms: int = 0
+
+    def lasts(self, now_ms: int) -> bool:
+        # If more time is left than the pause is long, the clock was set back. The pause then counts as over.
+        return 0 < self.until_ms - now_ms <= self.length_ms
+
+    def longer(self, now_ms: int) -> _Pause:
+        # A failure during the pause comes from a run that began earlier, and is no new attempt. Restart the pause, but
+        # do not double its length.
+        if self.lasts(now_ms):
+            return _Pause(now_ms + self.length_ms, self.length_ms)
+        length = min(2 * self.length_ms, TIMEOUTS.longest_backoff_ms) or TIMEOUTS.first_backoff_ms
+        return _Pause(now_ms + length, length)
+
+
+class Outages:
+    """Records the failed renewals of one function, and decides when its source may be asked again.
+
+    `one_source` says that all keys come from the same source, so that failures of several keys pause the renewals of
+    all.
+
+    There is no lock. If two threads race, the source is asked once more than needed.
+    """
+
+    __slots__ = ("_all", "_by_key", "_in_a_row", "_left", "_one_source", "_trial", "_trial_key")
+
+    def __init__(self, *, one_source: bool) -> None:
+        self._one_source = one_source
+        #: For each key whose renewal has failed, the version of its stale value and the pause until the next try.
+        self._by_key: dict[Hashable, tuple[object, _Pause]] = {}
+        # The keys whose values cannot be renewed in the background, each with that value's version. A caller renews
+        # such a value in its own thread or task.
+        self._left: dict[Hashable, object] = {}
+        self._in_a_row: set[Hashable] = set()
+        self._all = self._trial = _Pause()
+        self._trial_key: Hashable = None
+
+    def may_try(self, key: Hashable, version: object, now_ms: int) -> bool:
+        """Whether this caller shall renew the stale value of `key`, which has `version`."""
+        if self._pause_of(key, version).lasts(now_ms):
+            return False
+        if len(self._in_a_row) < _KEYS_OF_OUTAGE:
+            return True
+        if self._all.lasts(now_ms) or self._trial.lasts(now_ms):
+            return False
+        self._trial, self._trial_key = _Pause(now_ms + TIMEOUTS.longest_backoff_ms, TIMEOUTS.longest_backoff_ms), key
+        return True
+
+    def tried(self, key: Hashable) -> None:
+        """Note that a caller's attempt to renew `key` is over.
+
+        While the source is down, only one caller at a time may try it. If this was that caller, the next one may go.
+        """
+        if key == self._trial_key:
+            self._trial, self._trial_key = _Pause(), None
+
+    def failed(self, key: Hashable, version: object, now_ms: int) -> None:
+        """Note that the renewal of `key` has failed."""
+        if len(self._by_key) >= _MOST_KEYS:
+            self._by_key.clear()
+        self._by_key[key] = version, self._pause_of(key, version).longer(now_ms)
+        if self._one_source and len(self._in_a_row) < _KEYS_OF_OUTAGE:
+            self._in_a_row.add(key)
+        if len(self._in_a_row) >= _KEYS_OF_OUTAGE:
+            self._all = self._all.longer(now_ms)
+
+    def succeeded(self, key: Hashable) -> None:
+        """Note that the source has answered."""
+        if self._by_key or self._in_a_row:
+            self._by_key.pop(key, None)
+            self._in_a_row.clear()
+            self._all = _Pause()
+
+    def leave_to_callers(self, key: Hashable, version: object) -> None:
+        """Note that the value of `key` with this `version` cannot be renewed in the background."""
+        if len(self._left) >= _MOST_KEYS:
+            self._left = dict(list(self._left.items())[_MOST_KEYS // 2 :])
+        self._left[key] = version
+
+    def is_left_to_callers(self, key: Hashable, version: object) -> bool:
+        """Whether `leave_to_callers` was called for this value."""
+        return self._left.get(key, self) == version
+
+    def _pause_of(self, key: Hashable, version: object) -> _Pause:
+        seen, pause = self._by_key.get(key, (version, _Pause()))
+        # A pause applies only to the version whose renewal failed. Another node may have replaced that value since.
+        return pause if seen == version else _Pause()
+
+
+def is_outage(error: BaseException, errors: Errors) -> bool:
+    """Whether `error` is one of `errors`, or a group of nothing else, as from a nursery or a task group."""
+    if isinstance(error, errors):
+        return True
+    return isinstance(error, ExceptionGroup) and all(is_outage(each, errors) for each in error.exceptions)
+
+
+def is_unreachable(error: BaseException | None) -> bool:
+    """Whether `error` or one of its causes is a timeout or a connection error.
+
+    Such an error is not caused by running in the background. So the next renewal of the value may run there again,
+    whereas after other errors it is left to a caller.
+    """
+    for _ in range(_MOST_CAUSES):
+        if error is None:
+            break
+        if is_outage(error, (TimeoutError, ConnectionError)) or "Timeout" in type(error).__name__:
+            return True
+        error = error.__cause__ or error.__context__
+    return False
+
+
+def checked_errors(errors: object, stale_ms: int) -> tuple[type[Exception], ...]:
+    """Check the option `stale_on=`, and return its exception classes as a tuple.
+
+    Raises `ConfigError` if it names anything else, or is given without `stale_ttl`.
+    """
+    found = tuple(errors) if isinstance(errors, tuple | list | set | frozenset) else (errors,)
+    if not all(isinstance(each, type) and issubclass(each, Exception) for each in found):
+        raise ConfigError(f"stale_on={errors!r}: classes of exceptions, such as (TimeoutError, ConnectionError)")
+    if not stale_ms and errors is not Exception:
+        raise ConfigError(f"stale_on={errors!r} has no effect without stale_ttl=, the time to serve an old result")
+    return found

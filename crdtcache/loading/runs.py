@@ -1,0 +1,236 @@
+"""The two things that a load does outside of the cache: it runs a function, and it waits.
+
+A load is a generator of such steps, which `process.steps` carries out in a thread or in an event loop.
+
+Decision: a step keeps its outcome in its own fields, an exception too. A generator cannot pass on a `StopIteration` of
+the user's function, and the function's stack stays as shallow as the caller's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from itertools import dropwhile
+from math import inf
+from typing import Any, Final, TypeAlias
+
+from crdtcache.cache.tags import VOID
+from crdtcache.context_variables import assign
+from crdtcache.loading.loader_api import LoaderApi, Moment
+from crdtcache.process.steps import StepsTo
+from crdtcache.process.wait import Waiters, await_until, wait_until
+from crdtcache.telemetry.log import span
+from crdtcache.telemetry.usage.span_names import span_name
+from crdtcache.values.tag_envelope import Marks
+
+_POLL_S: Final = 0.02  # a wait checks its condition at least this often, even if nothing wakes it
+
+inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())
+"""The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
+
+
+Steps: TypeAlias = StepsTo[None]
+
+
+class NeedsCaller(BaseException):
+    """Ends a renewal in the background that has reached a function with `background=False`. Its text is the reason.
+
+    It is no `Exception`, so that the renewed function cannot take it for a failure of its source and return a fallback.
+    """
+
+
+class Until:
+    """The step that waits until `done` returns True, for at most `most_s`. `name` labels the wait in traces."""
+
+    def __init__(self, name: str, waiters: Waiters, done: Callable[[], bool], most_s: float) -> None:
+        self._name, self._waiters, self._done, self._most_s = name, waiters, done, most_s
+
+    def block(self) -> None:
+        """Wait in this thread."""
+        with span("wait", span_name(self._name)):
+            wait_until(self._done, self._most_s, _POLL_S, self._waiters)
+
+    async def await_(self) -> None:
+        """Wait in trio or asyncio."""
+        with span("wait", span_name(self._name)):
+            await await_until(self._done, self._most_s, _POLL_S, self._waiters)
+
+
+class Run:
+    """The step that runs a user's function once."""
+
+    result: Any = None
+    error: Exception | None = None
+    #: It is set before any call in a `finally`, so a signal handler cannot leave its thread inside the run.
+    ended = False
+    has_returned = False
+    #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
+    learned: dict[Any, None] | None = None
+    #: The marks that this run already has, by the key of their tag, so that `add_tags` need not look them up. They are
+    #: the learned ones, and those of the previous result's tags, which were read before the run began.
+    known: dict[Any, Any] | None = None
+    #: The `transactions.Failures` of the run, if there is an old value to fall back on. That value is not served if the
+    #: run has broken the caller's transaction.
+    failures: Any = None
+    #: The latest expiry of the result in Unix ms: the lowest `Load.until_ms` of the cached values that the run has
+    #: used.
+    until_ms = inf
+    #: Whether it runs in the background.
+    is_detached = False
+    #: The text of a `NeedsCaller` that was raised inside it. The run ends with that, even if the function caught it.
+    needs_caller = ""
+    #: The keys of tags from `add_tags` whose entries this follower has not cached. `add_tags` cannot await them, so
+    #: they are fetched after the coroutine has ended. None in a synchronous run, which fetches them at once.
+    late_tags: list[str] | None = None
+
+    def __init__(
+        self, cache: LoaderApi, name: str, produce: Callable[[], Any], flights: list[Any], began: Moment, began_s: float
+    ) -> None:
+        self.cache = cache
+        #: The flights whose values this run computes. `single_flight` needs them to detect deadlocks.
+        self.flights = flights
+        #: The time and the node's last write when the run began, to tell whether a tag was invalidated during the run.
+        self.began = began
+        self.began_s = began_s
+        self._name = name
+        self._produce = produce
+
+    def block(self) -> None:
+        """Run a plain function."""
+        try:
+            assign(inside, (*running(), self))
+            with span("load", span_name(self._name)):
+                self.result = self._produce()
+            self.has_returned = True
+        except Exception as error:  # noqa: BLE001 - the load decides who gets it
+            self.error = error
+        finally:
+            self.ended = True
+            self._leave()
+        self._check_place()
+
+    async def await_(self) -> None:
+        """Run a coroutine function."""
+        self.late_tags = []
+        try:
+            assign(inside, (*running(), self))
+            with span("load", span_name(self._name)):
+                self.result = await self._produce()
+            self.has_returned = True
+        except Exception as error:  # noqa: BLE001 - the load decides who gets it
+            self.error = error
+        finally:
+            self.ended = True
+            self._leave()
+        self._check_place()
+        if self.late_tags:
+            await self.add_late_tags()
+
+    def _check_place(self) -> None:
+        if self.needs_caller:
+            self.has_returned, self.result, self.error = False, None, None
+            raise NeedsCaller(self.needs_caller)
+
+    async def add_late_tags(self) -> None:
+        """Await the entries of `late_tags`, and add them. If that is cancelled, the result is not stored."""
+        keys, self.late_tags = self.late_tags or [], None
+        with self.cache.prefetch(keys) as prefetch:
+            try:
+                await prefetch.await_()
+            except BaseException:
+                self.learn((VOID,))
+                raise
+            self._learn_unchanged(keys)
+
+    def add_tags(self, keys: list[str]) -> None:
+        """Make the result depend on the tags with these keys.
+
+        If one may have been invalidated since the run began, the result gets a void mark, and is not stored.
+        """
+        cache, known = self.cache, self.known or {}
+        new = [key for key in keys if key not in known]
+        self.learn(tuple(known[key] for key in keys if key in known))
+        if self.late_tags is not None and any(map(cache.lacks, new)):
+            self.late_tags += new
+        else:
+            self._learn_unchanged(new)
+
+    def _learn_unchanged(self, keys: list[str]) -> None:
+        self.learn(self.cache.marks_since(keys, self.began))
+
+    def _leave(self) -> None:
+        # Free the arguments. A task that the function has started may keep this run alive through its context.
+        del self._produce
+        runs = inside.get()
+        # The garbage collector closes an abandoned coroutine in another context, which has other runs.
+        if runs and runs[-1] is self:
+            assign(inside, runs[:-1])
+
+    def learn(self, marks: Marks) -> None:
+        """Make the result depend on `marks`.
+
+        If it gets two versions of the same tag, one of them is outdated, and the result will not be stored.
+        """
+        if self.learned is None:
+            self.learned = {}
+        self.learned.update(dict.fromkeys(marks))
+        self.know(marks)
+
+    def know(self, marks: Marks) -> None:
+        """Remember `marks`, so that a later `add_tags` of the same tags uses these versions."""
+        if self.known is None:
+            self.known = {}
+        self.known.update({mark[0]: mark for mark in marks})
+
+
+def running() -> tuple[Run, ...]:
+    """The runs that the caller is inside, without those that have ended."""
+    runs = inside.get()
+    if runs and any(run.ended for run in runs):
+        runs = tuple(run for run in runs if not run.ended)
+        assign(inside, runs)
+    return runs
+
+
+def end_renewal(reason: str) -> None:
+    """Raises `NeedsCaller` if the caller is inside a background renewal."""
+    if runs := list(dropwhile(lambda run: not run.is_detached, running())):
+        for run in runs:
+            run.needs_caller = reason
+        raise NeedsCaller(reason)
+
+
+def _innermost(cache: LoaderApi) -> Run | None:
+    return next((run for run in reversed(running()) if run.cache is cache), None)
+
+
+def inherit(cache: LoaderApi, marks: Marks, until_ms: float) -> None:
+    """Pass the tags and the expiry limit of a cached value on to the running cached function that has used it.
+
+    The result of that function then ends when one of `marks` is invalidated, and at `until_ms` at the latest.
+    """
+    if (run := _innermost(cache)) is not None:
+        run.learn(marks)
+        if until_ms < run.until_ms:
+            run.until_ms = until_ms
+
+
+@contextmanager
+def learning(cache: LoaderApi) -> Iterator[Run]:
+    """Collect the tags that the code in the block inherits or adds. An enclosing load inherits them too."""
+    run = Run(cache, "", bool, [], cache.moment(), 0.0)
+    try:
+        assign(inside, (*running(), run))
+        yield run
+    finally:
+        run.ended = True
+        run._leave()  # noqa: SLF001 - of this module
+        inherit(cache, (VOID,) if run.late_tags else tuple(run.learned or ()), run.until_ms)
+
+
+def add_tags(cache: LoaderApi, tags: list[str]) -> None:
+    """Give `tags` to the result of the running function. It is not stored if one has changed since the run began."""
+    keys, run = cache.forms.tag_keys(tags), _innermost(cache)
+    if run is not None:
+        run.add_tags(keys)

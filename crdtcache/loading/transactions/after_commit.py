@@ -1,0 +1,132 @@
+"""Stores the value that a function has saved in a database: at once, or after the commit of its transaction.
+
+The value of a write-through is ordered by the time before the database changed, so that it loses to later writers.
+Another node may have changed the key after that time and before the commit, and may then have loaded the old row. That
+load wins everywhere, and this node could not know of it when it stored. So it checks the key again when the news has
+had time to arrive, and deletes it if its latest change is from that span. That also catches a save on another node
+that overlapped this one, and may have committed first.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from typing import Final
+
+from crdtcache.config.times_and_sizes import Default, Seconds
+from crdtcache.core.entry import Value, Version
+from crdtcache.core.wire.regional import home_of
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.transactions.tracking import Transaction, at_end
+from crdtcache.process.fork_hooks import in_children
+from crdtcache.process.wait import now
+from crdtcache.values.tag_envelope import Marks
+
+log = logging.getLogger("crdtcache")
+
+#: How long after a save its key is checked again, and deleted if another node may have cached the old row before the
+#: commit. Rule A3 (`core.map.load_order`) limits how late a commit may be.
+DELAY_S: Final = 1.0
+_STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake the thread for each write
+
+
+class Saving:
+    """One write-through of `key` by the function `name`.
+
+    Create it before the database changes, because it records the time that orders the value. If `marks` is None, the
+    tags are unknown, and the key is deleted instead.
+    """
+
+    __slots__ = ("_as_of", "_cache", "key", "marks", "name")
+
+    def __init__(self, cache: LoaderApi, name: str, key: Hashable, marks: Marks | None) -> None:
+        # A regional key gets no marks, and so is deleted instead of stored. Saves in two regions would write two
+        # separate entries, and nothing could order them.
+        self._cache, self.name, self.key, self.marks = cache, name, key, marks if home_of(key) is None else None
+        self._as_of = cache.began(key, writes=True)
+
+    def finish(
+        self, stored: Value, ttl: Seconds | Default | None, stale_ms: int, transactions: tuple[Transaction, ...]
+    ) -> None:
+        """Store the value, as `encoded` returned it. The key is deleted instead if it has changed meanwhile."""
+        cache, key = self._cache, self.key
+        store, delete = (
+            functools.partial(self._store, stored, ttl, stale_ms),
+            functools.partial(cache.mapping.delete, key),
+        )
+        reloading = [each for each in transactions if each.only_reloads()]
+        for each in reloading:
+            each.early_saves.append(delete)
+        transactions = tuple(each for each in transactions if each not in reloading)
+        at_end(transactions, cache, key, delete, store if cache.latest(key) < self._as_of else None)
+        if not transactions:
+            store()
+            return
+        try:
+            delete()
+        finally:
+            # Order the value by the present time, so that it beats the delete above. That is safe because the
+            # transaction holds the row's lock: any other writer of the row comes after this time.
+            self._as_of = cache.began(key, writes=True)
+
+    def _store(self, stored: Value, ttl: Seconds | Default | None, stale_ms: int) -> None:
+        cache, key, marks = self._cache, self.key, self.marks
+        version = None
+        if marks is not None:
+            version = cache.put_loaded(key, stored, ttl, self._as_of, stale_ms, writes=True, marks=marks)
+        if version is None:
+            cache.mapping.delete(key)
+        elif cache.is_member:
+            later(functools.partial(self._recheck, version, cache.began(key, writes=True)))
+
+    def _recheck(self, version: Version, stored_at: int) -> None:
+        cache, key = self._cache, self.key
+        if self._as_of < cache.latest(key) < stored_at or cache.has_lost_tie(key, version, self._as_of):
+            cache.mapping.delete(key)
+
+
+class _Rechecks:
+    """A queue of delayed calls. Its thread runs only while the queue is not empty."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._due: deque[tuple[float, Callable[[], object]]] = deque()
+        self._running = threading.Lock()
+
+    def add(self, call: Callable[[], object]) -> None:
+        self._due.append((now() + DELAY_S, call))
+        if self._running.acquire(blocking=False):
+            try:
+                threading.Thread(target=self._run, name="crdtcache rechecks", daemon=True).start()
+            except RuntimeError:
+                # No thread can be started, because the process is exiting or has too many. The next `add` tries again.
+                self._running.release()
+
+    def _run(self) -> None:
+        while True:
+            with suppress(IndexError):
+                while True:
+                    at, call = self._due.popleft()
+                    if at > now():
+                        time.sleep(max(at - now(), _STEP_S))
+                    try:
+                        call()
+                    except Exception:
+                        log.exception("the second check of a key that was written through has failed")
+            self._running.release()
+            if not (self._due and self._running.acquire(blocking=False)):
+                return
+
+
+_rechecks: Final = _Rechecks()
+in_children(_rechecks.reset)
+
+later: Final = _rechecks.add
+"""Make a call in `DELAY_S`, in another thread."""

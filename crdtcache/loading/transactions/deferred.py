@@ -1,0 +1,134 @@
+"""`with cache.deferred()`: a transaction whose statements crdtcache does not see.
+
+A block covers the code that has its context: the body, and the tasks and `to_thread` calls that the body starts. A
+block inside another one of the same task is part of that. In another task it may have a transaction of its own, so it
+is a second one, and changes wait for the ends of both.
+
+A generator that is stepped from outside has no context of its own. FastAPI runs the two halves of a plain `def`
+dependency, and the endpoint between them, in three copies of one context. There the block is found by the task of the
+request (`transactions.owner`). Anywhere else, the code between the halves cannot find it. So a block that ends in
+another context than it began in removes all that the process has stored meanwhile, and raises.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from contextvars import ContextVar
+from types import TracebackType
+from typing import Any, Final, TypeVar, cast
+
+from crdtcache.context_variables import assign, restore
+from crdtcache.errors import ConfigError, StateError
+from crdtcache.loading.transactions.tracking import Transaction, current, owner, unseen, worker_of
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+#: Detects a change of context: resetting this variable fails in any context but the one that set it.
+_probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")
+
+_CURE: Final = (
+    "cache.deferred() ended in another context than it began in, so the code in between did not see it. What was "
+    "cached meanwhile has been removed. Open the block in the function that does the work, or in an `async def`"
+)
+_OF_A_DRIVER: Final = {"DatabaseError", "InterfaceError", "DBAPIError", "PostgresError", "CancelledError", "Cancelled"}
+
+
+class _Block(Transaction):
+    """The transaction of one `deferred` block. The cache cannot see its SQL, and so assumes that it has written."""
+
+    def __init__(self) -> None:
+        super().__init__(wrote=True)
+        self.owner = owner()
+        self.is_findable = worker_of() is not None
+        self.token = assign(_probe, None)
+
+    def is_broken(self, error: BaseException) -> bool:
+        """Assume a broken transaction if `error` comes from a database driver or a cancellation.
+
+        A cancellation may have interrupted a statement.
+        """
+        return any(kind.__name__ in _OF_A_DRIVER for each in _causes(error, set()) for kind in type(each).__mro__)
+
+    def has_moved(self) -> bool:
+        """Whether the caller has another context than the one that began the block."""
+        try:
+            restore(_probe, self.token)
+        except ValueError:
+            return True
+        return False
+
+
+def _causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseException]:
+    if error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        for each in (error.__cause__, error.__context__, *members):
+            yield from _causes(each, seen)
+
+
+class Deferred:
+    """The result of `Node.deferred`: a block for `with` or `async with`, or a decorator of `def` or `async def`.
+
+    >>> with cache.deferred():
+    ...     cache.get_or_set("price", 10), "price" in cache
+    (10, False)
+    """
+
+    def __init__(self) -> None:
+        #: A stack with one item for each open `with`: the enclosing blocks, and the block that it began. The latter is
+        #: None if it has joined an enclosing block of the same task.
+        self._entries: list[tuple[list[_Block], _Block | None]] = []
+
+    def __enter__(self) -> None:
+        around = [each for each in current() if isinstance(each, _Block)]
+        block = None if any(each.owner is owner() for each in around) else _Block()
+        if block is not None:
+            block.enter()
+            unseen.watch(block)
+        self._entries.append((around, block))
+
+    def __exit__(self, kind: object, error: BaseException | None, stack: TracebackType | None) -> None:
+        around, block = self._entries.pop()
+        if error is not None:
+            for each in around:
+                each.intact = False
+        if block is None:
+            return
+        was_blind = block.has_moved() and not block.is_findable
+        block.end(committed=error is None)
+        if unseen.end(block, removes=was_blind):
+            if error is None:
+                raise StateError(_CURE)
+            error.add_note(_CURE)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, stack: TracebackType | None) -> None:
+        self.__exit__(kind, error, stack)
+
+    def __call__(self, function: F) -> F:
+        """Put a block around each call of `function`. Raises `ConfigError` for a generator function."""
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            name = function.__qualname__
+            raise ConfigError(f"{name} is a generator, which runs after its call: write `with cache.deferred():` in it")
+
+        async def finish(running: Awaitable[Any]) -> Any:
+            with Deferred():
+                return await running
+
+        @functools.wraps(function)
+        async def in_async_block(*args: Any, **kwargs: Any) -> Any:
+            return await finish(function(*args, **kwargs))
+
+        @functools.wraps(function)
+        def in_block(*args: Any, **kwargs: Any) -> Any:
+            with Deferred():
+                result = function(*args, **kwargs)
+            # A plain decorator around an `async def` returns a coroutine, whose run needs a block too.
+            return finish(result) if inspect.iscoroutine(result) else result
+
+        return cast("F", in_async_block if inspect.iscoroutinefunction(function) else in_block)

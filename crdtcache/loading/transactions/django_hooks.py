@@ -1,0 +1,148 @@
+"""Follows the transactions of Django, in a program that has imported `django.db`. It needs no set-up.
+
+Each connection gets an execute wrapper, which sees its statements, and wrappers around `commit` and `rollback`.
+
+Decision: not `transaction.on_commit`. It tells neither where a transaction begins nor that it was rolled back, and it
+raises without autocommit. Its callbacks also run in order, so a task that was queued earlier could read the old value.
+
+The atomic blocks of Django's `TestCase` do not count. A test sees the cache behave as it does in production.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+from crdtcache.loading.transactions.tracking import Transaction, finders
+
+_NAME: Final = "_crdtcache_follower"
+_FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
+
+
+def _in_transaction(connection: Any) -> bool:
+    # Django before 4.1 has no `atomic_blocks`. There, only the connection's autocommit flag shows a transaction.
+    blocks = getattr(connection, "atomic_blocks", None)
+    if blocks:
+        return not getattr(blocks[-1], "_from_testcase", False)
+    return connection.connection is not None and not connection.autocommit
+
+
+class _OfConnection(Transaction):
+    def __init__(self, connection: Any) -> None:
+        super().__init__()
+        self._connection = connection
+        #: Whether a statement has failed, and no savepoint was rolled back since.
+        self.has_failed = False
+
+    def is_open(self) -> bool:
+        return not self.ended and _in_transaction(self._connection)
+
+    def is_broken(self, error: BaseException) -> bool:
+        if not self.is_open():
+            return super().is_broken(error)
+        # Ask psycopg for the state of the transaction too. `has_failed` misses the errors that bypass Django's execute
+        # wrapper: those of `COPY`, of fetching rows, and of psycopg's own cursors.
+        status = getattr(getattr(self._connection.connection, "info", None), "transaction_status", 0)
+        return self.has_failed or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
+
+
+class _TransactionTracker:
+    """Watches the statements, commits and rollbacks of one Django connection, to track its open transaction."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._transaction: _OfConnection | None = None
+        # Insert at the front, because the end of a user's `with connection.execute_wrapper()` pops the last wrapper.
+        connection.execute_wrappers.insert(0, self)
+        connection.commit = self._ending(connection.commit, commits=True)
+        connection.rollback = self._ending(connection.rollback, commits=False)
+        if connection.in_atomic_block and (unseen := self.transaction()) is not None:
+            unseen.wrote = True
+
+    def transaction(self) -> _OfConnection | None:
+        """The open transaction of the connection."""
+        if not _in_transaction(self._connection):
+            self.end(committed=False)
+        elif self._transaction is None:
+            self._transaction = _OfConnection(self._connection)
+        return self._transaction
+
+    def end(self, *, committed: bool) -> None:
+        """End the open transaction, if there is one."""
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            transaction.end(committed=committed)
+
+    def __call__(self, execute: Callable[..., object], sql: object, *more: object) -> object:
+        if self._transaction is not None and not _in_transaction(self._connection):
+            # The transaction has ended without `commit()` or `rollback()`. That happens in Django's `TestCase`, where
+            # it is only a savepoint. Releasing that savepoint counts as its commit.
+            self.end(committed=str(sql).startswith("RELEASE"))
+        transaction = self.transaction()
+        if transaction is None:
+            return execute(sql, *more)
+        transaction.note(sql)
+        try:
+            result = execute(sql, *more)
+        except BaseException:
+            # Remember the failure, so that the transaction's values are not cached. After a failed statement,
+            # PostgreSQL answers COMMIT by rolling back, without an error.
+            transaction.intact, transaction.has_failed = False, True
+            raise
+        if transaction.has_failed and str(sql).startswith("ROLLBACK"):
+            transaction.has_failed = False
+        return result
+
+    def _ending(self, method: Callable[[], None], *, commits: bool) -> Callable[[], None]:
+        @functools.wraps(method)
+        def ending() -> None:
+            committed = False
+            try:
+                method()
+                committed = commits
+            finally:
+                # Inside an `atomic` block, Django refuses `commit()` and `rollback()`, so the transaction stays open.
+                if not self._connection.in_atomic_block:
+                    self.end(committed=committed)
+
+        return ending
+
+
+def _follower(connection: Any) -> _TransactionTracker:
+    if _NAME not in vars(connection):
+        setattr(connection, _NAME, _TransactionTracker(connection))
+    follower: _TransactionTracker = getattr(connection, _NAME)
+    return follower
+
+
+def _connected(connection: Any, **_: object) -> None:
+    # A reconnect means that any open transaction was lost with the former connection.
+    _follower(connection).end(committed=False)
+
+
+@functools.cache
+def _listen() -> None:
+    sys.modules["django.db.backends.signals"].connection_created.connect(_connected)
+
+
+def follow_django(_arguments: object = ()) -> None:
+    """Track the transactions of this thread's Django connections, and of all that are opened later.
+
+    A transaction that is open in this thread now is recorded as the caller's.
+    """
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    if connections is None:
+        return
+    if "django.db.backends.signals" not in sys.modules:
+        __import__("django.db.backends.signals")
+    _listen()
+    if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
+        is_old = sys.modules["django"].VERSION < (4, 1)
+        for connection in connections.all() if is_old else connections.all(initialized_only=True):
+            if hasattr(connection, "in_atomic_block") and (transaction := _follower(connection).transaction()):
+                transaction.enter()
+
+
+finders.append(follow_django)

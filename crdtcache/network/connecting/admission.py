@@ -1,0 +1,401 @@
+"""Runs the handshake on new connections, limits those that wait for it, and reports why one was refused.
+
+An exception in a handshake ends that connection only. All refused incoming connections share one line in `status()` and
+one warning a minute. That text has only an address and this package's own words, so an outsider cannot write into the
+log.
+"""
+
+from __future__ import annotations
+
+import logging
+import weakref
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import Hello
+from crdtcache.network.compression import Compression
+from crdtcache.network.connecting.tcp_sockets import ends, tune
+from crdtcache.network.framing import LinkLost
+from crdtcache.network.link import FrameStream, hung_up
+from crdtcache.network.security.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
+from crdtcache.network.security.tls import Credentials, CredentialSource
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.platforms import open_files
+from crdtcache.telemetry.condition_reports import PASSING_S, Conditions
+from crdtcache.tuning import LARGEST_FRAME, Tuning
+
+_MOST_STRANGERS = 128
+# When too many handshakes are pending, the address with the most loses one. The count of an address from which a member
+# has connected before is divided by this, so that unknown addresses lose theirs first.
+_SHARE = 8
+# When a pending handshake must be closed, a connection that has sent nothing weighs this many times as much as others.
+_SILENT = 8
+_MOST_KNOWN = 1_024
+# Up to this many connections a second are closed without delay after a failed handshake.
+_AT_ONCE = 20
+_HOLD_S = 1.0  # further ones are held open this long, to slow down their retries
+
+# A handshake may take this many times `silent_ms`. The limit is generous, because a retry only adds work on a machine
+# that is overloaded, as when forty workers start on two cores.
+_PATIENCE = 3
+
+_log = logging.getLogger("crdtcache")
+
+
+class Stranger:
+    """A connection that has not completed its handshake. Cancelling `scope` closes it."""
+
+    __slots__ = ("failed", "scope", "source", "spoke")
+
+    def __init__(self, source: str) -> None:
+        self.source = source
+        self.scope = trio.CancelScope()
+        self.spoke = False  # its first bytes were those of a node of this cluster
+        self.failed = False  # its handshake has failed, and `hold` keeps it waiting
+
+
+class Strangers:
+    """All accepted connections that have not completed their handshake.
+
+    At the limit, each new connection closes another: first one whose handshake has failed, else the oldest of the
+    address that has the most. A silent connection counts as eight, because a member speaks as soon as it is connected.
+    So 2,000 silent connections a second do not keep out a member that needs 320 ms for each round trip, even from the
+    same address.
+
+    Decision: no connection is refused before it has spoken, because a node may share its address with an attacker
+    (NAT).
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Stranger, None] = {}  # the oldest first
+        self._of: Counter[str] = Counter()
+        self._known: dict[str, None] = {}  # addresses from which a member has come
+        self._most = max(8, min(_MOST_STRANGERS, open_files() // 8))
+        self._failures = 0.0
+        self._failed_s = 0.0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def enter(self, source: str) -> Stranger:
+        """Register a new connection from `source`. At the limit, close another one."""
+        if len(self._waiting) >= self._most:
+            first = max(self._waiting, key=self._weight)  # among equal weights, `max` picks the oldest
+            first.scope.cancel()
+            self.leave(first)
+        stranger = Stranger(source)
+        self._waiting[stranger] = None
+        self._of[source] += 1
+        return stranger
+
+    def _weight(self, stranger: Stranger) -> tuple[bool, float]:
+        share = _SHARE if stranger.source in self._known else 1
+        return stranger.failed, self._of[stranger.source] / share * (1 if stranger.spoke else _SILENT)
+
+    def leave(self, stranger: Stranger) -> None:
+        """Forget a connection that has completed its handshake or is closed. May be called twice."""
+        if stranger in self._waiting:
+            del self._waiting[stranger]
+            self._of[stranger.source] -= 1
+            if not self._of[stranger.source]:
+                del self._of[stranger.source]
+
+    def admitted(self, source: str) -> None:
+        """Remember that a member has connected from `source`, which may therefore have more pending handshakes."""
+        self._known.pop(source, None)
+        self._known[source] = None
+        if len(self._known) > _MOST_KNOWN:
+            del self._known[next(iter(self._known))]
+
+    async def hold(self) -> None:
+        """Delay the closing of a connection whose handshake has failed, if many have failed in the last second.
+
+        This slows down a caller that retries at once, so that its attempts take little CPU.
+        """
+        now = trio.current_time()
+        self._failures = max(0.0, self._failures - _AT_ONCE * (now - self._failed_s)) + 1
+        self._failed_s = now
+        if self._failures > _AT_ONCE:
+            self._failures = _AT_ONCE
+            await trio.sleep(_HOLD_S)
+
+
+class Admitted(NamedTuple):
+    """The result of a successful handshake: the link, its name for logs, and the HELLO message of each side."""
+
+    link: FrameStream
+    name: str
+    own: Hello
+    hello: Hello
+
+
+class Admission:
+    """Runs the handshakes of one node. Belongs to the thread of the driver.
+
+    `met` is called with each connection before this node sends its HELLO, whose address may come from that connection.
+    `connect` opens another connection to an address, or returns why it cannot. `compress` is the argument of `Node`.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        credentials: CredentialSource,
+        tuning: Tuning,
+        conditions: Conditions,
+        met: Callable[[trio.abc.Stream], None],
+        connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
+        *,
+        compress: bool,
+    ) -> None:
+        self.refused: dict[str, str] = {}  # the reason of each refusal, by the dialled address
+        # the open connections on which a handshake has begun
+        self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()
+        self.strangers = Strangers()
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._credentials = credentials
+        self._tuning = tuning
+        self._conditions = conditions
+        self._met = met
+        self._connect = connect
+        self._compress = compress
+        self._failures = 0  # the number of failed handshakes on accepted connections
+
+    def _hello(self, stream: trio.abc.Stream, calling: str | None = None) -> Hello:
+        """The HELLO of this node on a connection, with the time. `calling`: the address that was dialled."""
+        at = ends(stream)[0]
+        with self._lock:
+            return self._replica.links.hello(self._clock.reading(), calling)._replace(at=at, compresses=self._compress)
+
+    def dial_s(self, address: str) -> float:
+        """How long a dial of `address` may take now. It grows after a failure."""
+        with self._lock:
+            return self._replica.links.directory.book.timeout_ms(address) / 1_000
+
+    def _handshake_s(self, address: str, usual_ms: int) -> float:
+        """How long a handshake at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
+        return (usual_ms - 2 * self._tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
+
+    async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Admitted | str:
+        """Run the handshake with the dialled `address`.
+
+        Returns the link or why there is none. `advice` is appended to a refusal.
+        """
+
+        def introduce(connection: trio.abc.Stream) -> Hello:
+            self._met(connection)
+            self._check_use(address)
+            return self._hello(connection, address)
+
+        limit_s = self._handshake_s(address, _PATIENCE * self._tuning.silent_ms)
+        admitted: Admitted | str = f"no handshake within {limit_s:g} s"
+        try:
+            self._check_use(address)
+            with self._lock:
+                excuses = FOREIGN if self._replica.links.directory.book.may_be_reused(address) else []
+            there = ends(stream)[1]
+            with trio.move_on_after(limit_s):
+                link, own, hello = await self._knock(stream, address, introduce, excuses)
+                # If the peer reports the IP address and port that this connection reached, replace them with the
+                # address as it was dialled. The core compares addresses as text, and would take two spellings for two
+                # addresses.
+                admitted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
+        except Refused as refused:
+            who = "this node refused" if refused.here else "this node was refused by"
+            admitted = self.refused[address] = f"{who} {address}: {refused.reason}{advice()}"
+            with self._lock:
+                self._replica.links.directory.book.refused(
+                    address, self._clock.reading().mono_ns, foreign=refused.code in FOREIGN
+                )
+            self.review()
+            if address in self.refused:
+                self._conditions.begin(f"refused {address}", admitted)
+        except (NotAPeer, LinkLost) as error:
+            admitted = str(error)
+        except Exception as error:  # noqa: BLE001 - a bug here must not end other connections
+            admitted = self._contain(error)
+        finally:
+            if isinstance(admitted, str):
+                await _close(stream)
+        if isinstance(admitted, str):
+            _log.debug("calling %s: %s", address, admitted)
+        elif address in (admitted.hello.at, admitted.hello.advertise):
+            self.agrees(address)
+        else:
+            # The node that answered has an address of its own, so the dialled one may lead to several nodes. Another of
+            # them may still refuse this node, so forget only the refusals that no longer matter.
+            self.review()
+        return admitted
+
+    def agrees(self, address: str, text: str = "agrees now") -> None:
+        """End the condition that a node at `address` refuses this one."""
+        self._conditions.end(f"refused {address}", f"{address} {text}")
+        self.refused.pop(address, None)
+
+    def _own(self) -> Credentials:
+        """The credentials of this node, read again if their files have changed."""
+        own = self._credentials()
+        if own.problem:
+            self._conditions.begin("tls", own.problem)
+        else:
+            self._conditions.end("tls", "the changed certificate files can be read now")
+        return own
+
+    def review(self) -> None:
+        """Forget the refusals at addresses where no member is expected to answer any more.
+
+        Another cluster may have taken over the address of a former member, or the member has since connected to us.
+        """
+        for address in list(self.refused):
+            with self._lock:
+                missed = self._replica.links.directory.misses(address, self._clock.reading().mono_ns)
+            if not missed:
+                self.agrees(address, "is connected now, or no peer any more")
+
+    async def probe(self, stream: trio.abc.Stream, address: str, *, quietly: bool = False) -> Hello | None:
+        """Find out which node answers on `stream`: run a handshake, close the connection, and return its HELLO.
+
+        Returns None unless a node of this cluster answers. With `quietly`, a node of another cluster is told that its
+        refusal was expected, so that it logs no warning.
+        """
+
+        def introduce(connection: trio.abc.Stream) -> Hello:
+            return self._hello(connection)._replace(origin=0)
+
+        # Allow seconds for the answer, because the other node may be overloaded, as with forty workers on two cores.
+        limit_s = self._handshake_s(address, self._tuning.silent_ms)
+        with trio.move_on_after(limit_s), suppress(NotAPeer, LinkLost, Refused):
+            link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
+            await link.close()
+            return hello
+        return None
+
+    async def _knock(
+        self,
+        stream: trio.abc.Stream,
+        address: str,
+        introduce: Callable[[trio.abc.Stream], Hello],
+        excuses: Collection[bytes],
+    ) -> tuple[FrameStream, Hello, Hello]:
+        def note(connection: trio.abc.Stream) -> Hello:
+            self.streams.add(connection)
+            return introduce(connection)
+
+        self.streams.add(stream)
+        return await knock(stream, self._own(), note, self._connect, address, excuses)
+
+    async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Admitted | None:
+        """Run the handshake on an accepted connection. None if the caller is no member; it is then disconnected."""
+        admitted, failure = None, ""
+        self.streams.add(stream)
+        try:
+            stranger.scope.deadline = trio.current_time() + self._tuning.silent_ms / 1_000
+            with stranger.scope:
+                try:
+                    credentials = await check_opening(stream, self._own())
+                    stranger.spoke = True
+                    stranger.scope.deadline = trio.current_time() + _PATIENCE * self._tuning.silent_ms / 1_000
+                    admitted = await self._welcome(stream, stranger.source, credentials)
+                except Refused as refused:
+                    failure = "" if refused.excused else refused.reason
+                except NotAPeer as error:
+                    failure = str(error)
+                except LinkLost as lost:
+                    _log.debug("%s: %s", stranger.source, lost)
+                except Exception as error:  # noqa: BLE001 - as above
+                    failure = self._contain(error)
+                if failure:
+                    self._note_failure(stranger.source, failure)
+                if admitted is None:
+                    stranger.failed = True
+                    await self.strangers.hold()
+        finally:
+            self.strangers.leave(stranger)
+            if admitted is None:
+                await _close(stream)
+        if admitted is not None:
+            self.strangers.admitted(stranger.source)
+        return admitted
+
+    async def _welcome(self, stream: trio.abc.Stream, where: str, credentials: Credentials) -> Admitted:
+        def introduce() -> Hello:
+            self._met(stream)
+            return self._hello(stream)
+
+        tune(stream)
+        admitted = _checked(*await shake_hands(stream, introduce, credentials, caller=False), where)
+        # Drop the connection if the caller has already given up waiting, as happens on a busy machine. This node may
+        # have dialled the caller meanwhile, and the dead link would replace that working one, again and again.
+        if await hung_up(stream):
+            raise LinkLost("closed before the answer")
+        return admitted
+
+    def _check_use(self, address: str) -> None:
+        """Raises `LinkLost` if the member at `address` is connected by now.
+
+        Two members often call each other at the same time, if they start together. Without this, forty workers of one
+        machine spend a third of their first seconds on links that are closed at once.
+        """
+        with self._lock:
+            if not self._replica.links.directory.book.wants(address):
+                raise LinkLost("this member has called meanwhile")
+
+    def _note_failure(self, source: str, why: str) -> None:
+        self._failures += 1
+        count = "one connection" if self._failures == 1 else f"{self._failures} connections"
+        text = f"refused {count} so far, the last one from {source}: {why}"
+        self._conditions.begin("strangers", text, lasts_s=PASSING_S)
+
+    def _contain(self, error: Exception) -> str:
+        text = "a connection ended by an error of this package or of the system; the node goes on"
+        self._conditions.begin("connection", text, lasts_s=PASSING_S, error=error)
+        return f"handshake failed: {type(error).__name__}"
+
+
+async def knock(
+    stream: trio.abc.Stream,
+    credentials: Credentials,
+    introduce: Callable[[trio.abc.Stream], Hello],
+    connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
+    address: str,
+    excuses: Collection[bytes] = (),
+) -> tuple[FrameStream, Hello, Hello]:
+    """Run the caller's handshake with each secret in turn. After an exception, no connection is left open."""
+    untried = list(credentials.choices or (credentials,))
+    while True:
+        choice = untried.pop(0)
+        try:
+            tune(stream)
+            expected = [*excuses, WRONG_SECRET] if untried else excuses
+            return await shake_hands(stream, partial(introduce, stream), choice, caller=True, excuses=expected)
+        except BaseException as error:
+            await _close(stream)
+            if not (untried and isinstance(error, Refused) and error.code == WRONG_SECRET):
+                raise
+        again = await connect(address)
+        if isinstance(again, str):
+            raise LinkLost(again)
+        stream = again
+
+
+def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Admitted:
+    if not (hello.origin or hello.follows):
+        raise LinkLost("it only asked whether a node is here")
+    link.raise_limit(LARGEST_FRAME)
+    if own.compresses and hello.compresses and own.region != hello.region:
+        link.compression = Compression()
+    return Admitted(link, f"{hello.name} at {where}", own, hello)
+
+
+async def _close(stream: trio.abc.Stream) -> None:
+    with trio.CancelScope(shield=True):
+        await trio.aclose_forcefully(stream)

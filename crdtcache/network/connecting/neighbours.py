@@ -1,0 +1,68 @@
+"""What a starting replica does about the other replicas on its machine."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import Any
+
+import trio
+
+from crdtcache.core.replica import Replica
+from crdtcache.network.connecting import tcp_sockets
+from crdtcache.network.control_client import nodes
+from crdtcache.process.socket_folder import other_users
+from crdtcache.telemetry.condition_reports import Conditions
+
+
+async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
+    """The replicas that have a control socket here. There are none if the folder is unusable, or no thread starts."""
+    if tcp_sockets.REPLACEMENT.get() is None:  # no other process can dial a test's transport in memory
+        with suppress(OSError, ValueError, RuntimeError):
+            found = await trio.to_thread.run_sync(nodes, cluster, abandon_on_cancel=True)
+            return [node for _, node in found if not node.get("follows")]
+    return []
+
+
+async def warn_if_apart(conditions: Conditions) -> None:
+    """For a node without peers: warn of another process's replica. A shell may lack the variables of that service."""
+    for node in await _replicas(None):
+        if node["pid"] != os.getpid() and not node.get("private"):
+            who = f"{node['name']} of cluster {node['cluster']!r}" if "cluster" in node else f"pid {node['pid']}"
+            _warn(conditions, f"{who} runs", "Give both")
+            return
+
+
+def warn_of_other_user(conditions: Conditions) -> None:
+    """For a node without peers whose port is taken: warn of another user's nodes, as when root runs a command."""
+    with suppress(OSError):
+        if users := " or ".join(other_users()):
+            _warn(conditions, f"the user {users} seems to run", "Run it as that user, with")
+
+
+def _warn(conditions: Conditions, who_runs: str, advice: str) -> None:
+    conditions.begin(
+        "apart",
+        f"{who_runs} a node on this machine, but without peers= the two do not share their cache: "
+        f"no write, delete or clear of this process reaches it. {advice} the same CRDTCACHE_ variables "
+        "(if there are none, CRDTCACHE_PEERS=localhost), or pass listen=None for a cache of one process",
+    )
+
+
+@trio.lowlevel.enable_ki_protection
+async def await_neighbours(replica: Replica, lock: AbstractContextManager[object], wake: Callable[[], None]) -> None:
+    """Keep `replica` from founding a cluster until the other nodes of this machine have connected, or had the time to.
+
+    With `peers=["localhost"]`, the owner of the port is the only seed. When it ends, the next process to start gets the
+    port, and its seed is itself. It is empty, and the other workers have the entries.
+    """
+    names = {node["name"] for node in await _replicas(replica.profile.cluster)} - {replica.name}
+    with trio.move_on_after(2 * replica.tuning.redial_ms / 1_000):
+        while names and not replica.joining.ready:
+            await trio.sleep(0.01)
+            with lock:
+                names -= {peer.name for peer in replica.report.peers() if peer.connected}
+    with lock:
+        replica.joining.doubt("neighbours", holds=False)
+    wake()

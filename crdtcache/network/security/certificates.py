@@ -1,0 +1,196 @@
+"""Certificates for links: made from a secret that all nodes know, or read from the files of a company's authority.
+
+    secret= and cluster=  -- scrypt -->  32 bytes: the key of the cluster's own certificate authority
+                                         16 bytes: the tag that a caller shows before TLS begins
+
+Every node that knows the secret derives the same authority, and signs a certificate for itself. No name of a host or
+service is in it, because it is shown to everyone with the right tag. It is valid from 2000 to 2999: with a shorter time
+a node with a wrong clock would be locked out.
+
+Decision: certificates instead of the pre-shared keys of TLS 1.3, which Python's `ssl` offers from 3.13 on and only for
+older TLS. A password-authenticated exchange would hide the secret from guesses too, but no maintained package has one.
+
+This module imports `cryptography`, so import it only if a node has a secret or certificates.
+"""
+
+from __future__ import annotations
+
+import codecs
+import hashlib
+import os
+import ssl
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from pathlib import Path
+from typing import NoReturn
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+from cryptography.x509.oid import NameOID
+
+from crdtcache.config.security import TLS
+from crdtcache.errors import ConfigError
+from crdtcache.network.security.tls import TAG_BYTES, Credentials, context, family_session
+from crdtcache.process.fork_hooks import unforked
+
+_KEY_BYTES = 32
+_COST = 2**14  # the cost of scrypt: about 90 ms and 16 MB, once per process and secret
+_FROM, _UNTIL = datetime(2000, 1, 1), datetime(2999, 1, 1)  # noqa: DTZ001 - `x509` reads them as UTC
+
+
+@lru_cache(64)
+def _derived(secret: bytes, cluster: str) -> bytes:
+    salt = b"crdtcache\0" + cluster.encode("utf-8", "surrogatepass")
+    return hashlib.scrypt(secret, salt=salt, n=_COST, r=8, p=1, dklen=_KEY_BYTES + TAG_BYTES)
+
+
+@lru_cache(64)
+def from_secrets(secrets: tuple[bytes, ...], cluster: str) -> Credentials:
+    """The credentials of a node that accepts all these secrets, and can show each of them (`choices`).
+
+    Made once per process and its forks. Example: `from_secrets((b"new", b"old"), "shop")` during a rotation.
+    """
+    # If a secret was given with surrounding quotes, that form is tried before the stripped one. Nodes of release 0.2.0
+    # know only the former, and would log a refusal.
+    ordered = sorted(secrets, key=lambda secret: secret == secrets[0] or secrets[0] not in secret)
+    with unforked:
+        derived = [_derived(secret, cluster) for secret in ordered]
+        authorities = [Ed25519PrivateKey.from_private_bytes(each[:_KEY_BYTES]) for each in derived]
+        accepted = b"".join(_signed(a, _name(a), a, ca=True).public_bytes(Encoding.DER) for a in authorities)
+        choices = [_barriers(a, each[_KEY_BYTES:], accepted) for a, each in zip(authorities, derived, strict=True)]
+    return choices[0]._replace(choices=tuple(choices))
+
+
+def _barriers(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Credentials:
+    own = Ed25519PrivateKey.generate()
+    shown = _signed(own, x509.Name([]), authority, ca=False).public_bytes(Encoding.PEM)
+    key = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    with _file(shown + key) as path:
+        server, client = (_context(path, None, accepted, server=server) for server in (True, False))
+    return Credentials("secret=", (tag,), server, client, session=family_session(server, client))
+
+
+def _name(key: Ed25519PrivateKey) -> x509.Name:
+    """The name of the authority with this key. It differs per secret, so a certificate shows which one signed it."""
+    digest = hashlib.sha256(key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw))
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, digest.hexdigest()[:32])])
+
+
+def _signed(key: Ed25519PrivateKey, name: x509.Name, authority: Ed25519PrivateKey, *, ca: bool) -> x509.Certificate:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(_name(authority))
+        .public_key(key.public_key())
+        .serial_number(1 if ca else x509.random_serial_number())
+        .not_valid_before(_FROM)
+        .not_valid_after(_UNTIL)
+        .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
+        .sign(authority, None)
+    )
+
+
+@contextmanager
+def _file(content: bytes) -> Iterator[str]:
+    """A path to `content`, which `ssl` wants for a key: in memory where the system can, so no disk ever stores it."""
+    number = -1
+    if hasattr(os, "memfd_create") and Path("/proc/self/fd").exists():
+        with suppress(OSError):  # a container may forbid memfd_create; a temporary file is used then
+            number = os.memfd_create("crdtcache")
+    if number >= 0:
+        try:
+            os.write(number, content)
+            yield f"/proc/self/fd/{number}"
+        finally:
+            os.close(number)
+    else:
+        with tempfile.TemporaryDirectory() as folder:  # only this user can read the folder, and so the key
+            path = Path(folder, "key.pem")
+            path.write_bytes(content)
+            yield str(path)
+
+
+def _context(cert: str, key: str | None, authorities: bytes | str, *, server: bool) -> ssl.SSLContext:
+    """A TLS context that shows `cert`. `authorities` is their certificates in DER, or the path of a PEM file."""
+    made = context(server=server)
+    made.load_cert_chain(cert, key, password=_no_password)
+    if isinstance(authorities, bytes):
+        made.load_verify_locations(cadata=authorities)
+    else:
+        made.load_verify_locations(cafile=authorities)
+    return made
+
+
+def _no_password() -> NoReturn:
+    """Refuse an encrypted key. Without this callback, OpenSSL would wait for a password on the terminal."""
+    raise ValueError("key= is encrypted: `openssl pkey -in OLD -out NEW` writes it without a password")
+
+
+def _pem(argument: str, path: str, label: str) -> bytes:
+    """Read a file that must have a PEM block with this `label`. Otherwise raise ValueError, saying what is wrong."""
+    content = Path(path).read_bytes()
+    if f"{label}-----".encode() in content:
+        return content
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        why = "it is UTF-16; save it as UTF-8"
+    elif content.startswith(b"\x30\x82"):
+        why = "it seems to be DER or PKCS #12; convert it with `openssl`"
+    else:
+        why = "it has other content" if content.strip() else "it is empty"
+    raise ValueError(f"{argument}= has no {label.lower()} in PEM: {why}")
+
+
+class FromFiles:
+    """The credentials of `tls=TLS(...)`, read again when a file has changed. Raises `ConfigError` at the first call."""
+
+    def __init__(self, files: TLS) -> None:
+        self._files = files
+        self._state: object = None
+        self._current: Credentials | None = None
+
+    def __call__(self) -> Credentials:
+        """The current credentials. If a changed file cannot be read, the former ones, and the problem."""
+        try:
+            state = [(s.st_mtime_ns, s.st_ino, s.st_size) for s in map(os.stat, self._files.paths)]
+            if self._current is None or state != self._state:
+                with unforked:
+                    self._current = self._read()
+                self._state = state
+        except Exception as error:  # noqa: BLE001 - `ssl` and `cryptography` have many kinds for a bad file
+            text = f"{self._files}: {error}"
+            if self._current is None:
+                raise ConfigError(text) from None
+            return self._current._replace(problem=f"{text}; the former certificate stays in use")
+        return self._current
+
+    def _read(self) -> Credentials:
+        ca, cert, key = self._files.paths
+        _pem("ca", ca, "CERTIFICATE")
+        _pem("key", key, "PRIVATE KEY")
+        own = names_of(x509.load_pem_x509_certificate(_pem("cert", cert, "CERTIFICATE")))
+        names = self._files.names or own
+        if not names:
+            raise ValueError(f"cert={cert!r} has no name, so others could not be told apart: give names=")
+
+        def refusal(certificate: bytes) -> str:
+            theirs = names_of(x509.load_der_x509_certificate(certificate))
+            if any(fnmatchcase(name, pattern) for name in theirs for pattern in names):
+                return ""
+            return f"its certificate is for {theirs}, and names= accepts {list(names)}"[:400]
+
+        server, client = (_context(cert, key, ca, server=server) for server in (True, False))
+        return Credentials("tls=", (bytes(TAG_BYTES),), server, client, refusal)
+
+
+def names_of(certificate: x509.Certificate) -> list[str]:
+    """The host names and URIs that a certificate is for, or its common name if it has none of them."""
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return [str(a.value) for a in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    return [*names.get_values_for_type(x509.DNSName), *names.get_values_for_type(x509.UniformResourceIdentifier)]

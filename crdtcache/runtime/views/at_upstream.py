@@ -1,0 +1,269 @@
+"""The entries that a follower lacks (`cache.interfaces.upstream_lookups.UpstreamLookups`): it asks its upstream for
+them.
+"""
+# ruff: noqa: ARG002
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any, TypeVar, cast
+
+from crdtcache.cache.interfaces.backend import Backend
+from crdtcache.cache.interfaces.upstream_lookups import UpstreamLookups
+from crdtcache.cache.special_marks import is_shared, list_key, listed_in
+from crdtcache.config.times_and_sizes import MISSING, Missing
+from crdtcache.core.clock import NEVER, Reading
+from crdtcache.core.entry import AS_OF, DEAD, LIVE, STAMP, STATE, Entry, Key, Value, Version
+from crdtcache.core.table.table import Table
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.protocol.follower import Follower
+from crdtcache.values.tag_envelope import marks_in
+
+T = TypeVar("T")
+_NEARBY_S = 0.02  # enough for the disk of the upstream, or for a neighbour of it
+
+log = logging.getLogger("crdtcache")
+
+
+class AtUpstream(UpstreamLookups):
+    """The entries of a follower's upstream. `interrupts`: whether this thread is in the middle of a change."""
+
+    exists = True
+
+    def __init__(self, connection: Connection, wall_ms: Callable[[], int], interrupts: Callable[[], bool]) -> None:
+        self._connection, self._follower, self._lock = connection, connection.follower, connection.lock
+        self._wall_ms, self._interrupts = wall_ms, interrupts
+        self._follower.undeclared = self.undeclared
+
+    def undeclared(self, key: Key) -> None:
+        """Log, once, the bug that a decision has read `key` without declaring it, so that it was not fetched first.
+
+        The test suite replaces this method with one that fails the test.
+        """
+        self._follower.undeclared = lambda _: None
+        log.error("a bug in crdtcache: a call used a key without fetching it first (logged once)", stack_info=True)
+
+    def hold(
+        self, held: set[Key], keys: Iterable[Key], tagged: Key | None, wall_ms: int, *, lists: bool = True
+    ) -> Sequence[Key]:
+        """Keep the keys cached, and return those that must be fetched.
+
+        The tags of a value are known only once it is cached, so a second call may return more keys.
+        """
+        follower = self._follower
+        wanted = [*keys]
+        follower.check_lease(wall_ms)
+        entries = follower.table.entries
+        if tagged is not None:
+            wanted.append(tagged)
+            for mark in marks_in(entries.get(tagged)):
+                wanted.append(mark[0])
+                if lists and is_shared(mark):
+                    name = list_key(mark)
+                    wanted += [name, *[listed[0] for listed in listed_in(entries.get(name))]]
+        follower.near.held.hold(held, wanted)
+        return [key for key in wanted if key not in entries]
+
+    def fetch(self, keys: Sequence[Key], *, patient: bool) -> bool:
+        """Fetch `keys`, and return whether the upstream answered in time.
+
+        One key takes the quicker path of a lookup.
+        """
+        if len(keys) == 1:
+            self.ask(keys[0], patient=patient)
+        else:
+            self.ask_all(keys, patient=patient)
+        if not self._connection.is_stalled():
+            return not any(map(self._follower.calls.asked.__contains__, keys))
+        with self._lock:
+            reading = self._connection.clock.reading()
+            for key in keys:
+                self._follower.recall_write(key, reading)
+        return False
+
+    def run(self, decision: Callable[[Reading], T], reading: Reading, held: set[Key]) -> T:
+        """Call `decision`, while the follower checks that it reads only the keys in `held`."""
+        follower = self._follower
+        # Restore the previous set of readable keys afterwards, because a finalizer may run this decision in the middle
+        # of another one.
+        outer = follower.declared
+        try:
+            follower.declared = held
+            return decision(reading)
+        finally:
+            follower.declared = outer
+
+    def run_on_versions(
+        self, decision: Callable[[Reading], T], reading: Reading, keys: Collection[Key], since: int
+    ) -> T | Missing:
+        """N9: lend the follower the entries of the mirror for this decision. So the upstream need not track them."""
+        follower = self._follower
+        borrowed = {}
+        for key in keys:
+            if not follower.is_cached(key, reading.wall_ms):
+                entry = self._borrow(key, reading.wall_ms, since)
+                if entry is None:
+                    return MISSING
+                borrowed[key] = entry
+        outer = follower.borrowed
+        try:
+            follower.borrowed = borrowed
+            return self.run(decision, reading, {*keys})
+        finally:
+            follower.borrowed = outer
+
+    def has_version(self, key: Key, since: int) -> bool:
+        """Whether `key` is cached, or the mirror can stand in for that."""
+        return not self.lacks(key) or self._borrow(key, self._wall_ms(), since) is not None
+
+    def _borrow(self, key: Key, wall_ms: int, since: int) -> Entry | None:
+        entry = self._follower.table.shared_version(key, wall_ms)
+        if entry is None or (self._follower.listening and entry[STATE] == LIVE):  # an event names the former value
+            return None
+        if not entry[STAMP] and entry[AS_OF] > since:  # only the upstream knows whether that change was of this key
+            return None
+        return entry
+
+    def need(self, key: Key) -> None:
+        """Fetch the key, and then its tags."""
+        if (held := self._follower.declared) is None:
+            self._follower.undeclared(key)
+        elif (unknown := self.hold(held, (), key, self._wall_ms())) and self.fetch(unknown, patient=True):
+            self.ask_all(self.hold(held, (), key, self._wall_ms()), patient=True)
+
+    def release(self, held: set[Key]) -> None:
+        """Let the keys in `held` be evicted again, and evict if the follower is over its limits."""
+        follower = self._follower
+        follower.near.held.release(held)
+        if follower.table.budget.over() and not self._interrupts():
+            with self._lock:
+                follower.make_room()
+
+    def cached(self, backend: Backend, key: Key, reading: Reading) -> Entry | None:
+        """The entry, if the follower has it."""
+        return self._follower.cached(key, reading)
+
+    def young(self, table: Table) -> dict[Any, Entry]:
+        """The recently used entries, wrapped so that each lookup first checks the lease."""
+        return Leased(self._follower, self._wall_ms, self.check_lease)
+
+    def lease_ms(self) -> int:
+        """The Unix ms at which the follower's lease ends. After it, cached entries may not be shown (N6)."""
+        return max(0, self._follower.lease_ms)
+
+    def check_lease(self) -> None:
+        """Let the follower drop its cache, if its lease is over."""
+        if not self._interrupts():
+            with self._lock:
+                self._follower.check_lease(self._wall_ms())
+
+    def lacks(self, key: Key) -> bool:
+        """Whether neither the entry of `key` is cached, nor the fact that it has none."""
+        return key not in self._follower.table.entries
+
+    def is_counter(self, key: Key, table: Table) -> bool:
+        """Whether `key` is a counter. A follower caches its sum as a plain value, and lists such keys separately."""
+        return key in self._follower.near.sums
+
+    def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
+        """Look `key` up in the shared memory of the host, if there is any."""
+        if self._follower.table.mirror is None or self._interrupts():
+            return None
+        with self._lock:
+            return self._follower.shared(key, self._wall_ms(), with_value=with_value)
+
+    def is_absent(self, key: Key, table: Table) -> bool:
+        """Whether the mirror shows that `key` has no value, and the lease lasts."""
+        wall_ms = self._wall_ms()
+        entry = table.shared_version(key, wall_ms)
+        return entry is not None and entry[STATE] == DEAD and wall_ms < self._follower.lease_ms
+
+    def add_uncached(self, key: Key, delta: int, expires_at: int, reading: Reading) -> int | None:
+        """Let the follower add to the sum in the mirror."""
+        with self._lock:
+            return self._follower.add_uncached(key, delta, expires_at, reading)
+
+    def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
+        """Ask the upstream, unless the key is cached."""
+        return self._connection.ask(key, patient=patient)
+
+    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
+        """Ask the upstream for those of `keys` that are not cached."""
+        self._connection.ask_all(keys, patient=patient)
+
+    def request(self, keys: Iterable[Key]) -> Callable[[], bool] | None:
+        """Send the requests, unless the upstream is stalled."""
+        return self._connection.request(keys)
+
+    def fetch_nearby(self, key: Key) -> bool:
+        """Send the call and read its reply in this thread. A later fetch joins the call, if that takes longer."""
+        with self._lock:
+            self._follower.fetch_value(key, self._connection.clock.reading(), 0)
+        self.await_value(key, 0, _NEARBY_S)
+        entry = self._follower.table.entries.get(key)
+        return entry is not None and entry[STATE] == LIVE
+
+    def await_value(self, key: Key, within_s: float, seconds: float) -> None:
+        """Read the reply in this thread, which saves waking the driver's."""
+        if (call := self._follower.fetching.open_call(key, int(min(1_000 * within_s, NEVER)))) is not None:
+            self._connection.wait(call, seconds)
+
+    def without_waiting(self, call: Callable[[], T]) -> T:
+        """Make `call` without letting it wait for the upstream. Other threads wait as usual."""
+        hurried, thread = self._connection.hurried, threading.get_ident()
+        try:
+            hurried.add(thread)
+            return call()
+        finally:
+            hurried.discard(thread)
+
+    def silent_s(self) -> float:
+        """For how many seconds the upstream has owed an answer, including time without a connection."""
+        return self._connection.silent_s()
+
+    def dates_invalidations(self) -> bool:
+        """Whether the last upstream has run a release after 0.8.0."""
+        return not self._follower.has_older_upstream
+
+    def is_unanswered(self, key: Key) -> bool:
+        """Whether the follower runs, and lacks `key` or has only a guess of it."""
+        return self._connection.running and (self.lacks(key) or key in self._follower.near.guesses)
+
+    def keep_guess(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
+        """Keep a loaded value in the follower's own cache, without sending it to the upstream."""
+        return self._follower.keep_guess(key, value, expires_at, as_of, reading)
+
+    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
+        """Call the upstream. None if it does not answer."""
+        return self._connection.rpc(name, *arguments, patient=patient)
+
+
+class Leased(dict[Any, Entry]):
+    """Wraps the recently used entries of `follower`, and shows them only while its lease lasts (N6).
+
+    Once the lease is over, it calls `end_lease`, which drops the cached entries.
+
+    The lookup itself must check the clock. A process that was paused may serve a request before any other thread runs.
+    """
+
+    __slots__ = ("_end_lease", "_follower", "_wall_ms", "_young")
+
+    def __init__(self, follower: Follower, wall_ms: Callable[[], int], end_lease: Callable[[], None]) -> None:
+        super().__init__()
+        self._follower = follower
+        self._young = cast("dict[Any, Entry]", follower.table.young)
+        self._wall_ms = wall_ms
+        self._end_lease = end_lease
+
+    def __getitem__(self, key: object) -> Entry:
+        if self._wall_ms() >= self._follower.lease_ms:
+            self._end_lease()
+        return self._young[key]
+
+    def get(self, key: object, default: Any = None) -> Any:
+        """The entry of `key`, or `default`. This does not count as a use of the key."""
+        if self._wall_ms() >= self._follower.lease_ms:
+            self._end_lease()
+        return self._young.get(key, default)

@@ -1,0 +1,423 @@
+"""The cluster as a follower sees it (`ClusterView`): its upstream does the work, in `replica_view`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any, Final, Generic, TypeVar
+
+from crdtcache.cache.interfaces.cluster_view import (
+    ClusterView,
+    InSyncSet,
+    Reach,
+    Readiness,
+    RepairReport,
+    Replicated,
+    Skips,
+    Trace,
+)
+from crdtcache.cache.listing import Listing
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import Key, Value, Version
+from crdtcache.core.map.internal_keys import text_of
+from crdtcache.core.map.reservations import Reservation
+from crdtcache.core.partitions import Cuts
+from crdtcache.core.report import Peer, peer_of
+from crdtcache.core.waits import Done, Until, Wait, cancel
+from crdtcache.errors import ConfigError, JoinRefused
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.protocol.messages import portable_value
+from crdtcache.network.run_phase import NetworkState
+from crdtcache.process.wait import now
+from crdtcache.runtime.waits.wait_replicated import check_reach, report_losses
+from crdtcache.telemetry.conditions import Condition
+from crdtcache.timeouts import TIMEOUTS
+
+T = TypeVar("T")
+
+# How long a follower without answers counts as reconnecting, and not yet as having a silent upstream. A new replica
+# takes over within this time.
+_TAKEOVER_S: Final = 3.0
+_READY: Final = Readiness.READY  # each hit needs it, and the attributes of an enum are slow
+
+
+class FollowerView:
+    """Answers a follower's questions about the cluster by asking its upstream.
+
+    If this process becomes a replica, `successor` is set to the new replica's view, and unfinished waits continue
+    there.
+    """
+
+    def __init__(self, connection: Connection, run: NetworkState, wall_ms: Callable[[], int]) -> None:
+        self.successor: ClusterView | None = None
+        self.was_ready = False
+        #: Whether the upstream is the replica process of this host.
+        self.follows_process = False
+        self.connection, self.lock, self.clock = connection, connection.lock, connection.clock
+        self.in_sync: InSyncSet = connection.attachment
+        self._run = run
+        self._wall_ms = wall_ms
+        tuning = connection.follower.tuning
+        self._fresh_lease_ms = tuning.silent_ms - 3 * tuning.keepalive_ms // 2
+        self._unsure_s: float | None = None  # since when this follower has had no ready upstream that answers
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:
+        """The upstream, its peers, and the other followers of its host. This node connects only to the upstream."""
+        attachment = self.connection.attachment
+        reply = self.connection.rpc("peers") if fresh and attachment.welcomed else None
+        peers = [*map(peer_of, reply)] if reply else attachment.peers
+        others = [peer for peer in peers if peer.origin != attachment.identity.number]
+        if attachment.welcomed:
+            return others
+        return [peer._replace(connected=False, lag_ms=None) for peer in others]
+
+    def cuts(self) -> Cuts:
+        """The partitions as the upstream has last reported them. Without a lease, this node is cut off itself."""
+        attachment = self.connection.attachment
+        has_lease = attachment.welcomed and self.clock.reading().wall_ms < self.connection.follower.lease_ms
+        if self.connection.running and not has_lease:
+            return attachment.cuts._replace(unreachable=("the replica of this node",))
+        return attachment.cuts
+
+    def forget(self, name: str) -> list[str]:
+        """Let the upstream declare the members with this name or address gone."""
+        return list(self.connection.rpc("forget", name, patient=True) or ())
+
+    def ignoring_gone_seeds(self) -> list[str] | None:
+        """The members that do not learn of a forgotten seed, by name. None if the upstream does not say."""
+        reply = self.connection.rpc("ignoring_gone_seeds", patient=True)
+        return None if reply is None else list(reply)
+
+    def handler_candidates(self) -> list[int]:
+        """The origins of the nodes from which one is chosen to run an event handler with `scope="one"`.
+
+        The list is usually empty, because a follower leaves such handlers to the replicas. A follower runs them only if
+        it has no upstream, or if it is the deputy: the worker that runs handlers on behalf of its host's replica
+        process.
+        """
+        attachment = self.connection.attachment
+        if attachment.host.get("deputy"):
+            return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
+        return [] if attachment.welcomed else [self.connection.follower.origin]
+
+    def digest(self) -> int:
+        """The upstream's digest, after the writes of this process; 0 without an upstream."""
+        return int(self.connection.rpc("digest") or 0)
+
+    def count(self) -> int:
+        """The upstream's number of values; without an upstream, the number cached here."""
+        reply = self.connection.rpc("count")
+        return len(self._cached_keys("")) if reply is None else int(reply)
+
+    def keys(self) -> list[Key]:
+        """The upstream's keys; without an upstream, those cached here."""
+        reply = self.connection.rpc("keys", "", False)
+        return self._cached_keys("") if reply is None else list(reply)
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
+        reply = self.connection.rpc("keys_in", *prefixes)
+        return self._cached_keys(prefixes) if reply is None else list(reply)
+
+    def known_keys(self) -> list[Key] | None:
+        """The upstream's keys, with those of evicted values; None without an upstream."""
+        reply = self.connection.rpc("keys", "", True)
+        return None if reply is None else list(reply)
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """Ask the upstream for about `count` keys that begin with `prefix`, and for the cursor of the next call.
+
+        All replicas use the same cursors, so a scan can continue after a change of upstream.
+        """
+        reply = self.connection.rpc("scan", cursor, count, prefix)
+        return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
+
+    def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:
+        follower = self.connection.follower
+        with self.lock:
+            reading = self.clock.reading()
+            follower.check_lease(reading.wall_ms)
+            keys = [key for key in follower.table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118
+            return Listing(follower, reading, keys, entry_of=follower.cached).result()
+
+    def trace(self, key: Key) -> Trace:
+        """The state of `key` at the upstream; without one, the entry that is cached here."""
+        reply = self.connection.rpc("trace", key)
+        if reply is None:
+            entry = self.connection.follower.table.entries.get(key)
+            return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
+        entry, mark, seen, peers, evicted, here = reply[:6]
+        return Trace(entry, Version(*mark), seen, [*map(peer_of, peers)], evicted, here)
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """The conflicts that the upstream has recorded."""
+        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.rpc("conflicts") or ()]
+
+    def conditions(self) -> list[Condition]:
+        """No conditions: a follower that is full just forgets keys, and asks for them again."""
+        return []
+
+    # ---- readiness ------------------------------------------------------------------------------------------------
+
+    def _is_fresh(self) -> bool:
+        """Whether the upstream has answered within the last one and a half keepalive intervals."""
+        return self._wall_ms() + self._fresh_lease_ms < self.connection.follower.lease_ms < NEVER
+
+    def _is_ready(self) -> bool:
+        ready = self.connection.running and self._is_fresh() and self.connection.attachment.ready
+        if ready:
+            self.was_ready = True
+            self._unsure_s = None
+        return ready
+
+    def _unsure_for(self) -> float:
+        """The seconds for which this follower has had no ready upstream, from the first check that noticed it."""
+        since_s = self._unsure_s = self._unsure_s or now()  # a local copy, as another thread may reset the field
+        return now() - since_s
+
+    def note_frames(self) -> None:
+        """Stop timing the outage of the upstream if this follower is ready again. Called whenever frames arrive."""
+        if self._unsure_s is not None:
+            self._is_ready()
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """N8: a follower is ready as soon as it is attached to a ready replica."""
+
+        @cache
+        def moved() -> Wait[bool]:
+            assert self.successor is not None
+            return self.successor.ready(min_peers, coverage)
+
+        def is_ready() -> bool:
+            if self.successor is not None:
+                return False
+            enough = sum(peer.connected for peer in self.peers(fresh=False)) >= (min_peers or 0)
+            return enough and (self._is_ready() or (min_peers == 0 and not self.connection.attachment.welcomed))
+
+        def ends() -> bool:
+            return bool(self._run.refusal) if self.successor is None else moved().step()
+
+        def otherwise() -> bool:
+            if self.successor is not None:
+                return moved().result()
+            if not (ready := is_ready()) and (refusal := self._run.refusal):
+                raise JoinRefused(refusal)
+            return ready
+
+        return Until(is_ready, ends, otherwise)
+
+    def can_serve(self) -> bool:
+        """Whether this follower is ready, or was ready once and still runs.
+
+        Readiness probes use this answer, so a follower does not fail them just because it has lost its upstream.
+        """
+        return self._is_ready() or (self.was_ready and self.connection.running)
+
+    def readiness(self) -> Readiness:
+        """How far this follower's lookups can be trusted, by whether its upstream answers and is ready."""
+        connection = self.connection
+        attachment = connection.attachment
+        is_calm = self.was_ready and self._unsure_s is None and connection.follower.calls.since_ns == NEVER
+        if is_calm and connection.running and self._is_fresh() and attachment.ready:
+            return _READY  # each lookup of an adapter comes here
+        if not self._is_ready():
+            # A follower that becomes a replica first clears `running` and later sets `successor`. Read both under the
+            # lock, or the node could seem to be closed in between.
+            with self.lock:
+                successor, running = self.successor, connection.running
+            if successor is not None:
+                return successor.readiness()
+            if not running:
+                return Readiness.ALONE
+            if not self._is_fresh():
+                return Readiness.RECONNECTING if self._unsure_for() < _TAKEOVER_S else Readiness.SILENT
+            if attachment.was_ready and not attachment.authoritative and self._unsure_for() < TIMEOUTS.bootstrap_s:
+                return Readiness.RECONNECTING
+        if connection.is_stalled():
+            return Readiness.SILENT
+        if attachment.ready:
+            return _READY
+        return Readiness.ALONE if attachment.authoritative else Readiness.BOOTSTRAPPING
+
+    def knows(self, key: Key) -> bool:
+        """Whether this follower has cached the entry of `key`, or the fact that the key has none.
+
+        It is also true if there is no upstream to ask, because the node is closed or has become a replica.
+        """
+        with self.lock:
+            if self.successor is not None:
+                return True
+            return not self.connection.running or self.connection.follower.is_cached(key, self.clock.reading().wall_ms)
+
+    # ---- waits ----------------------------------------------------------------------------------------------------
+
+    def note_lost_write(self) -> None:
+        """Count a dropped write with those that the queue has lost."""
+        self.connection.follower.queue.unreported += 1
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: Skips) -> Wait[Replicated]:
+        """Begin the wait of `Node.wait_replicated`, in which the upstream collects the acks for this follower.
+
+        The upstream stores the writes, so it counts as one of the nodes that `to` demands. The replica process of this
+        host is not counted, because a failure of the host would end it together with its workers.
+        """
+        check_reach(to)
+        began, follower = now(), self.connection.follower
+        version = version if version is not None and version.origin != follower.logged.origin else None
+        reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
+
+        def result(reply: Any) -> Replicated:
+            peers = self.connection.attachment.peers
+            upstream = [peers[0].name] if peers else []
+            if reply is not None:
+                ok, acked, missing, _, why = reply[:5]
+                if reach != to and why.startswith("to="):
+                    why = f"to={to}, and only {len(acked) + len(missing)} of the other hosts can be reached"
+                acks = Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
+                if skips:
+                    return acks
+                with self.lock:
+                    return report_losses(acks, follower.queue)
+            why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
+            why = why if self.connection.running else "this node does not run: call start()"
+            return Replicated(False, [], upstream, now() - began, why)
+
+        def again(cluster: ClusterView) -> Wait[Replicated]:
+            return cluster.replicated(version, to, seconds, skips=skips)
+
+        arguments = (version, follower.logged, reach, int(skips))
+        return _Asking(self, "replicated", arguments, seconds, result, again, skips=bool(skips))
+
+    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:
+        """Let the upstream catch up. It sends the changes of cached keys before its reply."""
+        return _Asking(self, "catch_up", (bid,), seconds, bool, lambda to: to.catch_up(bid, seconds))
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:
+        """Begin a wait until the upstream has seen `version`.
+
+        The upstream sends the changes of cached keys before its reply, so this follower's lookups then see the write
+        too.
+        """
+        logged = self.connection.follower.logged
+        if version.origin == logged.origin and version.stamp <= logged.stamp:
+            return Done(True)
+        return _Asking(self, "seen", version, seconds, bool, lambda to: to.seen(version, seconds))
+
+    def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
+        """Let the upstream run a repair."""
+        began = now()
+
+        def result(reply: Any) -> RepairReport:
+            return RepairReport(*reply[:5]) if reply is not None else RepairReport(False, 0, 0, 0, now() - began)
+
+        return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
+
+    def elect(
+        self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
+    ) -> Wait[bool]:
+        """Ask the upstream to run a confirmed `add` for this follower. If no reply comes, the result is False."""
+
+        def again(cluster: ClusterView) -> Wait[bool]:
+            return cluster.elect(key, value, expires_at, seconds, counter=counter, pin=pin)
+
+        def has_won(reply: object) -> bool:
+            if type(reply) is int:
+                self.connection.follower.fencing.raise_base(reply)
+            return bool(reply)
+
+        arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
+        return _Asking(self, "elect", arguments, seconds, has_won, again, skips=True, once=True)
+
+    def reservations(self, key: Key, *, patient: bool) -> list[Reservation] | None:
+        """The reservations that keep `key` taken, or None if the upstream does not answer."""
+        if not self.connection.running:
+            return []
+        rows = self.connection.rpc("reservations", key, patient=patient, if_unknown=())
+        if rows is None:
+            return None
+        return [Reservation(*row[: len(Reservation._fields)]) for row in rows]
+
+    def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
+        """Let the upstream give a new expiry to a reservation. False if there is none, or no answer."""
+        return bool(self.connection.rpc("touch_reservation", key, *version, expires_at, patient=True))
+
+
+class _Asking(Generic[T]):
+    """A wait that a follower asks its upstream to carry out, by the remote call `name`.
+
+    `result` computes the outcome from the reply, or from None. If this process becomes a replica meanwhile, `again`
+    begins the same wait on that replica. With `skips`, the wait ends at once while the upstream is stalled. `once`
+    marks a call with side effects, which is reverted if its reply is too late (`Calls.end`).
+    """
+
+    def __init__(
+        self,
+        cluster: FollowerView,
+        name: str,
+        arguments: Sequence[object],
+        seconds: float,
+        result: Callable[[Any], T],
+        again: Callable[[ClusterView], Wait[T]],
+        *,
+        skips: bool = False,
+        once: bool = False,
+    ) -> None:
+        self._cluster = cluster
+        self._connection = cluster.connection
+        self._result = result
+        self._again = again
+        self._skips = skips
+        self._next: Wait[T] | None = None
+        with cluster.lock:
+            self._call = self._connection.call(name, arguments, seconds, once=once)
+            if self._is_futile():
+                self._connection.follower.calls.end(self._call.number)
+
+    @property
+    def expects_reply(self) -> bool:
+        """Whether to wait briefly past the timeout, at which a responsive upstream sends its partial result."""
+        return self._next is None and not self._connection.is_stalled()
+
+    def read_reply(self, seconds: float) -> None:
+        """Wait on the socket for the reply, so that it wakes only this thread."""
+        if not self._call.done:
+            self._connection.wait(self._call, seconds)
+
+    def _is_futile(self) -> bool:
+        return not self._connection.running or (self._skips and self._connection.is_stalled())
+
+    def step(self) -> bool:
+        if not self._call.done or self._connection.follower.calls.unsent:
+            self._connection.exchange()
+        if self._call.done and self._call.result is not None and self._next is None:
+            return True
+        # A follower that becomes a replica ends its open calls and sets `successor` under this lock. Read both under
+        # the lock too, so that such a call is repeated on the new replica and does not count as failed.
+        with self._cluster.lock:
+            successor, call = self._cluster.successor, self._call
+            ended = call.done or self._is_futile()
+        if self._next is None and successor is not None and call.result is None and not call.error:
+            self._next = self._again(successor)
+        return self._next.step() if self._next is not None else ended
+
+    def result(self) -> T:
+        if not self.step() and self._next is None:
+            self._connection.note_overdue(self._call)
+        if self._next is not None:
+            return self._next.result()
+        call = self._call
+        with self._cluster.lock:
+            result = call.result
+            if not call.done:
+                self._connection.follower.calls.abandon(call)
+        if call.error:
+            raise ConfigError(call.error)
+        return self._result(result)
+
+    def cancel(self) -> None:
+        if self._next is not None:
+            cancel(self._next)
+            return
+        with self._cluster.lock:
+            self._connection.follower.calls.abandon(self._call)
+        self._connection.flush()

@@ -1,0 +1,499 @@
+"""The cluster as a replica sees it (`Cluster`). The same methods answer the calls of its followers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from crdtcache.cache.interfaces.cluster_view import InSyncSet, Reach, Skips, Trace
+from crdtcache.cache.listing import Listing
+from crdtcache.cache.local_add import Bid, bid_value
+from crdtcache.core.clock import PIN, STEP, Reading
+from crdtcache.core.entry import ORIGIN, Entry, Key, Value, Version, version_of
+from crdtcache.core.key_listing import keys_in, scan
+from crdtcache.core.map.reservations import Reservation
+from crdtcache.core.partitions import Cuts
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer, row_of
+from crdtcache.core.spread.slow_hosts import Contest
+from crdtcache.core.waits import Done, Until, Wait
+from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
+from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.followers.protocol.upstream import Service, Upstream
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import Wakeable, now
+from crdtcache.runtime.views.replica_conditions import isolation_of, pressure_of, search_of, slow_hosts_of
+from crdtcache.runtime.waits.confirmed_add import Election, ForFollower, bid_count, has_all_voters, lost_voters, retract
+from crdtcache.runtime.waits.repair_on_request import Repairing
+from crdtcache.runtime.waits.wait_ready import ReplicaReadiness
+from crdtcache.runtime.waits.wait_replicated import AckWait, Overdue, Stalled, check_reach
+from crdtcache.telemetry.conditions import Condition
+from crdtcache.timeouts import TIMEOUTS
+
+T = TypeVar("T")
+
+
+class Changer(Protocol):
+    """Calls a function under the lock, and wakes the driver: `NodeState.change`."""
+
+    def __call__(self, change: Callable[[Reading], T], instead: T, /) -> T: ...  # noqa: D102
+
+
+class ReplicaView:
+    """Answers a node's questions about the cluster from its own replica, and begins its waits for peers.
+
+    If this process was a follower before it became the replica, `follower_state` records the writes that it made then,
+    so that `wait_replicated` covers them too.
+
+    `commit` is `Saver.commit` if the replica has a disk. With it, a wait can last until the writes are on that disk.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        readiness: ReplicaReadiness,
+        driver: Callable[[], Wakeable | None],
+        change: Changer,
+        commit: Callable[[], Callable[[], bool]] | None = None,
+    ) -> None:
+        self._commit = commit
+        self.follower_state: FollowerState | None = None
+        self.tracker = readiness
+        self.in_sync: InSyncSet = replica.slow_hosts
+        #: Whether this is a replica process. A wait for acks treats such a process and the calling worker as one node,
+        #: so that the result is the same as if the replica ran inside that worker.
+        self.is_process = False
+        self.can_serve, self.readiness = readiness.can_serve, readiness.state
+        self._replica, self._lock, self._clock, self._driver, self._change = replica, lock, clock, driver, change
+        self._stalled: Stalled = {}
+
+    @property
+    def upstream(self) -> Upstream | None:
+        """The object that serves this replica's followers; None until it has begun to serve them."""
+        return self.tracker.upstream
+
+    def knows(self, key: Key) -> bool:  # noqa: ARG002
+        """A replica knows every key."""
+        return True
+
+    def peers(self, *, fresh: bool = True) -> list[Peer]:  # noqa: ARG002 - they are always fresh here
+        """The members, and the followers of this host."""
+        with self._lock:
+            members = self._replica.report.peers(self._clock.reading().mono_ns)
+            return members + self.upstream.siblings() if self.upstream is not None else members
+
+    def cuts(self) -> Cuts:
+        """The members that are unreachable now, and the earlier partitions."""
+        with self._lock:
+            return self._replica.partitions.review(self._clock.reading())
+
+    def forget(self, name: str) -> list[str]:
+        """Declare the members with this name or address gone. See `Partitions.forget`."""
+        return self._change(partial(self._replica.partitions.forget, name), [])
+
+    def ignoring_gone_seeds(self) -> list[str]:
+        """The members that do not learn of a forgotten seed, by name."""
+        with self._lock:
+            return self._replica.partitions.ignoring_gone_seeds()
+
+    def handler_candidates(self) -> list[int]:
+        """The origins of this replica and of the members that it is connected to."""
+        with self._lock:
+            return [self._replica.origin, *(peer.origin for peer in self._replica.report.peers() if peer.connected)]
+
+    def digest(self) -> int:
+        """A hash over all visible entries."""
+        with self._lock:
+            return self._replica.report.digest()
+
+    def count(self) -> int:
+        """The number of values in memory."""
+        return self._replica.table.budget.live
+
+    def keys(self) -> list[Key]:
+        """The keys of the valid values in memory."""
+        with self._lock:
+            return self._listing("").result()
+
+    def _listing(self, wanted: str | list[Key], *, known: bool = False) -> Listing:
+        return Listing(self._replica.operations, self._clock.reading(), wanted, known=known)
+
+    def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
+        """The keys that `keys()` would return and that begin with one of `prefixes`."""
+        with self._lock:
+            return self._listing(keys_in(self._replica, prefixes)).result()
+
+    def known_keys(self) -> list[Key]:
+        """The keys of the values in memory, and of evicted values."""
+        with self._lock:
+            return self._listing("", known=True).result()
+
+    def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
+        """The next cursor, and about `count` keys that begin with `prefix`. See `key_listing.scan`."""
+        with self._lock:
+            cursor, keys = scan(self._replica, cursor, count, prefix)
+            return cursor, self._listing(keys).result()
+
+    def trace(self, key: Key) -> Trace:
+        """Collect what `inspect` needs to explain `key`.
+
+        If a follower of this replica wrote the key, it is added to the peers, so that `inspect` can show its name.
+        """
+        replica = self._replica
+        with self._lock:
+            entry, mark, seen = replica.report.trace(key)
+            peers = replica.report.peers(self._clock.reading().mono_ns)
+            writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
+            peers += [writer] if writer is not None else []
+            return Trace(entry, mark, seen, peers, replica.report.journal.evicted, self._bytes_here(key, entry))
+
+    def _bytes_here(self, key: Key, entry: Entry | None) -> int | None:
+        """How many bytes of a value in transit have arrived: 0 if only its version has, and None if none is due."""
+        report = self._replica.report
+        here = report.bytes_here(key)
+        if here is None and entry is not None:
+            stamp, origin = version_of(entry)
+            if report.frontier.get(origin, 0) < stamp <= report.expected(origin):
+                return 0
+        return here
+
+    def conflicts(self) -> list[tuple[Key, Version, Version]]:
+        """The latest concurrent writes: key, winner, loser."""
+        with self._lock:
+            return list(self._replica.report.journal.conflicts)
+
+    def conditions(self) -> list[Condition]:
+        """The conditions that say that this replica is cut off, or short of memory."""
+        with self._lock:
+            reading = self._clock.reading()
+            return [
+                *search_of(self._replica, reading.mono_ns),
+                *isolation_of(self._replica, reading.mono_ns),
+                *slow_hosts_of(self._replica),
+                *pressure_of(self._replica, reading.wall_ms),
+            ]
+
+    def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
+        """Begin the wait of `Node.wait_ready`."""
+        readiness, wanted = self.tracker, (min_peers, coverage)
+        return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
+
+    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
+        """Begin a wait for the writes that were confirmed without this replica."""
+        with self._lock:
+            wait = self._begin_catch_up(bid)
+        if (driver := self._driver()) is not None and driver.asleep:
+            driver.flush()
+        return wait
+
+    def _begin_catch_up(self, bid: Key | None) -> Wait[bool]:
+        slow_hosts = self._replica.slow_hosts
+        if not slow_hosts.is_out:
+            return Done(True)
+        catch_up = slow_hosts.catch_up(self._clock.reading(), bid)
+        return Until(lambda: catch_up.is_done or not slow_hosts.is_out)
+
+    def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
+        """Begin the wait of `Node.wait_seen`."""
+
+        def has_seen() -> bool:
+            with self._lock:
+                return self._replica.report.has_seen(version)
+
+        return Until(has_seen)
+
+    def repair(self, peer: str | None, seconds: float) -> Repairing:  # noqa: ARG002 - as above
+        """Begin the wait of `Node.repair`."""
+        return Repairing(self._replica, self._lock, self._clock, self._driver, peer)
+
+    def note_lost_write(self) -> None:
+        """Count a dropped write. Only a former follower drops one, while it takes over from its replica."""
+        if self.follower_state is not None:
+            self.follower_state.unreported += 1
+
+    def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: Skips) -> AckWait:  # noqa: ARG002
+        """Begin the wait of `Node.wait_replicated`."""
+        check_reach(to)
+        with self._lock:
+            own = version is None or (
+                self.follower_state is not None and version.origin in self.follower_state.versions
+            )
+            written = self._replica.operations.written
+        versions = partial(self._versions, self.follower_state, written) if own else lambda: [version or written]
+        return self._acks(versions, to, skips=skips, asks_for=own, writer=self.follower_state)
+
+    def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
+        """The versions whose acks to await: `others`, and the latest writes of the follower `served`.
+
+        None while some of that follower's writes cannot be sent to peers yet (N4).
+        """
+        if served is None:
+            return list(others)
+        if self.upstream is not None and self.upstream.applier.is_stranded(served):
+            return None
+        frontier = self._replica.report.frontier
+        own = [Version(stamp, origin) for origin, stamp in served.versions.items() if origin in frontier]
+        return [*own, *others] or [Version(0, self._replica.origin)]
+
+    def _acks(
+        self,
+        versions: Callable[[], list[Version] | None],
+        to: Reach,
+        *,
+        skips: Skips,
+        contest: Contest | None = None,
+        asks_for: bool = True,
+        caller: FollowerState | None = None,
+        writer: FollowerState | None = None,
+    ) -> AckWait:
+        upstream = self.upstream
+        barriers = upstream.barriers if upstream is not None else None
+        followed = caller is not None or (upstream is not None and bool(upstream.followers))
+        is_for_worker = self.is_process and caller is not None  # it counts neither itself nor its host's replica
+        siblings = len(upstream.followers) > 1 if is_for_worker and upstream is not None else followed
+        may_skip = None
+        if skips is Skips.SLOW:
+            may_skip = partial(self._replica.slow_hosts.may_skip, contest)
+        return AckWait(
+            self._replica,
+            self._lock,
+            self._clock,
+            self._driver,
+            versions,
+            to,
+            alone_is_enough=siblings or self.tracker.alone,
+            has_no_peer=lambda: self.tracker.alone,
+            stalled=self._stalled if skips else None,
+            # A shorter wait may have found a member stalled whose pause is still too short for it to notice.
+            skips_after_s=TIMEOUTS.election_s if contest else 0.0,
+            may_skip=may_skip,
+            asks_for=asks_for,
+            barriers=barriers,
+            caller=caller,
+            writer=writer if asks_for and not skips else None,
+            commit=self._commit if followed else None,
+        )
+
+    def elect(
+        self,
+        key: Key,
+        value: Value,
+        expires_at: int,
+        seconds: float,  # noqa: ARG002
+        *,
+        counter: bool,
+        pin: bool = True,
+    ) -> Wait[bool]:
+        """Begin a confirmed `add`: write the key, and wait to learn whether this write is the region's one winner."""
+        return self._elect(None, self._change, key, value, expires_at, counter, pin)
+
+    def _elect(
+        self,
+        caller: FollowerState | None,
+        change: Changer,
+        key: Key,
+        value: Any,
+        expires_at: int,
+        counter: bool,
+        pin: bool,
+    ) -> Wait[bool]:
+        replica = self._replica
+        former = 0
+
+        def is_current() -> bool:
+            return self.readiness().is_authoritative
+
+        def write(reading: Reading) -> Bid | None:
+            nonlocal former
+            # The `add` fails while this replica may lack entries, as during a bootstrap. The key may be a lock that
+            # another node holds, and whose entry has not arrived here yet. The check comes after `reading`, so a bid
+            # that a pause delays still has its time from before the pause, and loses to the bids that were made in it.
+            if not is_current() or not replica.slow_hosts.may_bid(key) or replica.reservations.of(key, reading):
+                return None
+            if (entry := replica.table.entries.get(key)) is not None:
+                former = entry[ORIGIN]
+            if not counter:
+                return bid_value(replica.operations, key, value, expires_at, reading, pin=pin)
+            as_value = bool(value) and has_all_voters(replica, reading)
+            return bid_count(replica, key, value, expires_at, reading, as_value=as_value)
+
+        bid = change(write, None)
+
+        def acks() -> AckWait:
+            with self._lock:
+                written = [replica.operations.written]
+                reading = self._clock.reading()
+                # Else the heir of a killed holder would first wait for the TTL, and then for that holder's ack.
+                for origin, silent_s in lost_voters(replica, reading).items():
+                    self._stalled.setdefault(origin, Overdue(written, now() - silent_s, reading.mono_ns))
+            return self._acks(lambda: written, "region", skips=Skips.SLOW, contest=Contest(key, former), caller=caller)
+
+        if bid is None:
+            return Done(False)
+        is_pinned_value = bid.version.stamp % STEP == PIN and not counter
+        reserves = is_pinned_value and (caller is None or caller.knows_reservations)
+        return Election(replica, bid, acks, change, is_current, reserves=reserves)
+
+    def reservations(self, key: Key, *, patient: bool) -> list[Reservation]:  # noqa: ARG002 - nothing waits here
+        """The reservations that keep `key` taken."""
+        with self._lock:
+            return self._replica.reservations.of(key, self._clock.reading())
+
+    def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
+        """Give a new expiry to the reservation that stands for this version. False if there is none."""
+        return self._change(partial(self._replica.operations.touch_reservation, key, version, expires_at), False)
+
+    # ---- the calls of followers, under the lock ---------------------------------------------------------------------
+
+    def services(self) -> dict[str, Service]:
+        """The remote calls that this replica answers for its followers, by the name that a follower sends."""
+        replica = self._replica
+        return {
+            "sync": lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing),
+            "count": lambda _: self._swept(self.count),
+            "keys": self._keys_for,
+            "keys_in": self._keys_in_for,
+            "scan": self._scan_for,
+            "digest": lambda _: Done(self.digest()),
+            "peers": self._peers_for,
+            "conflicts": lambda _: Done(self.conflicts()),
+            "forget": lambda _, name: Done(replica.partitions.forget(str(name), self._clock.reading())),
+            "ignoring_gone_seeds": lambda _: Done(replica.partitions.ignoring_gone_seeds()),
+            "trace": self._trace_for,
+            "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
+            "replicated": self._replicated_for,
+            "catch_up": lambda _, bid: self._begin_catch_up(None if bid is None else checked_key(bid)),
+            "elect": self._elect_for,
+            "retract": self._retract_for,
+            "reservations": lambda _, key: Done(self.reservations(checked_key(key), patient=False)),
+            "touch_reservation": self._touch_reservation_for,
+            "admits_pin": self._admits_pin_for,
+        }
+
+    def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
+        return _Swept(self._replica, self._clock, result, is_ready)
+
+    def _peers_for(self, _served: FollowerState) -> Wait[object]:
+        assert self.upstream is not None
+        return Done([*map(row_of, self.upstream.peers(self._clock.reading().mono_ns))])
+
+    def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
+        listing = self._listing(str(below), known=bool(known))
+        return self._swept(listing.result, listing.step)
+
+    def _keys_in_for(self, _served: FollowerState, *prefixes: str) -> Wait[object]:
+        return self._swept(partial(self.keys_in, tuple(map(str, prefixes))))
+
+    def _scan_for(self, _served: FollowerState, cursor: int, count: int, prefix: str) -> Wait[object]:
+        check_numbers(cursor, count, bits=64)
+        return self._swept(partial(self.scan, cursor, count, str(prefix)))
+
+    def _trace_for(self, served: FollowerState, key: Key) -> Wait[object]:
+        assert self.upstream is not None
+        assert served.identity is not None
+        entry, mark, seen, peers, *rest = self.trace(checked_key(key))
+        own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
+        others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
+        return Done((portable(entry, key, served.home), mark, seen, [own, *others], *rest))
+
+    def _replicated_for(
+        self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: int
+    ) -> Wait[object]:
+        """Wait for acks on behalf of a follower.
+
+        This replica counts as one node. `logged` is the follower's last set or delete, which may have gone to an
+        earlier upstream.
+        """
+        check_reach(to)
+        check_numbers(*logged, *(() if version is None else Version(*version)), bits=64)
+        replica, earlier = self._replica, Version(*logged)
+        own = version is None or version[1] in served.versions
+
+        def versions() -> list[Version] | None:
+            if version is not None and not own:
+                return [Version(*version)] if replica.report.has_seen(version) else None
+            if earlier.stamp and earlier.origin not in served.versions:
+                if replica.report.has_seen(earlier):
+                    served.versions[earlier.origin] = earlier.stamp
+                elif self.upstream is not None and not self.upstream.ready and not self.readiness().is_settled:
+                    return None
+            return self._versions(served)
+
+        others = 0 if to == "one" else max(0, to - 1) if to.__class__ is int else to
+        return self._acks(
+            versions, others, skips=Skips(min(skips, Skips.SLOW)), asks_for=own, caller=served, writer=served
+        )
+
+    def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
+        check_numbers(size)
+        return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
+
+    def _retract_for(
+        self, _served: FollowerState, key: Key, stamp: int, origin: int, counted: int, in_register: bool
+    ) -> Wait[object]:
+        check_numbers(stamp, origin, bits=64)
+        bid = Bid(checked_key(key), Version(stamp, origin), 0, counted, in_register)
+        retract(self._replica, bid, self._clock.reading())
+        self._replica.take_events()
+        return Done(True)
+
+    def _touch_reservation_for(
+        self, served: FollowerState, key: Key, stamp: int, origin: int, expires_at: int
+    ) -> Wait[object]:
+        check_numbers(stamp, origin, bits=64)
+        check_numbers(expires_at, bits=54)
+        operations = self._replica.operations
+        version = Version(stamp, origin)
+        found = operations.touch_reservation(checked_key(key), version, expires_at, self._clock.reading())
+        self._replica.take_events()
+        served.versions[self._replica.origin] = operations.written.stamp
+        return Done(found)
+
+    def _elect_for(
+        self, served: FollowerState, key: Key, value: Value, expires_at: int, counter: bool | None
+    ) -> Wait[object]:
+        """Run a confirmed `add` for a follower.
+
+        `counter` is True for the first increment of a counter, False for a pinned value, and None for a value without a
+        pin. The pin has no argument of its own, because an upstream of release 0.3.0 would refuse an extra argument.
+        """
+        check_numbers(expires_at, bits=54)
+        if counter and value.__class__ is not int:
+            raise ValueError("a counter begins with a whole number")
+
+        operations = self._replica.operations
+
+        def change(function: Callable[[Reading], T], _instead: T) -> T:
+            result = function(self._clock.reading())
+            if isinstance(result, Bid) and self.upstream is not None and served.identity is not None:
+                self.upstream.adds.append((result.version.stamp, served.identity))
+            operations.take_events()
+            served.versions[operations.origin] = operations.written_stamp()
+            return result
+
+        key, value = checked_key(key), checked_value(value)
+        election = self._elect(served, change, key, value, expires_at, bool(counter), counter is not None)
+        return ForFollower(election, self._replica) if isinstance(election, Election) else election
+
+
+class _Swept:
+    """Delays the reply to a follower's count or list of keys until the expired entries have been removed."""
+
+    def __init__(
+        self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]
+    ) -> None:
+        self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
+
+    def step(self) -> bool:
+        """Remove a batch of expired entries. Returns whether none are left and the reply can be computed."""
+        _, more = self._replica.operations.expire_step(self._clock.reading())
+        self._replica.operations.take_events()
+        return not more and self._is_ready()
+
+    def result(self) -> object:
+        """Compute the reply, now that the expired entries are gone."""
+        return self._result()

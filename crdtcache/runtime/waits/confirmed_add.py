@@ -1,0 +1,210 @@
+"""An `add` with one winner: write, wait for the acks of the region, and check whose write has won.
+
+A rival that wrote the key did so before it received this node's write, or its own check would have failed. So its write
+is older than its ack, which names it. Both nodes then see both writes and rank them alike.
+
+A value is written as a load is (`map.load_order`), as of a time before now. So it never replaces a concurrent `set`,
+and it never removes the increments that a third node has made to a rival's number.
+
+The first increment of a counter must count on both sides of a split. So it is written as a register, and the register
+that was begun first wins. A loser takes its increment back. But registers are never evicted, and `add(key, 1)` is often
+just a mark. So if all members take part in the election, the number is written as a value. It is turned into a register
+only if a member then fails to answer.
+
+The winner's value is pinned (`table.pins`), because a second winner follows once it is forgotten. If the `add` of
+another region replaces it, a reservation keeps the key taken (`map.reservations`).
+
+Decision: no message of its own, so nodes of earlier releases take part as voters. A member that does not answer in time
+is skipped: each side of a split has a winner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from crdtcache.cache.local_add import Bid, bid_value, expire_version
+from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Version
+from crdtcache.core.members.member_list import Standing
+from crdtcache.core.replica import Replica
+from crdtcache.errors import NotSaved
+from crdtcache.runtime.waits.wait_replicated import AckWait
+
+
+def has_all_voters(replica: Replica, reading: Reading) -> bool:
+    """Whether all members are up and in this region, as far as this replica knows."""
+    members, region = replica.members.in_use(reading.mono_ns), replica.profile.region
+    return all(member.claim.standing == Standing.ALIVE and member.row.region == region for member in members)
+
+
+def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
+    """The members that seem to have crashed but are not declared down yet, with the seconds since their links broke."""
+    lost = {}
+    for member in replica.members.up():
+        if member.link is not None or not member.down_ns:
+            continue
+        # A firewall can refuse a dial too. Other members then vouch for this one.
+        is_refused = replica.links.directory.is_vacant(member) and member.vouched_ns <= member.down_ns
+        if is_refused or member.claim.standing == Standing.SUSPECT:
+            lost[member.row.origin] = (reading.mono_ns - member.down_ns) / 1e9
+    return lost
+
+
+def bid_count(
+    replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
+) -> Bid | None:
+    """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
+    # If the key still has an entry, as one with an invalidated tag, write a plain value to replace it. An increment
+    # would add to the old number.
+    if as_value or replica.operations.entry(key, reading) is not None:
+        bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
+        return bid and bid._replace(counted=number)
+    replica.operations.add(key, number, expires_at, reading)
+    register = replica.report.own_register(key)
+    return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
+
+
+def retract(replica: Replica, bid: Bid, reading: Reading) -> bool:
+    """Undo the write of an `add` whose caller gave up, unless others may rely on it. Hold the lock."""
+    key, operations = bid.key, replica.operations
+    if operations.touch_reservation(key, bid.version, LONG_AGO_MS, reading):
+        return True
+    entry = operations.entry(key, reading)
+    if entry is None:
+        return False
+    if not bid.in_register:
+        if replica.joining.pauses.binds(entry, reading):
+            return False
+        return key not in replica.table.sums and expire_version(operations, key, bid.version, reading)
+    if entry[VALUE] != bid.counted:
+        return False
+    is_alone = [*map(_rank, replica.report.summands(key, reading.wall_ms))] == [(True, *bid.version)]
+    return is_alone and operations.touch(key, reading.wall_ms, reading)
+
+
+class Election:
+    """Waits to learn whether a confirmed `add` has won: call `step` until True or a timeout, then `result`.
+
+    `acks` begins a wait for the acks of the region. `change` runs a function under the lock. `is_current` is False
+    while the replica may lack writes, as after a pause. With `reserves`, a winner is protected by Q1.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        bid: Bid,
+        acks: Callable[[], AckWait],
+        change: Callable[[Callable[[Reading], bool], bool], bool],
+        is_current: Callable[[], bool] = lambda: True,
+        *,
+        reserves: bool = False,
+    ) -> None:
+        #: The name and arguments of the call that undoes this `add`. It is made if a follower has asked for the `add`,
+        #: and the follower's caller gave up before the reply arrived.
+        self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (bid.key, *bid.version))
+        if bid.counted or bid.in_register:
+            self.undo = ("retract", (bid.key, *bid.version, bid.counted, bid.in_register))
+        #: Whether the entry may be a lock or a counter, which would keep others out if nobody undid it.
+        self.guards = bid.in_register or bid.version.stamp % STEP == PIN
+        self._replica = replica
+        self._bid = bid
+        self._begin_acks = acks
+        self._change = change
+        self._is_current = is_current
+        self._reserves = reserves
+        self._acks = acks()
+        self._won: bool | None = None
+
+    @property
+    def awaits_answer(self) -> bool:
+        """As `AckWait.awaits_answer`."""
+        return self._acks.awaits_answer
+
+    def step(self) -> bool:
+        """Check the acks, and return whether the wait is over.
+
+        The winner is known once the region's acks and its concurrent writes are here. A node that has lost the `add` of
+        a counter subtracts its increment again, and also waits for the acks of that subtraction.
+        """
+        if self._won is not None:
+            return self._acks.step()
+        if not (self._acks.step() and self._acks.has_their_writes()):
+            return False
+        if self._decide() or not (self._bid.in_register and self._bid.counted):
+            return True
+        self._acks = self._begin_acks()
+        return self._acks.step()
+
+    def result(self) -> bool:
+        """Whether this node's `add` has won against those of the members that have answered."""
+        # After a pause of this process, the members that seem late are not stalled.
+        if not self._acks.is_enough and self._is_current():
+            self._acks.end()
+        if self._won is not None:
+            return self._won
+        return self._decide()
+
+    def cancel(self) -> None:
+        """Undo this node's write, because the caller of `add` will not learn whether it has won."""
+        with suppress(NotSaved):  # a disk error must not mask the caller's cancellation
+            self._change(partial(retract, self._replica, self._bid), False)
+
+    def _decide(self) -> bool:
+        self._won = self._change(self._count_won if self._bid.in_register else self._value_won, False)
+        return self._won
+
+    def _value_won(self, reading: Reading) -> bool:
+        key, replica = self._bid.key, self._replica
+        if not replica.report.is_latest(key, self._bid.version):
+            return False
+        if replica.reservations.of(key, reading):
+            expire_version(replica.operations, key, self._bid.version, reading)
+            return False
+        if not self._is_current():  # the others have skipped this node meanwhile, and may have a winner of their own
+            retract(replica, self._bid, reading)
+            return False
+        if self._reserves:
+            replica.reservations.note_win(key, self._bid.version.stamp)
+        entry = replica.table.entries[key]
+        if self._bid.counted and not self._acks.is_enough and replica.operations.entry(key, reading) is not None:
+            replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
+            replica.operations.add(key, self._bid.counted, entry[EXPIRES], reading)
+        return True
+
+    def _count_won(self, reading: Reading) -> bool:
+        key, version, wall_ms, counted, _ = self._bid
+        ranks = sorted(map(_rank, self._replica.report.summands(key, wall_ms)))
+        own = (True, *version)
+        if own not in ranks:  # this node's increment was deleted, or expired during the wait
+            return not ranks and self._replica.operations.latest(key) < version.stamp
+        if ranks[0] != own and counted and self._replica.operations.entry(key, reading) is not None:
+            self._replica.operations.add(key, -counted, 0, reading)
+        return ranks[0] == own
+
+
+class ForFollower:
+    """An election whose result is the reply to a follower."""
+
+    def __init__(self, election: Election, replica: Replica) -> None:
+        self.undo = election.undo
+        self.guards = election.guards
+        self.step = election.step
+        self.cancel = election.cancel
+        self._election = election
+        self._fencing = replica.operations.fencing
+
+    @property
+    def awaits_answer(self) -> bool:
+        """As `AckWait.awaits_answer`."""
+        return self._election.awaits_answer
+
+    def result(self) -> int:
+        """Whether it has won. If the fencing tokens have a base (T6), that stands for True, as in all releases."""
+        return self._election.result() and (self._fencing.base or True)
+
+
+def _rank(part: Entry) -> tuple[bool, int, int]:
+    """The sort key of a counter's parts: a number that was set comes first, then the registers, the oldest first."""
+    return part[STATE] == COUNT, part[AS_OF], part[ORIGIN]

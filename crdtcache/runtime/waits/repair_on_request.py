@@ -1,0 +1,94 @@
+"""Repair on request: compare with peers now, and exchange the differences.
+
+Replicas find and repair most gaps at once. A comparison of the whole map is rare, and this starts one. A session with a
+peer may end early, because the peer is busy or the link is lost. Then the next peer has its turn, and the first one is
+asked again while there is time.
+
+Decision: one peer after the other, and the wait polls the replica. So the protocol needs no message for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+
+from crdtcache.cache.interfaces.cluster_view import RepairReport
+from crdtcache.core.replica import Replica
+from crdtcache.errors import ConfigError
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import Wakeable, now
+
+
+class Repairing:
+    """Runs a session with each peer in turn, for `Node.repair`. Call `step` until it returns True, then `result`."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        driver: Callable[[], Wakeable | None],
+        peer: str | None,
+    ) -> None:
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._driver = driver
+        self._began = now()
+        #: The link on which a session was requested, and its count of finished comparisons at that time. A higher count
+        #: means that the session is done.
+        self._asked: tuple[int, int] | None = None
+        self._done = self._failed = 0
+        with lock:
+            up = [each for each in replica.report.peers() if each.connected and peer in (None, each.name)]
+            self._before = replica.report.stats()
+        if peer is not None and not up:
+            raise ConfigError(f"repair({peer!r}): no peer of that name is connected")
+        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no sessions
+
+    def step(self) -> bool:
+        """Begin or check the session with the peer whose turn it is. Returns whether no peer is left."""
+        if not self._to_come:
+            return True
+        with self._lock:
+            first = self._to_come[0]
+            found = self._replica.report.session_with(first)
+            # The link to this peer was lost, so the comparison with it counts as failed.
+            if found is None:
+                self._failed += 1
+                self._next()
+            elif not found[0]:
+                # No session is running on the link, so the requested one is over or a new one can be requested. A
+                # running session must end first, even if the peer has opened it.
+                _, link, compared = found
+                if self._asked is not None and self._asked[0] == link and self._asked[1] < compared:
+                    self._done += 1
+                    self._next()
+                elif self._asked is None and self._replica.links.ask_session(first, self._clock.reading()):
+                    self._asked = link, compared
+                else:
+                    self._next()
+                    self._to_come.append(first)
+            if not self._to_come:
+                return True
+        driver = self._driver()
+        if driver is not None and driver.asleep:
+            driver.wake()
+        return False
+
+    def _next(self) -> None:
+        self._asked = None
+        del self._to_come[0]
+
+    def result(self) -> RepairReport:
+        """The report of the repair so far: the peers compared with, and the entries exchanged."""
+        with self._lock:
+            after = self._replica.report.stats()
+        more = {name: after[name] - self._before[name] for name in after}
+        return RepairReport(
+            not self._to_come and not self._failed and self._done > 0,
+            self._done,
+            more["entries_received"],
+            more["entries_sent"],
+            now() - self._began,
+        )

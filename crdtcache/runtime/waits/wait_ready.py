@@ -1,0 +1,205 @@
+"""The readiness of a replica, for probes and for callers. The rules are in `core.members.readiness` and `pauses`.
+
+A node that has been ready stays ready while it runs, also without peers, because it still stores their entries.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final
+
+from crdtcache.cache.interfaces.cluster_view import Readiness
+from crdtcache.core.members.control_link import JoinStage
+from crdtcache.core.replica import Replica
+from crdtcache.errors import JoinRefused
+from crdtcache.followers.protocol.upstream import Upstream
+from crdtcache.network.run_phase import NetworkState
+from crdtcache.process.clocks import TimeSource
+from crdtcache.timeouts import TIMEOUTS
+
+_TRUSTED_S: Final = 0.1  # lookups check at most this often whether the process was paused; real pauses are longer
+# Module constants, because each `fetch` reads them, and attributes of an enum are slower.
+_READY, _JOINED = Readiness.READY, JoinStage.READY
+
+
+class ReplicaReadiness:
+    """The readiness of one replica. `has_seeds`: whether the node was given `peers=`."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        run: NetworkState,
+        clock: TimeSource,
+        *,
+        has_seeds: bool,
+    ) -> None:
+        #: The object that serves this replica's followers, or None while it serves none. The followers on this host
+        #: count towards the `min_peers` of `wait_ready`.
+        self.upstream: Upstream | None = None
+        #: Tells whether the former replica still holds the disk folder. A node without a port or peers can get the
+        #: entries only from there.
+        self.awaits_folder: Callable[[], bool] = lambda: False
+        self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
+        # While a follower of a ready upstream turns into a replica (from `take_over` until `restart`), this is the name
+        # of that upstream if it crashed, and "" if it did not. At all other times it is None.
+        self._crashed: str | None = None
+        self._takes_over = self._was_ready = self._begun = False
+        self._clock, self._started = clock, time.monotonic()
+        # When `is_paused` last found that the process was not behind after a pause. It is wall time, because the
+        # monotonic clock stops while the machine is suspended.
+        self._current_s = 0.0
+
+    def restart(self) -> None:
+        """Mark the node as not ready and begin to join the cluster. Called before each new driver of the replica."""
+        has_readers = self._was_ready or self._takes_over
+        self._was_ready, self._started = False, time.monotonic()
+        with self._lock:
+            if self._crashed is not None:
+                self._replica.joining.begin_again(self._crashed)
+            else:
+                self._replica.joining.begin(seeded=self._has_seeds)
+            if has_readers:
+                self._replica.joining.excuse.bar()
+            self._crashed, self._begun = None, True
+
+    def take_over(self, crashed: str, *, was_ready: bool) -> None:
+        """Note that the node was a follower, and must bootstrap.
+
+        `was_ready` says that its upstream was ready, so the node already knows the members.
+
+        `crashed` is the name of that upstream if it was killed. Other members learn of that only later.
+        """
+        self._crashed = crashed if was_ready else None
+        self._takes_over = was_ready
+        if was_ready:
+            self._replica.joining.excuse.bar()
+
+    @property
+    def alone(self) -> bool:
+        """Whether the node has no peer to look for: it was given none, or only its own address."""
+        driver = self._run.driver
+        return not self._has_seeds or (driver is not None and driver.names_only_itself)
+
+    def is_ready(self, min_peers: int | None = None, coverage: float = 1.0) -> bool:
+        """Whether the node has joined, enough peers are connected, and the share `coverage` of their data is here."""
+        driver = self._run.driver
+        if self._crashed is not None or (driver is not None and not driver.running):
+            return False  # the network is not up, as during a restart, so no entries can arrive
+        if self._takes_over and self._is_young() and self.awaits_folder():
+            return False
+        is_paused = self.is_paused()
+        with self._lock:
+            has_joined = self._has_joined() if driver is not None else not self._has_seeds
+            self._note_joined(has_joined=has_joined)
+            if is_paused or not (has_joined or self._is_part_enough(min_peers, coverage)):
+                return False
+            if not self._has_peers_and_entries(min_peers, coverage):
+                return False
+            if not has_joined:
+                self._replica.joining.excuse.bar()  # the caller now serves, without a whole bootstrap
+            return True
+
+    def _has_joined(self) -> bool:
+        """Whether the replica was bootstrapped, and its disk has had the time to copy the evicted values (V7)."""
+        replica = self._replica
+        if not replica.joining.ready:
+            return False
+        has_readers = self._was_ready or self._takes_over
+        return has_readers or not replica.warm_up.delays_readiness(self._clock.reading().mono_ns)
+
+    def _note_joined(self, *, has_joined: bool) -> None:
+        # A node without seeds counts as joined at once. If peers have called it, it must also have caught up with them.
+        if has_joined and not self._was_ready:
+            self._was_ready = self._has_seeds or self._has_caught_up(1.0)
+
+    def _is_part_enough(self, min_peers: int | None, coverage: float) -> bool:
+        """Whether the caller has asked for less than a whole bootstrap."""
+        return min_peers == 0 or (coverage < 1.0 and self._replica.joining.has_source())
+
+    def _has_peers_and_entries(self, min_peers: int | None, coverage: float) -> bool:
+        report = self._replica.report
+        if min_peers is not None:
+            siblings = self.upstream.siblings() if self.upstream is not None else ()
+            if len(report.connected()) + len(siblings) < min_peers:
+                return False
+        elif self._was_ready and report.has_backlog(self._clock.reading().mono_ns):
+            return True  # on a slow link, writes may be queued for minutes
+        return self._has_caught_up(coverage)
+
+    def _has_caught_up(self, coverage: float) -> bool:
+        """Whether the share `coverage` of the entries of the connected peers is here."""
+        report = self._replica.report
+        peers = report.connected()
+        if not peers:
+            return True
+        rows = report.frontier  # a peer has no row here until a session has transferred its entries
+        return all(peer.origin in rows or peer.partial for peer in peers) and report.caught_up(coverage)
+
+    def can_serve(self) -> bool:
+        """Whether lookups find what the peers store. Once the node has been ready, this stays true as long as it runs.
+
+        `is_ready` would not suit a readiness probe. Under steady traffic some writes are always in flight, so its
+        answer changes many times a second.
+        """
+        driver = self._run.driver
+        return (self._was_ready and driver is not None and driver.running) or self.is_ready()
+
+    def state(self) -> Readiness:
+        """How far this replica's lookups can be trusted now: whether it is ready, bootstrapping, paused or alone."""
+        replica = self._replica
+        if self._run.driver is None:
+            return Readiness.ALONE
+        if self.is_paused():
+            return Readiness.PAUSED
+        if self._takes_over and self._is_taking_over():
+            return Readiness.TAKING_OVER
+        if not self._begun:
+            return Readiness.BOOTSTRAPPING
+        if replica.joining.stage is _JOINED:
+            return _READY
+        if replica.joining.has_restored:
+            return Readiness.BOOTSTRAPPING  # a session from the old disk may have been logged out since
+        with self._lock:
+            searches = self._is_young() and replica.handover.expects(self._clock.reading())
+            return Readiness.BOOTSTRAPPING if searches or replica.joining.has_source() else Readiness.ALONE
+
+    def _is_young(self) -> bool:
+        return time.monotonic() - self._started < TIMEOUTS.bootstrap_s
+
+    def _is_taking_over(self) -> bool:
+        """Whether entries of the former replica may still come: from members, its followers' queues or its disk."""
+        with self._lock:
+            awaits = self.upstream is not None and self.upstream.barriers.awaits_writes(self._clock.reading())
+            self._takes_over = self._crashed is not None or (self._is_young() and (awaits or not self.can_serve()))
+            return self._takes_over
+
+    def is_paused(self) -> bool:
+        """Whether the replica is behind after a pause.
+
+        The calling thread checks the clock itself, because it may resume before the network thread does.
+        """
+        at = time.time()
+        if 0.0 <= at - self._current_s < _TRUSTED_S:
+            return False
+        if self._replica.joining.pauses.is_behind(self._clock.reading().mono_ns) and self._run.running:
+            return True
+        self._current_s = at
+        return False
+
+    def is_refused(self) -> bool:
+        """Whether all its seeds have refused the node, so that a wait can end."""
+        with self._lock:
+            return self._replica.joining.is_hopeless() and bool(self._run.refusal)
+
+    def result(self, min_peers: int | None, coverage: float) -> bool:
+        """The result of a wait that ends now. Raises `JoinRefused` if a seed refuses, and no ready peer is up."""
+        if self.is_ready(min_peers, coverage):
+            return True
+        with self._lock:
+            refusal = "" if self._replica.joining.has_source() else self._run.refusal
+        if refusal:
+            raise JoinRefused(refusal)
+        return False

@@ -1,0 +1,396 @@
+"""Waiting until other nodes have the writes of this one.
+
+The node asks all members how far they have accounted for its writes (`AckBook.ask`). Members that relay the request
+also relay the acks. A node counts only after its ack, although it may have the write before. Members that are late
+are reminded on another path (`core.spread.reminders`), so a stalled member does not make others seem stalled.
+
+A worker's confirmed write takes four frames between two hosts, the fewest that its guarantee allows:
+
+    worker --write, call--> replica --write, request--> peer     both drop their copies in shared memory
+    worker <-----reply----- replica <------ack--------- peer
+
+A follower that caches the key itself adds a report and its ack (N7), which N11 makes rare. A confirmed `add` adds the
+notice of how to undo it. The waits of one turn share their frames, and an ack covers all earlier writes of its origin.
+
+Decision: the wait checks what the replica knows whenever it is woken (`process.wait`). The replica keeps no record of
+it, so a write without a waiter pays nothing, and a wait that fails leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from operator import attrgetter
+from typing import NamedTuple
+
+from crdtcache.cache.interfaces.cluster_view import Reach, Replicated
+from crdtcache.core.entry import Version
+from crdtcache.core.members.member_list import Member
+from crdtcache.core.replica import Replica
+from crdtcache.core.wire.messages import MemberRow
+from crdtcache.errors import ConfigError
+from crdtcache.followers.protocol.barrier import Barrier, Barriers
+from crdtcache.followers.protocol.messages import Identity
+from crdtcache.followers.protocol.served_followers import FollowerState
+from crdtcache.followers.protocol.write_queue import Queue
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import Wakeable, now
+
+_ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
+# The least time between two reminders to members whose ack is late. It grows to half of the time waited so far.
+_REMIND_S = 0.02
+_REMIND_SOON_S = 0.004  # the shorter interval while a member is stalled, since it may hold up the acks of others
+_name_of = attrgetter("name")
+
+
+class Overdue(NamedTuple):
+    """An ack for `versions` that a node has owed since `since_s`."""
+
+    versions: list[Version]
+    since_s: float
+    asked_ns: int  # when it was last requested, by the replica's clock
+    barrier: Barrier | None = None  # what a follower has to acknowledge
+
+
+Stalled = dict[int, Overdue]
+"""The members and followers that have let a wait time out."""
+
+
+def check_reach(to: object) -> None:
+    """Raise ValueError unless `to` is a `Reach`."""
+    if to not in ("one", "region", "majority", "regions", "all") and (type(to) is not int or to < 0):
+        raise ConfigError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
+
+
+def report_losses(result: Replicated, writer: FollowerState | Queue) -> Replicated:
+    """Turn a success into a failure if writes of a follower were dropped, which the acks do not reveal.
+
+    Decision: each loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again.
+    """
+    if not (result.ok and writer.unreported):
+        return result
+    count, writer.unreported = writer.unreported, 0
+    why = f"{count} of this follower's writes may be lost: too late for its upstream, too large, or its queue was full"
+    return result._replace(ok=False, why=why)
+
+
+class AckWait:
+    """One wait for acks: call `step` until it returns True or the time is over, then `result`.
+
+    `versions` returns the last awaited write of each origin, or None while they are not known. `asks_for` means that
+    these are writes of this replica or of its followers, so the members can be asked for acks. `stalled` lists the
+    nodes that have let an earlier wait time out, and are skipped once they have owed that ack for `skips_after_s`.
+    That ends when the ack arrives, or when they connect again.
+    If writes of the follower `writer` were dropped, the wait fails and says so.
+
+    `to="region"` and `to="all"` promise that readers see the writes, so they also wait until no follower can serve an
+    old value. `barriers` tracks that for this replica's followers, except for the `caller` that asked for the wait. A
+    member's ack covers that member's followers. All other waits count only nodes that store the writes.
+
+    Members outside the in-sync set fetch the writes before they serve (W8). So `to="region"` skips such a joiner, and
+    any wait skips the slow members for which `may_skip` holds. Only such a wait tells members that they are late.
+
+    `commit` is `Saver.commit`. If this replica crashes, a follower replaces it and reads its disk, which may still have
+    the old value. So if no other replica has the writes, "region" and "all" wait until the disk has them.
+    """
+
+    __slots__ = (
+        "_acked", "_alone_is_enough", "_ask_at", "_asked_ns", "_asks", "_asks_for", "_awaited", "_awaits_followers",
+        "_barrier", "_barriers", "_began", "_caller", "_clock", "_commit", "_committed", "_driver", "_find",
+        "_has_no_peer", "_lagging", "_lock", "_may_skip", "_missing", "_passed", "_region", "_reminded_at", "_replica",
+        "_review_at", "_saved", "_shown", "_skips_after_s", "_stalled", "_theirs", "_to", "_unconfirmed", "_versions",
+        "_writer", "is_enough",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        driver: Callable[[], Wakeable | None],
+        versions: Callable[[], list[Version] | None],
+        to: Reach,
+        *,
+        alone_is_enough: bool,
+        has_no_peer: Callable[[], bool] = bool,
+        stalled: Stalled | None = None,
+        skips_after_s: float = 0.0,
+        may_skip: Callable[[int], bool] | None = None,
+        asks_for: bool = True,
+        barriers: Barriers | None = None,
+        caller: FollowerState | None = None,
+        writer: FollowerState | None = None,
+        commit: Callable[[], Callable[[], bool]] | None = None,
+    ) -> None:
+        #: Whether enough nodes had the writes at the last check.
+        self.is_enough = False
+        self._replica = replica
+        self._region = replica.profile.region
+        self._lock = lock
+        self._clock = clock
+        self._driver = driver
+        self._find = versions
+        self._to = to
+        self._alone_is_enough = alone_is_enough
+        self._stalled = stalled
+        self._may_skip = may_skip
+        self._asks_for = asks_for
+        self._caller = caller
+        self._writer = writer
+        self._has_no_peer = has_no_peer  # a successor learns only after a moment that its seed is now itself
+        self._skips_after_s = skips_after_s
+        self._shown = to in ("region", "all")
+        self._barriers = barriers if self._shown else None
+        self._barrier: Barrier | None = None
+        self._awaits_followers = True
+        self._commit = commit if self._shown else None
+        self._committed: Callable[[], bool] | None = None
+        self._versions: list[Version] | None = None
+        self._began = now()
+        self._ask_at, self._asks = self._began, 0
+        self._asked_ns = 0
+        self._reminded_at = self._began
+        self._acked: list[MemberRow] = []
+        self._missing: list[MemberRow] = []
+        self._awaited: list[MemberRow] = []  # those of `_missing` that this wait depends on
+        self._unconfirmed: dict[Version, None] = {}  # those of `_versions` to ask about
+        self._review_at = 0.0  # until then, a step updates nothing while an ack that it needs is still missing
+        self._lagging: list[Identity] = []  # this replica's followers that may still serve the old values
+        # Whether the clock has advanced so far that any new write of a follower is ordered after the awaited writes.
+        self._passed = True
+        self._saved = True
+        self._theirs: list[Version] | None = None
+
+    @property
+    def awaits_answer(self) -> bool:
+        """Whether the last step has lacked only acks or a save. Both wake the node's waiters."""
+        return self._versions is not None and self._passed and not self._stalled
+
+    def step(self) -> bool:
+        """Check which nodes have the write, and repeat the request from time to time. Returns whether to stop."""
+        with self._lock:
+            at = now()
+            if at < self._review_at and self._lacks_same_ack():
+                return False
+            if self._update() or self._is_futile():
+                return True
+            if self._versions is None:
+                return False
+            if self._shown and self._passed and not self._stalled:
+                self._review_at = max(at + _REMIND_SOON_S, self._began + _REMIND_S)
+            if at >= self._ask_at:
+                self._ask(at)
+            elif self._is_reminder_due(at):
+                self._remind(self._versions)
+            else:
+                return False
+        self._flush()
+        return False
+
+    def _lacks_same_ack(self) -> bool:
+        """Whether a member that the last update has awaited is still missing. Most frames concern other calls."""
+        return bool(self._awaited and self._lacked_by(self._awaited[0].origin, self._unconfirmed))
+
+    def _ask(self, at: float) -> None:
+        self._ask_at = at + _ASK_S * 2**self._asks
+        self._asks += 1
+        reading = self._clock.reading()
+        self._asked_ns = reading.mono_ns
+        if not self._asks_for:
+            return
+        region = self._region if self._to == "region" else None
+        for version in self._unconfirmed or self._versions or ():
+            self._replica.acks.ask(reading, version.origin, region=region)
+
+    def _remind(self, versions: list[Version]) -> None:
+        """Ask late members again for their acks.
+
+        Acks from other regions take longer, so members there get no reminder in the first `_ASK_S` seconds.
+        """
+        reading = self._clock.reading()
+        late = [peer for peer in self._awaited if peer.region == self._region or self._asks > 1]
+        for version in versions if self._asks_for else ():
+            self._replica.reminders.remind(version.origin, late, reading)
+        if self._may_skip is not None:
+            self._replica.slow_hosts.suspect(late, 1_000 * (now() - self._began), reading.mono_ns)
+
+    def _is_reminder_due(self, at: float) -> bool:
+        least_s = _REMIND_SOON_S if self._stalled else _REMIND_S
+        if at < self._reminded_at + max(least_s, (self._reminded_at - self._began) / 2):
+            return False
+        self._reminded_at = at
+        return True
+
+    def _flush(self) -> None:
+        if self._caller is not None:
+            return  # the server of the followers has all requests sent at the end of its turn
+        driver = self._driver()
+        if driver is not None and driver.asleep:
+            driver.flush()
+
+    def has_their_writes(self) -> bool:
+        """Whether the writes that the region's members made before their acks have arrived. Call it after `step`.
+
+        A confirmed `add` needs those writes to see whether another node has added the same key. An ack can arrive
+        before them if they fill more than a frame, or travel through other members. Since such a member may be stalled,
+        this replica looks for late writes at the members that have answered.
+        """
+        with self._lock:
+            report = self._replica.report
+            if self._theirs is None:
+                self._theirs = [report.last_write(peer.origin) for peer in self._acked if peer.region == self._region]
+            theirs = self._theirs
+            while theirs and (not theirs[-1].stamp or report.has_seen(theirs[-1])):
+                theirs.pop()
+            if not theirs or not self._is_reminder_due(now()):
+                return not theirs
+            near = [peer for peer in self._acked if peer.region == self._region]
+            self._replica.reminders.compare_rows(near, self._clock.reading())
+        self._flush()
+        return False
+
+    def end(self) -> bool:
+        """End the wait, and return whether it has succeeded. The nodes that have not answered count as stalled."""
+        if self.is_enough:
+            return True
+        with self._lock:
+            if self._update():
+                return True
+            if self._stalled is not None and self._asks and self._versions is not None:
+                overdue = Overdue(self._versions, self._began, self._asked_ns, self._barrier)
+                for node in self._awaited_nodes():
+                    self._stalled.setdefault(node, overdue)
+                # Ask the stalled members for their acks once more. Later waits skip these members until an ack arrives,
+                # and may end too soon to ask for it.
+                self._remind(self._versions)
+        self._flush()
+        return False
+
+    def result(self) -> Replicated:
+        """As `end`, with the names of the nodes and the reason of a failure."""
+        ok = self.end()
+        acked = [*map(_name_of, self._acked)]
+        missing = [*map(_name_of, (*self._missing, *self._lagging))]
+        with self._lock:
+            result = Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
+            return result if self._writer is None else report_losses(result, self._writer)
+
+    def _lacked_by(self, member: int, versions: Iterable[Version]) -> list[Version]:
+        lacked = []
+        for version in versions:
+            if not self._replica.acks.has(member, version, shown=self._shown, asked=self._asks_for):
+                lacked.append(version)  # noqa: PERF401 - a comprehension takes longer than its one or two checks
+        return lacked
+
+    def _update(self) -> bool:
+        """Find out who has the writes by now. Returns `is_enough`."""
+        self._versions = self._versions or self._find()
+        self._count_acks()
+        if self._versions is None:
+            return False
+        if self._awaits_followers and self._barriers is not None:
+            self._check_followers(self._barriers)
+        self._saved = True
+        if self._commit is not None and not self._acked and not self._awaited:
+            self._committed = self._committed or self._commit()
+            self._saved = self._committed()
+        self.is_enough = self._passed and self._saved and not self._lagging and self._has_enough_acks()
+        return self.is_enough
+
+    def _check_followers(self, barriers: Barriers) -> None:
+        reading = self._clock.reading()
+        self._barrier = self._barrier or barriers.begin(reading, self._caller)
+        self._awaits_followers = not barriers.is_passed(self._barrier, reading)
+        self._lagging = barriers.lagging(self._barrier, reading) if self._awaits_followers else []
+        self._passed = not self._awaits_followers or barriers.has_aged(self._barrier, reading)
+
+    def _count_acks(self) -> None:
+        """Sort the members by whether they have all the writes, and find the writes to ask about."""
+        versions = self._versions or ()
+        self._acked = []
+        self._missing = []
+        self._awaited = []
+        self._unconfirmed = {}
+        for member in self._replica.members.up():
+            peer = member.row
+            if peer.partial and not self._shown:
+                continue
+            # A follower's writes have two origins, and mostly an earlier wait has confirmed one of them.
+            lacked = self._lacked_by(peer.origin, versions)
+            if versions and not lacked:
+                self._acked.append(peer)
+                continue
+            self._missing.append(peer)
+            if self._depends_on(member):
+                self._awaited.append(peer)
+                self._unconfirmed |= dict.fromkeys(lacked)
+        if self._to == "regions":
+            reached = {self._region, *(peer.region for peer in self._acked)}
+            self._awaited = [peer for peer in self._awaited if peer.region not in reached]
+
+    def _depends_on(self, member: Member) -> bool:
+        if self._may_skip is not None and self._may_skip(member.row.origin):
+            return False
+        if self._to != "region":
+            return True
+        # A joiner learns from this replica's rows what it has missed, and these name only writes that are here.
+        return member.row.region == self._region and not (self._asks_for and self._replica.report.is_excused(member))
+
+    def _is_futile(self) -> bool:
+        """Whether waiting longer is useless, because this node does not run or all awaited nodes are stalled."""
+        if self._driver() is None:
+            return True
+        stalled = self._stalled
+        if stalled is None or self._versions is None or not self._passed or not self._saved:
+            return False
+        if not stalled:
+            return not (self._lagging or self._awaited)
+        for node, overdue in list(stalled.items()):
+            if not self._still_owes(node, overdue):
+                del stalled[node]
+        latest_s = now() - self._skips_after_s
+        return all(node in stalled and stalled[node].since_s <= latest_s for node in self._awaited_nodes())
+
+    def _awaited_nodes(self) -> list[int]:
+        return [*(peer.origin for peer in self._awaited), *(follower.number for follower in self._lagging)]
+
+    def _still_owes(self, node: int, overdue: Overdue) -> bool:
+        if any(peer.origin == node for peer in (*self._acked, *self._missing)):
+            # A request or an ack is lost with its link, and a skipped member is not asked again.
+            has_returned = self._replica.report.has_connected_since(node, overdue.asked_ns)
+            return not has_returned and bool(self._lacked_by(node, overdue.versions))
+        if self._barriers is None or overdue.barrier is None:
+            return False
+        return any(each.number == node for each in self._barriers.lagging(overdue.barrier, self._clock.reading()))
+
+    def _why(self) -> str:
+        """The explanation in `Replicated.why` of a wait that has too few acks, such as which nodes are silent."""
+        if self._driver() is None:
+            return "this node does not run: call start()"
+        if self._versions is None:
+            return "earlier writes have not reached the replica that this node follows"
+        if not self._saved:
+            return "no other replica has the writes, and the disk does not have them yet"
+        met = len(self._acked) + len(self._missing)
+        if not met and not self._lagging:
+            return "no other node is known to be up"
+        if self._to.__class__ is int and self._to > met:
+            more = self._caller is not None  # for a follower, this replica counts as one of the other nodes
+            to, met = self._to + more, met + more
+            return f"to={to}, and only {met} other {'node is' if met == 1 else 'nodes are'} known to be up"
+        connected = {peer.origin for peer in self._replica.report.connected()}
+        silent = [f"{peer.name}{'' if peer.origin in connected else ' (not connected)'}" for peer in self._awaited]
+        return f"not yet heard from {', '.join([*silent, *(follower.name for follower in self._lagging)])}"
+
+    def _has_enough_acks(self) -> bool:
+        acked = self._acked
+        missing = self._missing
+        if self._to.__class__ is int:
+            return len(acked) >= self._to
+        if self._to == "one":
+            return bool(acked)
+        if not acked and not missing:
+            return self._alone_is_enough or self._has_no_peer()
+        if self._to == "majority":
+            return 2 * (len(acked) + 1) > len(acked) + len(missing) + 1
+        return not self._awaited

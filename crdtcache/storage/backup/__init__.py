@@ -1,0 +1,1 @@
+"""Backs up and restores `folders`. `one_cluster` copies the `files`, and checks their `contents`."""

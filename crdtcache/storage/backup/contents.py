@@ -1,0 +1,147 @@
+"""Reads a copied folder back as a node would load it, and counts which of its keys have a value.
+
+Decision: the changes are dealt into buckets by their keys, in a scratch file, and each bucket is replayed alone. One
+dict would take as much memory as the node, in whose container a backup often runs. Refused: an SQLite row for each key,
+which costs a read and a write of a page for each change.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Callable, Iterable, Iterator
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+import msgpack
+from xxhash import xxh32_intdigest
+
+from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LOADING, STATE, VALUE, Entry, Key, cleared, is_guard, pack
+from crdtcache.core.map.internal_keys import is_tag, named, space_of, text_of
+from crdtcache.storage.backup.files import Progress
+from crdtcache.storage.change_log.disk_format import decode_accounted, decode_row
+
+ANY_SIZE: Final = 1 << 62
+"""The `max_value_bytes` with which a backup decodes rows."""
+
+_BUCKETS: Final = 256
+_BUFFER_BYTES: Final = 8_000  # of each bucket
+_SETUP: Final = """
+    PRAGMA journal_mode = OFF;
+    PRAGMA synchronous = OFF;
+    CREATE TABLE changes (bucket INTEGER, data BLOB);
+    CREATE INDEX by_bucket ON changes (bucket);
+    CREATE TABLE absent (version BLOB PRIMARY KEY, place TEXT) WITHOUT ROWID;
+"""
+
+
+class Place(StrEnum):
+    """Where the value of a key is. The names cross the control socket, and the texts are for the report."""
+
+    ENTRIES = "in the entries of the copy"
+    EVICTED = "among the values of the copy"
+    NOWHERE = "evicted by every node"
+    STORE = "left in the overflow store"
+    REGION = "left in their own region"
+    CHANGED = "changed during the backup"
+    UNKNOWN = "not in this folder"
+
+
+class Contents:
+    """The keys of one copy. `scratch` is a file that exists until `close`."""
+
+    def __init__(self, scratch: Path) -> None:
+        scratch.touch(0o600)
+        self.has_value_log = False  # whether a row says that a value was written there
+        self._scratch = scratch
+        self._database = sqlite3.connect(scratch)
+        self._database.executescript(_SETUP)
+        self._buffers = [bytearray() for _ in range(_BUCKETS)]
+        self._clears: dict[str, tuple[int, int]] = {}  # the latest clear of each namespace
+
+    def close(self) -> None:
+        """Remove the scratch file."""
+        self._database.close()
+        self._scratch.unlink()
+
+    def begin(self) -> None:
+        """Forget the entries, because a later copy follows. What `note_absent` has noted stays."""
+        self._database.execute("DELETE FROM changes")
+
+    def take(self, row: bytes) -> bool:
+        """Apply the next row of the change log. Returns whether a node could read it."""
+        try:
+            decoded = decode_row(row, ANY_SIZE)
+        except ValueError:
+            return False
+        self.has_value_log |= bool(decoded.in_memory)
+        for key, entry in decoded.changes():
+            if entry is None or entry[STATE] in (DEAD, LOADING):
+                kept = None
+                if entry is not None and (space := space_of(key)) is not None:
+                    self._clears[space] = entry[:2]
+            else:
+                kept = entry if entry[STATE] == GHOST else (*entry[:VALUE], None)
+            bucket = xxh32_intdigest(pack(named(key))) % _BUCKETS  # the registers of a counter stay together
+            self._buffers[bucket] += pack((key, kept))
+            if len(self._buffers[bucket]) > _BUFFER_BYTES:
+                self._flush(bucket)
+        return True
+
+    def places(
+        self, context: bytes, has: Callable[[Key, Entry], bool], progress: Progress
+    ) -> Iterator[tuple[Key, Entry, Place]]:
+        """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
+        mark = decode_accounted(context).clear_mark if context else (0, 0)
+        now_ms = 1_000 * time.time()
+        for bucket in range(_BUCKETS):
+            found: dict[Key, Entry] = {}
+            for key, entry in self._latest(bucket).items():
+                if (
+                    entry is None
+                    or 0 < entry[EXPIRES] <= now_ms
+                    or cleared(entry, mark)
+                    or self._is_cleared(key, entry)
+                ):
+                    continue
+                if entry[STATE] == COUNT:
+                    found.setdefault(named(key), entry)
+                elif not (is_tag(key) or is_guard((*entry[:STATE], GHOST, None))):
+                    found[key] = entry
+            for key, entry in found.items():
+                if entry[STATE] != GHOST:
+                    yield key, entry, Place.ENTRIES
+                else:
+                    yield key, entry, Place.EVICTED if has(key, entry) else self._noted(entry)
+            progress("checking values", bucket + 1, _BUCKETS)
+
+    def note_absent(self, places: Iterable[tuple[Entry, Place]]) -> None:
+        """Remember why these values are not in the copy, so that they are not looked for again."""
+        rows = [(pack(entry[:2]), place.name) for entry, place in places]
+        self._database.executemany("INSERT OR REPLACE INTO absent VALUES (?, ?)", rows)
+
+    def _noted(self, entry: Entry) -> Place:
+        found = self._database.execute("SELECT place FROM absent WHERE version = ?", (pack(entry[:2]),)).fetchone()
+        return Place[found[0]] if found else Place.UNKNOWN
+
+    def _is_cleared(self, key: Key, entry: Entry) -> bool:
+        if not self._clears:
+            return False
+        text = text_of(key)
+        spaces = (text[:end] for end, character in enumerate(text) if character == ":")
+        return any(cleared(entry, self._clears[space]) for space in spaces if space in self._clears)
+
+    def _flush(self, bucket: int) -> None:
+        self._database.execute("INSERT INTO changes VALUES (?, ?)", (bucket, self._buffers[bucket]))
+        self._buffers[bucket] = bytearray()
+
+    def _latest(self, bucket: int) -> dict[Key, Entry | None]:
+        """The last change of each key in `bucket`; None if it has removed the key."""
+        self._flush(bucket)
+        latest: dict[Key, Entry | None] = {}
+        changes = msgpack.Unpacker(use_list=False)
+        for (data,) in self._database.execute("SELECT data FROM changes WHERE bucket = ? ORDER BY rowid", (bucket,)):
+            changes.feed(data)
+            latest.update(changes)
+        return latest

@@ -1,0 +1,177 @@
+"""Copies the files of one cluster while its node writes to them, and checks each copy by its checksums.
+
+Decision: the copy needs no help from the node. So it works for a stopped node and for one of an earlier release, and it
+delays no save. Refused: SQLite's backup API, which relies on locks that the node does not take (`sqlite_file`).
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import time
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile, Unreadable
+from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.storage.value_log.log import VALUES, ValueLog
+from crdtcache.storage.value_log.old_values import OldValues, StoredRow, has_values, rows_after
+from crdtcache.storage.value_log.segment_file import Segment, segments_in
+
+Progress: TypeAlias = Callable[[str, int, int], None]
+"""Gets the name of a step, how much of it is done, and how much there is in all."""
+
+_JOURNAL: Final = f"{ENTRIES}-wal"
+_HEADER_BYTES: Final = 32  # the journal's header, which changes whenever SQLite begins the journal anew
+_BLOCK_BYTES: Final = 1 << 20
+_ATTEMPTS: Final = 40
+_PAUSE_S: Final = 0.13  # no divisor of the half second between a node's saves, so that attempts do not keep hitting one
+
+
+class BadCopy(OSError):
+    """Raised if a backup or a restore cannot be made or proved. It has left no copy behind."""
+
+
+class _AnyDatabase(ChangeLogFile):
+    def claim(self, cluster: str) -> None:
+        """Accept the file of any cluster, and keep its mark."""
+
+
+class HeldSegments:
+    """The segments of `folder`, which stay readable here when their node deletes them."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder / VALUES
+        self._segments: dict[Path, Segment] = {}
+
+    def hold(self) -> None:
+        """Open the segments that are there now."""
+        for _ in range(_ATTEMPTS):
+            with suppress(FileNotFoundError):  # the values of that segment have moved, perhaps to a new one
+                for path in segments_in(self._folder):
+                    if path not in self._segments:
+                        self._segments[path] = Segment(path, os.O_RDONLY)
+                return
+
+    def copy_to(self, target: ValueLog, progress: Progress) -> int:
+        """Copy the undamaged records that `target` lacks, and return the number of the damaged ones."""
+        damaged = 0
+        for done, (_, segment) in enumerate(sorted(self._segments.items()), 1):
+            if any(size and record_id not in target.index for record_id, _, size in segment.read_slots()):
+                for page in segment.pages():
+                    new = [stored for stored in page if stored.id not in target.index]
+                    whole = [(stored.id, stored.record) for stored in new if stored.record is not None]
+                    target.append(whole)
+                    damaged += len(new) - len(whole)
+            damaged += segment.is_damaged
+            progress("copying values", done, len(self._segments))
+        return damaged
+
+    def close(self) -> None:
+        """Close all segments."""
+        for segment in self._segments.values():
+            segment.close()
+
+
+def copy_entries(
+    source: Path, target: Path, read: Callable[[bytes], bool], segments: HeldSegments, progress: Progress
+) -> bytes:
+    """Copy `cache.db` as a crash would have left it, merge its journal into the copy, and return its context.
+
+    `read` gets each row of the copy, and returns whether it is readable. `segments` then has their values.
+    """
+    for _ in range(_ATTEMPTS):
+        before = _generation(source)
+        for name in (ENTRIES, _JOURNAL):
+            _copy(source / name, target / name, progress)
+            segments.hold()
+        if _generation(source) == before:
+            return _verify(source, target, read, progress)
+        time.sleep(_PAUSE_S)
+    raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of it with --partial")
+
+
+def _generation(folder: Path) -> object:
+    """A value that stays the same while the file and its journal can be copied one after the other.
+
+    SQLite may move pages from the journal into the file meanwhile. That does no harm as long as the journal still has
+    them, which its header tells. Without a journal, the file itself must not change.
+    """
+    file = (folder / ENTRIES).stat()
+    try:
+        with (folder / _JOURNAL).open("rb") as journal:
+            header = journal.read(_HEADER_BYTES)
+    except FileNotFoundError:
+        header = b""
+    return file.st_ino, header or (file.st_mtime_ns, file.st_size)
+
+
+def _copy(source: Path, target: Path, progress: Progress) -> None:
+    target.unlink(missing_ok=True)
+    try:
+        reader = source.open("rb")
+    except FileNotFoundError:
+        return
+    target.touch(0o600)
+    with reader, target.open("wb") as writer:
+        size = os.fstat(reader.fileno()).st_size
+        while block := reader.read(_BLOCK_BYTES):
+            writer.write(block)
+            progress("copying entries", reader.tell(), size)
+
+
+def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
+    size, done = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*")), 0
+
+    def take(_number: int, row: bytes) -> bool:
+        nonlocal done
+        done += len(row)
+        progress("checking entries", done, size)
+        return read(row)
+
+    try:
+        with _AnyDatabase(target, "", nullcontext()) as database:
+            context, whole = database.load(take)
+        if size and whole:
+            return context
+        problem = "a part of it is damaged or missing"
+    except (Unreadable, sqlite3.Error, UnicodeDecodeError) as error:
+        if not isinstance(error, Unreadable) and not is_damage(error):
+            raise BadCopy(f"the copy in {target} cannot be checked: {error}") from None
+        problem = str(error)
+    raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
+
+
+def copy_evicted(source: Path, target: OldValues, progress: Progress) -> int:
+    """Copy the undamaged evicted values of a release up to 0.7.0, and return the number of the others.
+
+    A full cache changes this file all the time. So it is read in short portions, and not as a whole.
+    """
+    rows, end = _portion(source, 0)
+    start = rows[0].number if rows else 0
+    damaged = 0
+    while rows:
+        damaged += len(rows) - target.add_rows(rows)
+        progress("copying evicted values", rows[-1].number - start, end - start)
+        # Stop at the row that was the last one at the beginning, since a node may evict faster than this reads.
+        rows = _portion(source, rows[-1].number)[0] if rows[-1].number < end else []
+    return damaged
+
+
+def _portion(source: Path, after: int) -> tuple[list[StoredRow], int]:
+    """As `rows_after`. A read during a commit may fail or skip rows, so a second one must find no other rows."""
+    problem = "they change faster than they can be read"
+    for attempt in range(_ATTEMPTS):
+        if not has_values(source):  # its node has moved them to the value log
+            return [], 0
+        try:
+            (first, _), (rows, end) = rows_after(source, after), rows_after(source, after)
+            shorter = min(len(first), len(rows))
+            if bool(first) == bool(rows) and first[:shorter] == rows[:shorter]:
+                return rows[:shorter], end
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            problem = str(error)
+        time.sleep(_PAUSE_S * attempt / _ATTEMPTS)
+    raise BadCopy(f"the evicted values in {source} cannot be read: {problem}")

@@ -1,0 +1,127 @@
+"""Copies the folder of one cluster, reads the copy back, and adds the values that its node gets from elsewhere.
+
+A value may be overwritten between the copy of its key and its fetch, and no node keeps the old one. The copy is then
+made again. That pass fetches only the few values that are new, so it leaves almost no time for another such change.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, nullcontext
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.wire.regional import home_of
+from crdtcache.storage.backup.contents import Contents, Place
+from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted
+from crdtcache.storage.value_log.log import VALUES, ValueLog
+from crdtcache.storage.value_log.old_values import OldValues, has_values
+
+_PASSES: Final = 3
+_LOG_BYTES: Final = 1_000_000_000  # the copy gets segments of the size that suits the default `max_disk_bytes`
+_BATCH_KEYS: Final = 256
+_BATCH_BYTES: Final = 2_000_000  # of large values, whose ghosts know their size
+
+
+class Source(Protocol):
+    """The node that may be using a folder."""
+
+    def save(self) -> None:
+        """Return when the folder has the changes until now, as far as that is possible."""
+
+    def fetch(self, ghosts: Sequence[tuple[Key, Entry]]) -> Sequence[Entry | Place]:
+        """For each ghost, the entry with its value, or why there is none."""
+
+
+class Copied(NamedTuple):
+    """The copy of one cluster: its bytes, its keys by the place of their values, and the damaged values left out."""
+
+    size: int
+    places: Counter[Place]
+    damaged: int
+    context: bytes  # for `decode_accounted`; empty if nothing was saved
+
+
+def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Progress) -> Copied:
+    """Copy the files of `folder` into `target`. Raises OSError."""
+    target.mkdir(mode=0o700, parents=True, exist_ok=True)
+    try:
+        with ExitStack() as files:
+            contents = files.enter_context(closing(Contents(target / "contents.db")))
+            values = files.enter_context(closing(ValueLog(target, _LOG_BYTES)))
+            old = files.enter_context(OldValues(target, nullcontext())) if has_values(folder) else None
+            for _ in range(_PASSES):
+                if source is not None:
+                    source.save()
+                contents.begin()
+                with closing(HeldSegments(folder)) as segments:
+                    # The entries come first. Each value that they name is then in the other files already.
+                    context = copy_entries(folder, target, contents.take, segments, progress)
+                    damaged = 0 if old is None else copy_evicted(folder, old, progress)
+                    segments.hold()
+                    damaged += segments.copy_to(values, progress)
+                places = _complete(contents, context, values, old, source, progress)
+                if not places[Place.CHANGED]:
+                    break
+    except sqlite3.Error as error:
+        raise BadCopy(f"the copy cannot be written to {target}: {error}") from None
+    if contents.has_value_log:
+        (target / VALUES).mkdir(mode=0o700, exist_ok=True)
+        if not (folder / VALUES).exists():
+            damaged += places[Place.UNKNOWN]
+    return Copied(sum(file.stat().st_size for file in target.rglob("*") if file.is_file()), places, damaged, context)
+
+
+def _complete(
+    contents: Contents,
+    context: bytes,
+    values: ValueLog,
+    old: OldValues | None,
+    source: Source | None,
+    progress: Progress,
+) -> Counter[Place]:
+    """Add the values that the copy lacks to `values`, and count all keys."""
+    places: Counter[Place] = Counter()
+
+    def has(key: Key, entry: Entry) -> bool:
+        return values.has(key, entry) or (old is not None and old.has(key, entry))
+
+    def lacking() -> Iterator[tuple[Key, Entry]]:
+        for key, entry, place in contents.places(context, has, progress):
+            if place is Place.UNKNOWN:
+                yield key, entry
+            else:
+                places[place] += 1
+
+    for ghosts in _batches(lacking()):
+        answers = source.fetch(ghosts) if source is not None else unasked(ghosts)
+        pairs = list(zip(ghosts, answers, strict=True))
+        found = [(key, answer) for (key, _), answer in pairs if not isinstance(answer, Place)]
+        absent = [(ghost, answer) for (_, ghost), answer in pairs if isinstance(answer, Place)]
+        values.add(found)
+        contents.note_absent(absent)
+        places.update(Place.EVICTED if values.read(key, entry) else Place.UNKNOWN for key, entry in found)
+        places.update(place for _, place in absent)
+    return places
+
+
+def unasked(ghosts: Sequence[tuple[Key, Entry]]) -> list[Place]:
+    """The places of values for which no node can be asked."""
+    return [Place.UNKNOWN if home_of(key) is None else Place.REGION for key, _ in ghosts]
+
+
+def _batches(ghosts: Iterable[tuple[Key, Entry]]) -> Iterator[list[tuple[Key, Entry]]]:
+    batch = []
+    size = 0
+    for key, ghost in ghosts:
+        batch.append((key, ghost))
+        size += large[0] if isinstance(large := ghost[VALUE], tuple) else 0
+        if len(batch) == _BATCH_KEYS or size > _BATCH_BYTES:
+            yield batch
+            batch = []
+            size = 0
+    if batch:
+        yield batch

@@ -1,0 +1,1 @@
+"""The SQLite file with the keys and versions, and the format of its rows."""

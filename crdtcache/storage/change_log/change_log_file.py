@@ -1,0 +1,256 @@
+"""The SQLite file of a node: a log of changed entries, and the context that belongs to them.
+
+Each row has up to a few hundred changes. Row 0 has the context, and a sum over the hashes of all other rows. So a start
+can prove that each row is there and unchanged. SQLite itself does not notice a flipped bit. The optional table
+`compacted` has the time of the last compaction.
+
+Decision: a log that is compacted when half of it is out of date. Refused: a row for each key. Then each write of 100
+bytes changes a page of 4,096.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import struct
+import time
+from array import array
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple, TypeAlias
+
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
+
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.table.python_table import PythonTable
+from crdtcache.core.table.table import Table
+from crdtcache.process.platforms import DURABLE_COMMITS
+from crdtcache.storage.change_log.disk_format import FORMAT
+from crdtcache.storage.sqlite_file import SqliteFile
+from crdtcache.timeouts import TIMEOUTS
+
+ENTRIES, _ASIDE = "cache.db", "aside.db"
+_HASH_BYTES = 8
+_ROW_BYTES = 512  # the approximate overhead of a row in the file
+_SPARE_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
+_TRIM_BYTES = 2_000_000  # the least that one save deletes of the rows that a compaction has outdated
+# The head of row 0: the sum of the other rows' hashes, and the log's size after the last compaction.
+_head = struct.Struct(">QQ")
+_SETUP = (
+    "PRAGMA journal_mode = WAL",
+    *DURABLE_COMMITS,
+    "PRAGMA secure_delete = ON",
+    "PRAGMA temp_store = MEMORY",  # so that `VACUUM` writes no entry outside the folder
+    "PRAGMA journal_size_limit = 0",
+    "CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, data BLOB NOT NULL)",
+)
+
+
+class Unreadable(Exception):
+    """Raised if the file is damaged, or has a later format. It is unchanged, and the caller sets it aside."""
+
+
+class Removed(Exception):
+    """Raised if the file or its folder was removed while it was open. The caller begins a new file."""
+
+
+class Contents(NamedTuple):
+    """The replica's encoded context, as read from the file. It is valid only if `whole`: no row is lost or damaged."""
+
+    context: bytes
+    whole: bool
+
+
+class ChangeLogFile(SqliteFile):
+    """The SQLite file in `folder` that logs changed entries. Raises `Foreign` if it belongs to another `cluster`."""
+
+    def __init__(
+        self, folder: Path, cluster: str, fork_lock: AbstractContextManager[object], *, writes: bool = True
+    ) -> None:
+        self._path = folder / ENTRIES
+        super().__init__(self._path, fork_lock, writes=writes)
+        self.next_row = 1  # the number of the next row; none is used twice
+        self._sum = 0
+        self._bytes = self._compacted_bytes = 0  # the log's size now, and after the last compaction
+        # The Unix time of the last compaction. It is saved in the file, because each process may be too short-lived to
+        # reach `erase_s`.
+        self._compacted_s: float | None = None
+        try:
+            self._inode = self._path.stat().st_ino
+            # Set before the first access, this lets SQLite use its write-ahead log without a shared-memory file.
+            self._run("PRAGMA locking_mode = EXCLUSIVE")
+            [[version]] = self._run("PRAGMA user_version")
+            _check(version)
+            # These write nothing to an existing file, so it can still be opened and read on a full disk.
+            for statement in _SETUP if writes else ():
+                self._run(statement)
+            self.claim(cluster)
+            if writes and not version:
+                self._run(f"PRAGMA user_version = {FORMAT}")
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the log has, if it was loaded or compacted; otherwise those of the file."""
+        return self._bytes or self._path.stat().st_size
+
+    @property
+    def needs_compaction(self) -> bool:
+        """Whether the log should be compacted: half of it is out of date, or it has had deleted values for long."""
+        added = self._bytes - self._compacted_bytes
+        old = self._compacted_s is not None and abs(time.time() - self._compacted_s) > TIMEOUTS.erase_s
+        return added > self._compacted_bytes + _SPARE_BYTES or (old and added > 0)
+
+    # ---- reading --------------------------------------------------------------------------------------------------
+
+    def load(self, take: Callable[[int, bytes], bool], *, latest_first: bool = False) -> Contents:
+        """Call `take` with the number and data of each undamaged row. It returns whether it could read the row."""
+        context, expected, whole = b"", 0, True
+        try:
+            numbers = [number for (number,) in self._run("SELECT id FROM log ORDER BY id")]
+        except sqlite3.DatabaseError:
+            return Contents(b"", whole=False)
+        with suppress(sqlite3.DatabaseError, ValueError):  # the files of releases up to 0.3.0 lack this table
+            [[self._compacted_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
+        if latest_first:
+            numbers.reverse()
+        for number in numbers:
+            data = self.row(number)
+            if data is None:
+                whole = False
+            elif number == 0:
+                expected, self._compacted_bytes = _head.unpack_from(data)
+                context = data[_head.size :]
+            else:
+                self._count(number, data)
+                whole = take(number, data) and whole
+        return Contents(context, whole and self._sum == expected)
+
+    def row(self, number: int) -> bytes | None:
+        """The data of a row; None if it is damaged."""
+        try:
+            [[found]] = self._run("SELECT data FROM log WHERE id = ?", number)
+        except (sqlite3.DatabaseError, ValueError):
+            return None
+        if found.__class__ is not bytes or found[:_HASH_BYTES] != xxh3_64_digest(found[_HASH_BYTES:], seed=number):
+            return None
+        data: bytes = found[_HASH_BYTES:]
+        return data
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def save(self, rows: Iterable[bytes], context: Callable[[], bytes], outdated_below: int, *, anew: bool) -> bool:
+        """Add `rows` and then replace the context, in one transaction. Returns when the disk has it.
+
+        It deletes some of the rows below the number `outdated_below`, and returns whether those were the last ones.
+        `anew`: the new rows replace all others. After an exception, the file is as before. Then close this object.
+        """
+        self._run("BEGIN IMMEDIATE")
+        if anew:
+            self._run("DELETE FROM log")
+            self._sum = self._bytes = 0
+        before = self._bytes
+        for data in rows:
+            self._write(self.next_row, data)
+            self._count(self.next_row, data)
+        is_compact = outdated_below > 0 and self._trim(outdated_below, _TRIM_BYTES + 4 * (self._bytes - before))
+        self._commit(context())
+        return is_compact
+
+    def _trim(self, below: int, size: int) -> bool:
+        """Delete about `size` bytes of the oldest rows. Returns whether none is left below that number."""
+        goal = self._bytes - size
+        while self._bytes > goal:
+            [[number]] = self._run("SELECT min(id) FROM log WHERE id > 0")
+            if number is None or number >= below:
+                return True
+            data = self.row(number)
+            if data is None:
+                raise Unreadable("a part of it is damaged")
+            self._run("DELETE FROM log WHERE id = ?", number)
+            self._sum = (self._sum - xxh3_64_intdigest(data, seed=number)) % (1 << 64)
+            self._bytes -= len(data) + _ROW_BYTES
+        return False
+
+    def end_compaction(self, context: bytes, *, is_exact: bool) -> None:
+        """Record that the log is compact. Unless it `is_exact`, it has changes that a later compaction must erase."""
+        self._compacted_bytes = self._bytes if is_exact else max(0, self._bytes - 1)
+        self._compacted_s = None
+        self._run("BEGIN IMMEDIATE")
+        self._commit(context)
+        if self._path.stat().st_size > 4 * (self._bytes + 2 * _SPARE_BYTES):  # as after its values have moved out
+            with suppress(sqlite3.OperationalError):  # without room for that, the file stays large
+                self._run("VACUUM")
+        self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values
+
+    def _commit(self, context: bytes) -> None:
+        if self._compacted_s is None:
+            self._compacted_s = time.time()
+            self._run("CREATE TABLE IF NOT EXISTS compacted (id INTEGER PRIMARY KEY, unix_s REAL)")
+            self._run("INSERT OR REPLACE INTO compacted VALUES (0, ?)", self._compacted_s)
+        self._write(0, _head.pack(self._sum, self._compacted_bytes) + context)
+        self._run("COMMIT")
+
+    def check_path(self) -> None:
+        """Raise `Removed` if the file was deleted or replaced. Writes would still succeed, but be lost."""
+        try:
+            found = self._path.stat().st_ino
+        except FileNotFoundError:
+            found = -1
+        if found != self._inode:
+            raise Removed("the file was removed")
+
+    def _write(self, number: int, data: bytes) -> None:
+        self._run("INSERT OR REPLACE INTO log VALUES (?, ?)", number, xxh3_64_digest(data, seed=number) + data)
+
+    def _count(self, number: int, data: bytes) -> None:
+        self.next_row = max(self.next_row, number + 1)
+        self._sum = (self._sum + xxh3_64_intdigest(data, seed=number)) % (1 << 64)
+        self._bytes += len(data) + _ROW_BYTES
+
+
+def _check(version: int) -> None:
+    if version not in (0, FORMAT):
+        raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {FORMAT}")
+
+
+def set_aside(folder: Path) -> Path:
+    """Rename the file, so that a new one can take its place. Returns the new name. An earlier one is replaced."""
+    for suffix in ("-wal", ""):  # the journal first, because SQLite would apply it to the new file
+        (folder / f"{_ASIDE}{suffix}").unlink(missing_ok=True)
+        if (folder / f"{ENTRIES}{suffix}").exists():
+            (folder / f"{ENTRIES}{suffix}").rename(folder / f"{_ASIDE}{suffix}")
+    return folder / _ASIDE
+
+
+class _Columns:
+    """A compact dict from keys to entries, which holds the entries in use while the file is loaded.
+
+    The native table holds no Python object for an entry besides its key and value. A dict of tuples would take 260
+    bytes more for each, and the allocator would keep most of that afterwards. So the numbers are staged in one array.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[Key, int] = {}
+        self._numbers = array("Q")
+        self._values: list[Any] = []
+
+    def update(self, entries: Iterable[tuple[Key, Entry]], /) -> None:
+        for key, entry in entries:
+            self._places[key] = len(self._values)
+            self._numbers.extend(entry[:VALUE])
+            self._values.append(entry[VALUE])
+
+    def pop(self, key: Key, default: None, /) -> Any:
+        place = self._places.pop(key, None)
+        return default if place is None else (*self._numbers[VALUE * place : VALUE * (place + 1)], self._values[place])
+
+
+Staged: TypeAlias = "dict[Key, Entry] | _Columns"
+
+
+def staging_for(table: Table) -> Staged:
+    """An empty container for entries between `table` and the file, of the kind that takes less memory for it."""
+    return {} if isinstance(table, PythonTable) else _Columns()

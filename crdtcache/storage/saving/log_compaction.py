@@ -1,0 +1,70 @@
+"""Compacts the change log in pieces, each of which is part of an ordinary save.
+
+First all entries are logged again, then the order of use and the horizon. Then the rows from before the beginning are
+deleted, the oldest first. So the log is whole after each save, and a kill costs only the work done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, filterfalse, islice
+from typing import Final
+
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.storage.change_log.disk_format import batches, encode_horizon, encode_used
+
+_PIECE_ENTRIES: Final = 4_096
+_PIECE_BYTES: Final = 4_000_000
+_PIECE_ROWS: Final = 32
+
+
+def order_of_use(replica: Replica) -> Iterator[bytes]:
+    """The rows that save the order of use. Call it under the lock of the node, and iterate without."""
+    is_used = replica.table.is_used
+    in_memory = batches(replica.table.snapshot(by_use=True), replica.tuning.step_entries)
+    return (encode_used(list(filter(is_used, keys)), list(filterfalse(is_used, keys))) for keys in in_memory)
+
+
+class Compaction:
+    """A compaction of the rows below the number `first_row`. Create and call it under the lock of the node."""
+
+    def __init__(self, replica: Replica, first_row: int) -> None:
+        self._replica = replica
+        self._first_row = first_row
+        self._keys = replica.table.snapshot()
+        self._rows: Iterator[bytes] | None = None  # what follows the entries
+        self.has_begun = False
+        self.outdated_below = 0  # the rows below this number may be deleted
+
+    @property
+    def has_entries(self) -> bool:
+        """Whether entries are left to be logged."""
+        return self._rows is None
+
+    def next_entries(self, reading: Reading) -> dict[Key, Entry | None]:
+        """The next piece of the entries. Later changes of them must be saved in the same transaction."""
+        self.has_begun = True
+        entries = self._replica.table.entries
+        piece: dict[Key, Entry | None] = {}
+        size = 0
+        for key in self._keys:
+            piece[key] = entry = entries.get(key)
+            if entry is not None and entry[VALUE] is not None:
+                size += wire_size(entry[VALUE])
+            if len(piece) == _PIECE_ENTRIES or size > _PIECE_BYTES:
+                return piece
+        horizon = map(encode_horizon, self._replica.persistence.horizon(reading, whole=True))
+        self._rows = chain(order_of_use(self._replica), horizon)
+        return piece
+
+    def next_rows(self) -> Iterable[bytes]:
+        """The next piece of the other rows, once all entries are logged. It needs no lock."""
+        if self._rows is None:
+            return ()
+        rows = list(islice(self._rows, _PIECE_ROWS))
+        if len(rows) < _PIECE_ROWS:
+            self.outdated_below = self._first_row
+        return rows

@@ -1,0 +1,244 @@
+"""Loads a folder into a replica, in three steps.
+
+1. A pass backwards over the change log finds the last change of each key, and the values that were in memory lately.
+2. A pass forwards restores those changes. So outdated ones never reach the map, and no copy of all entries is made.
+3. The recent values return to memory, the latest first, as far as they fit.
+
+A value's way between memory and disk is not logged. Recent are those that the log names last, as written or as used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from itertools import compress, repeat
+from math import inf
+from operator import and_, not_
+from typing import Final
+
+from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned
+from crdtcache.core.map.checkpoint import Accounted, Recent
+from crdtcache.core.map.entry_columns import EntryColumns
+from crdtcache.core.map.forgotten_horizon import Piece
+from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.process.clocks import TimeSource
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
+from crdtcache.storage.change_log.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
+from crdtcache.storage.value_log.log import ValueLog
+
+# A log with so many changes for each key is rewritten at once. Its processes have ended before their compactions.
+_OVERGROWN: Final = 6
+_FEW_CHANGES: Final = 100_000
+_BATCH_BYTES: Final = 1_000_000
+_LEAST_BYTES: Final = 200  # about the memory of the smallest value, with its key
+
+
+def _is_in_both_logs(key: Key, entry: Entry, values: ValueLog) -> bool:
+    """Whether a value of the change log may have been evicted without a later row, as after an upgrade from 0.7.0."""
+    return entry[STATE] == LIVE and not is_pinned(entry) and values.has(key, entry)
+
+
+class _Survey:
+    """The first pass. `take` gets the rows, the latest first."""
+
+    def __init__(self, replica: Replica, values: ValueLog) -> None:
+        self._values = values
+        budget = replica.table.budget
+        most_values = min(budget.maxsize or inf, (budget.max_bytes or inf) / _LEAST_BYTES)
+        self._most_recent = 2 * most_values  # some of them have expired or were deleted
+        self._max_value_bytes = replica.profile.limits.value_bytes
+        self._seen: set[Key] = set()
+        self.recent: dict[Key, bool] = {}  # the latest first, each with whether it was used
+        self.used_entries = staging_for(replica.table)  # those whose values are in the change log itself
+        self.masks: list[tuple[int, bytes]] = []  # the number of each row, and which other entries of it are current
+        self.horizon: list[Piece] = []
+        self.changes = 0
+        self.keys = 0
+
+    def take(self, number: int, data: bytes) -> bool:
+        try:
+            row = decode_row(data, self._max_value_bytes)
+        except ValueError:
+            return False
+        self.horizon += row.horizon
+        self.changes += len(row.stored.keys) + len(row.forgotten)
+        self._seen.update(row.forgotten)
+        mask = self._unseen(row.stored.keys)
+        self.keys += mask.count(True)
+        if len(self.recent) < self._most_recent:
+            self._note_recent(row, mask)
+        if LIVE in row.stored.states:
+            self._stage_used(row.stored, mask)
+        if any(mask):
+            self.masks.append((number, bytes(mask)))
+        return True
+
+    def _unseen(self, keys: Sequence[Key]) -> bytearray:
+        """For each of `keys`, whether this is its last change. They count as seen afterwards."""
+        seen = self._seen
+        mask = bytearray(map(not_, map(seen.__contains__, keys)))
+        count = len(seen)
+        seen.update(compress(keys, mask))
+        if len(seen) - count == mask.count(True):
+            return mask
+        last = {key: place for place, key in enumerate(keys)}  # a key is twice in this row
+        return bytearray([mask[place] and last[key] == place for place, key in enumerate(keys)])
+
+    def _note_recent(self, row: Row, mask: bytearray) -> None:
+        self.recent.update(zip(reversed(row.used), repeat(True)))
+        written = list(compress(row.stored.keys, map(and_, row.in_memory, mask)))
+        for key in reversed([*written, *row.unused]):
+            self.recent.setdefault(key, False)
+
+    def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:
+        """Move the used entries that have their values from `mask` to `used_entries`, to restore them in order."""
+        places = [place for place, state in enumerate(stored.states) if state == LIVE and mask[place]]
+        used = []
+        for place in places:
+            key = stored.keys[place]
+            if self.recent.get(key) and not _is_in_both_logs(key, entry := stored.entry_at(place), self._values):
+                used.append((key, entry))
+                mask[place] = False
+        self.used_entries.update(used)
+
+    def finish(self) -> None:
+        """Free the memory that only this pass needs."""
+        self._seen = set()
+
+
+class Replay:
+    """Restores `replica` from `database` and `values`. `after_batch` is called without `lock`, that of the node."""
+
+    def __init__(
+        self,
+        database: ChangeLogFile,
+        values: ValueLog,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        after_batch: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._database = database
+        self._values = values
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._after_batch = after_batch
+        self._whole = True
+        self._has_room = True  # for values from the value log
+        self._clear_mark = (0, 0)
+        self._stamp = 0
+
+    def run(self) -> bool:
+        """Load the entries. Returns whether new changes may be appended to the file.
+
+        That requires the replica to have adopted the file's context; otherwise the file must be rewritten. Raises
+        `Unreadable` if a part of the file is damaged, after the other parts were loaded.
+        """
+        persistence = self._replica.persistence
+        survey = _Survey(self._replica, self._values)
+        context, self._whole = self._database.load(survey.take, latest_first=True)
+        saved = decode_accounted(context) if context else None
+        continues = self._begin(saved, has_entries=survey.changes > 0)
+        survey.finish()
+        for entries in self._other_entries(survey):
+            self._restore(entries)
+        self._restore_recent(survey)
+        for piece in reversed(survey.horizon):
+            with self._lock:
+                persistence.restore_horizon(piece, self._stamp)
+        # Restoring a clear may also hide keys that were written after it. Finish it, so that they are shown again.
+        while self._replica.report.is_clearing:
+            with self._lock:
+                persistence.clear_step(self._clock.reading())
+        with self._lock:
+            adopted = persistence.account(saved, whole=self._whole)
+            if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
+                persistence.note_older_tags(self._clock.reading())
+        self._mark_older_sessions()
+        if not self._whole:
+            raise Unreadable("a part of it is damaged")
+        return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
+
+    def _mark_older_sessions(self) -> None:
+        has_more = True
+        while has_more:
+            with self._lock:
+                has_more = self._replica.persistence.mark_older_sessions(self._clock.reading())
+
+    def _begin(self, saved: Accounted | None, *, has_entries: bool) -> bool:
+        persistence = self._replica.persistence
+        if saved is not None:
+            self._clear_mark = saved.clear_mark
+            self._stamp = saved.stamp
+        with self._lock:
+            continues = persistence.track()
+            if has_entries and not (self._whole and saved is not None and saved.isolated):
+                persistence.inherit_members()
+        if any(self._clear_mark):  # the clear may have left no entry, and then no batch would restore its mark
+            self._restore(EntryColumns())
+        return continues
+
+    def _other_entries(self, survey: _Survey) -> Iterator[EntryColumns]:
+        """The current entries of each row, the oldest first."""
+        for number, mask in reversed(survey.masks):
+            data = self._database.row(number)
+            if data is None:
+                self._whole = False
+                continue
+            row = decode_row(data, self._replica.profile.limits.value_bytes)
+            yield self._without_copies(row.stored.where(mask))
+
+    def _without_copies(self, entries: EntryColumns) -> EntryColumns:
+        """`entries`, with ghosts for the values that the value log has too. The recent ones return from there."""
+        if LIVE not in entries.states or not self._values.segments:
+            return entries
+        pairs = entries.pairs()
+        for place, (key, entry) in enumerate(pairs):
+            if _is_in_both_logs(key, entry, self._values):
+                pairs[place] = (key, ghost_of(entry, self._replica.tuning.inline_bytes))
+        return EntryColumns.of(pairs)
+
+    def _restore(self, entries: EntryColumns) -> None:
+        with self._lock:
+            self._replica.persistence.restore(entries, self._clock.reading(), self._clear_mark, self._stamp)
+        self._after_batch()
+
+    def _restore_recent(self, survey: _Survey) -> None:
+        persistence = self._replica.persistence
+        for order in batches(survey.recent.items(), self._replica.tuning.step_entries):
+            for batch in self._with_values(dict(order), survey.used_entries):
+                with self._lock:
+                    self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
+                self._after_batch()
+
+    def _with_values(self, order: dict[Key, bool], staged: Staged) -> Iterator[Recent]:
+        """Yield the keys of `order` with their values, of which about a megabyte is read at a time."""
+        ghosts = self._ghosts_of(order) if self._has_room else {}
+        self._values.read_ahead(list(ghosts.items()))
+        batch = Recent({}, [], [])
+        read_bytes = 0
+        for key, is_used in order.items():
+            batch.order[key] = is_used
+            if (logged := staged.pop(key, None)) is not None:
+                batch.logged.append((key, logged))
+            elif key in ghosts and self._has_room and (found := self._read(key, ghosts[key])):
+                batch.read.append((key, found))
+                read_bytes += wire_size(found[VALUE])
+            if read_bytes > _BATCH_BYTES:
+                yield batch
+                batch = Recent({}, [], [])
+                read_bytes = 0
+        yield batch
+
+    def _ghosts_of(self, keys: Iterable[Key]) -> dict[Key, Entry]:
+        entry_of = self._replica.table.entries.get
+        return {key: entry for key in keys if (entry := entry_of(key)) is not None and entry[STATE] == GHOST}
+
+    def _read(self, key: Key, ghost: Entry) -> Entry | None:
+        try:
+            found = self._values.read(key, ghost)
+        except OSError:  # the value stays evicted, and its lookup reports the failure
+            return None
+        return found if found and wire_size(found[VALUE]) <= self._replica.profile.limits.value_bytes else None

@@ -1,0 +1,225 @@
+"""One save: its values go to the value log, and then its entries and their context to the change log.
+
+Entries and context are taken from the replica in one hold of its lock, and stored in one transaction. So a file never
+has a context without its entries. A write that is in the context but not stored counts as removed, so peers would
+delete it too. The values are synced before that transaction commits, so it names none that a power failure could lose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from itertools import chain
+from typing import Final
+
+from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
+from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.process.clocks import TimeSource
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
+from crdtcache.storage.change_log.disk_format import (
+    Change,
+    encode_accounted,
+    encode_changes,
+    encode_horizon,
+    ghost_of,
+    portions,
+)
+from crdtcache.storage.evicted_values import EvictedValues
+from crdtcache.storage.saving.commits import Commits
+from crdtcache.storage.saving.log_compaction import Compaction, order_of_use
+from crdtcache.storage.value_log.value_keeper import ValueKeeper
+
+_INLINE_BYTES: Final = 64  # a value up to this size stays in the change log until it is evicted
+_PART: Final = 65_536  # the most unsaved changes in one dict; resizing one of a million would hold the lock for 100 ms
+
+
+class LogWriter:
+    """Saves the changes of `replica`. `lock` is that of the node. After an exception, `database` must be rewritten.
+
+    `evicted` is where evicted values go. `progress` is called whenever the disk has answered.
+    """
+
+    def __init__(
+        self,
+        database: ChangeLogFile,
+        keeper: ValueKeeper,
+        evicted: EvictedValues,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        commits: Commits,
+        progress: Callable[[], object],
+    ) -> None:
+        self._database = database
+        self._keeper = keeper
+        self._evicted = evicted
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._commits = commits
+        self._progress = progress
+        self._parts = keeper.unsaved
+        self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
+        self._compaction: Compaction | None = None
+        self._has_changed = False  # since the compaction began
+        self._clear_mark = (0, 0)
+        self._context = b""
+        self._number = 0  # of the last checkpoint
+        keeper.room.begin(database.size)  # a migration may fill the disk before the first save
+
+    @property
+    def is_compacting(self) -> bool:
+        """Whether a compaction is under way or due, so that the next save should follow at once."""
+        return self._compaction is not None or self._database.needs_compaction
+
+    def end_part(self) -> None:
+        """Keep the dict of unsaved changes small, by moving it into `_parts`. Any thread may call it.
+
+        The parts keep overwritten values alive, so their total size is limited.
+        """
+        self._most_values = max(self._most_values, self._replica.table.budget.live)
+        journal = self._replica.report.journal
+        if len(journal.unsaved or ()) > _PART:
+            with self._lock:
+                if journal.unsaved is not None and sum(map(len, self._parts)) + _PART < self._most_values:
+                    self._parts.append(self._replica.persistence.checkpoint().entries)
+
+    def save(self, *, compacts: bool = True) -> int:
+        """Save the changes, with the next piece of a compaction. Returns the number of the checkpoint."""
+        if compacts and self._compaction is None and self._database.needs_compaction:
+            with self._lock:
+                self._compaction = Compaction(self._replica, self._database.next_row)
+            self._has_changed = False
+        compaction = self._compaction if compacts else None
+        if compaction is not None:
+            self._save_with(compaction)
+            return self._number
+        with self._lock:
+            is_due = self._parts or self._replica.persistence.unsaved(self._clear_mark)
+            self._number = self._commits.take()
+        if is_due:
+            self._has_changed = True
+            self._commit(self._checkpoint({}))
+        else:
+            self._keeper.write_evicted()
+            self._keeper.values.sync()
+        return self._number
+
+    def _save_with(self, compaction: Compaction) -> None:
+        piece: dict[Key, Entry | None] = {}
+        backlog = sum(map(len, self._parts)) + len(self._replica.report.journal.unsaved or ())
+        self._has_changed |= backlog > 0 and compaction.has_begun
+        while compaction.has_entries and len(piece) <= backlog:  # so that it keeps ahead of the writes
+            with self._lock:
+                entries = compaction.next_entries(self._clock.reading())
+            piece |= entries
+        rows = compaction.next_rows()
+        if self._commit(chain(self._checkpoint(piece), rows), compaction.outdated_below):
+            self._database.end_compaction(self._context, is_exact=not self._has_changed)
+            self._compaction = None
+
+    def rewrite(self) -> int:
+        """Replace the whole log in one transaction, because the replica does not continue from it."""
+        with self._lock:
+            dropped = self._replica.persistence.checkpoint()  # this also begins to record changes
+            self._parts.clear()
+            compaction = Compaction(self._replica, self._database.next_row)
+        del dropped  # freed outside the lock, since that may take long
+
+        def rows() -> Iterator[bytes]:
+            while compaction.has_entries:
+                with self._lock:
+                    piece = compaction.next_entries(self._clock.reading())
+                    waiting = self._evicted.waiting()
+                self._keeper.write_evicted()
+                yield from self._rows(piece, waiting)
+            yield from self._checkpoint({})
+            while not compaction.outdated_below:
+                yield from compaction.next_rows()
+
+        self._commit(rows(), anew=True)
+        self._database.end_compaction(self._context, is_exact=False)
+        return self._number
+
+    def save_order(self) -> None:
+        """Save the order of use. Without it, the next process would evict first what was written first."""
+        if self._replica.table.budget.live:
+            with self._lock:
+                rows = order_of_use(self._replica)
+            self._commit(chain(self._checkpoint({}), rows))
+
+    def _checkpoint(self, piece: dict[Key, Entry | None]) -> Iterator[bytes]:
+        """Yield the rows of all changes until now and of `piece`. Afterwards the changes are the first of `_parts`."""
+        persistence = self._replica.persistence
+        with self._lock:
+            checkpoint = persistence.checkpoint()
+            self._parts.append(checkpoint.entries)
+            parts = list(self._parts)
+            horizon = persistence.horizon(self._clock.reading())
+            waiting = self._evicted.waiting()
+            self._number = self._commits.take()
+        self._context = encode_accounted(checkpoint.accounted)
+        self._clear_mark = checkpoint.accounted.clear_mark
+        changes = parts[0]
+        for part in parts[1:]:
+            changes |= part
+        del self._parts[1 : len(parts)]
+        self._keeper.write_evicted(before=changes)
+        yield from self._rows(piece | changes if piece else changes, waiting)
+        yield from map(encode_horizon, horizon)
+
+    def _commit(self, rows: Iterable[bytes], outdated_below: int = 0, *, anew: bool = False) -> bool:
+        """Write `rows`, which include a checkpoint. Returns whether the last outdated row has gone."""
+        keeper = self._keeper
+
+        def with_room() -> Iterator[bytes]:
+            for row in rows:
+                self._progress()
+                keeper.room.expect(len(row))
+                keeper.make_room()
+                yield row
+            keeper.values.sync()
+
+        keeper.room.begin(self._database.size)
+        is_compact = self._database.save(with_room(), lambda: self._context, outdated_below, anew=anew)
+        keeper.room.begin(self._database.size)
+        keeper.cleaner.retire(self._parts.pop(0))
+        return is_compact
+
+    def _rows(self, changes: Mapping[Key, Entry | None], waiting: Iterable[Mapping[Key, Entry]]) -> Iterator[bytes]:
+        step = self._replica.tuning.step_entries
+        if self._keeper.takes_values:
+            return map(self._row_without_values, portions(changes.items(), step))
+        size = sum(wire_size(entry[VALUE]) for values in waiting for entry in list(values.values()))
+        if not size or not self._keeper.make_room(2 * size):
+            waiting = ()  # on a disk that is short of room, only the values in memory are saved
+        return map(encode_changes, portions(_with_values(changes, waiting), step))
+
+    def _row_without_values(self, changes: list[Change]) -> bytes:
+        """Write the values of `changes` to the value log, and return the row that has their ghosts.
+
+        Pins and sessions stay in the row, so that a restart brings all of them back to memory.
+        """
+        values = self._keeper.values
+        apart = {
+            key: entry
+            for key, entry in changes
+            if entry is not None and entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry))
+            if wire_size(entry[VALUE]) > _INLINE_BYTES or values.has(key, entry)
+        }
+        self._keeper.write(apart)
+        inline_bytes = self._replica.tuning.inline_bytes
+        ghosts = {key: ghost_of(entry, inline_bytes) for key, entry in apart.items()}
+        return encode_changes([(key, ghosts.get(key, entry)) for key, entry in changes], apart)
+
+
+def _with_values(changes: Mapping[Key, Entry | None], waiting: Iterable[Mapping[Key, Entry]]) -> Iterator[Change]:
+    """`changes`, with the evicted values that the overflow store does not have yet. A crash would lose them."""
+    for key, entry in changes.items():
+        if entry is not None and entry[STATE] == GHOST:
+            for values in waiting:
+                if key in values and values[key][:2] == entry[:2]:
+                    entry = (*entry[:STATE], *values[key][STATE:])
+                    break
+        yield key, entry

@@ -1,0 +1,387 @@
+"""The thread that reads the file of a node when it starts, and writes the changes to it twice a second.
+
+Nothing that happens to the disk reaches the application. A file that cannot be used is set aside, and a disk that fails
+is tried again. `status()` says so.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
+from crdtcache.process.platforms import lock_for_file
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Removed, Unreadable, set_aside
+from crdtcache.storage.evicted_values import EvictedValues
+from crdtcache.storage.saving.commits import Commits
+from crdtcache.storage.saving.log_replay import Replay
+from crdtcache.storage.saving.log_writer import LogWriter
+from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.storage.value_log.disk_watch import DiskWatch
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.reader_thread import DiskValues
+from crdtcache.storage.value_log.value_keeper import ValueKeeper
+from crdtcache.telemetry.condition_reports import Conditions
+from crdtcache.timeouts import READ_DISK_S, TIMEOUTS
+
+# Imported only for annotations, because `overflow.threads` needs the optional package redis-py.
+if TYPE_CHECKING:
+    from crdtcache.storage.overflow.threads import OverflowStore
+
+_log = logging.getLogger("crdtcache")
+
+# How long the successor of a killed replica retries the folder's lock. The killed process may release that lock a
+# moment later than the host lock.
+_DYING_S = 1.0
+_HANDOVER_S = 30.0  # how long to wait for a leaving replica, which keeps the folder until its successor is filled
+_LAST_S = 10.0  # how long `close` waits for the last changes to be saved
+_FINISH_S = 1.0  # how long `close` then goes on with a compaction
+_ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
+
+
+class Saver:
+    """Keeps the entries of `replica` in a file in `folder`. `lock` is that of the node.
+
+    `max_disk_bytes`: the room for evicted values. `changed`: called after a change of the replica (`DiskValues`).
+    `store`: that of `overflow=`, which gets the evicted values in place of the folder.
+    `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
+    `inherits`: that process is handing over to this one. Lookups and `commit` wait until it has left the folder.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        max_disk_bytes: int = 0,
+        changed: Callable[[], object] = lambda: None,
+        store: OverflowStore | None = None,
+    ) -> None:
+        self.conditions = Conditions()
+        self.succeeds = self.inherits = False
+        #: Called after each save, so that the callers of `commit` need not poll.
+        self.on_saved: Callable[[], None] = lambda: None
+        self._state = "loading"
+        self._folder = folder
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self.overflow = DiskValues(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
+        self.overflow.save_soon = self._save_soon
+        if store is not None:
+            self.overflow.keeps_evicted = False
+            store.read_earlier = self.overflow.read
+        #: Where evicted values go: to this disk, or to the store of `overflow=`.
+        self.evicted: EvictedValues = store or self.overflow
+        self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
+        self._thread: threading.Thread | None = None
+        self._closing = threading.Event()
+        self._loaded = threading.Event()
+        self._ended = threading.Event()  # set when the most recent thread has ended, which a slow disk may delay
+        self._ended.set()
+        self._lock_file = -1
+        # The seconds since the thread last made progress, and the time at which `poll` last added to them.
+        self._stalled_s = self._polled_s = 0.0
+        self._commits = Commits()
+        self._waiting: dict[int, None] = {}  # threads that wait for a commit
+        self._writer: LogWriter | None = None  # set while `_save` is running
+
+    @property
+    def state(self) -> str | None:
+        """One of "loading", "saving", "failing" and "standby" (another process saves here), or None: not started."""
+        return self._state if self._thread is not None else None
+
+    @property
+    def locks(self) -> list[Any]:
+        """While these are held, no thread is inside SQLite. So the process may fork."""
+        return [self._fork_lock, self.overflow.fork_lock]
+
+    def wait(self) -> None:
+        """Return when all earlier changes are on disk, or at once if the node does not run. Raises `NotSaved`.
+
+        A finalizer or signal handler does not wait if its thread saves the changes, or waits already.
+        """
+        here = threading.get_ident()
+        if self._thread is None or self._thread.ident == here or here in self._waiting:
+            return
+        self._waiting[here] = None
+        try:
+            self._commits.wait()
+        finally:
+            self._waiting.pop(here, None)
+
+    def commit(self) -> Callable[[], bool]:
+        """Save all earlier changes now. Returns a function that says whether that is done, or cannot be done."""
+        done = self._commits.ask()
+        return lambda: self.state not in ("saving", "standby") or done()
+
+    def _save_soon(self) -> None:
+        self._commits.wanted.set()
+
+    def poll(self) -> None:
+        """Report a failure if a save has long made no progress, since a hanging disk raises no error.
+
+        Call it often. At most one second is counted between two calls, so that a paused process does not blame its
+        disk. It also keeps the dict of unsaved changes small.
+        """
+        before_s, self._polled_s = self._polled_s, time.monotonic()
+        self._stalled_s += min(self._polled_s - before_s, 1.0) if self.state == "saving" else 0.0
+        if self._stalled_s > TIMEOUTS.hung_disk_s:
+            self._stalled_s = 0.0
+            self._fails(TimeoutError(f"the disk has not answered for {TIMEOUTS.hung_disk_s:g} s"))
+        if (writer := self._writer) is not None:
+            writer.end_part()
+
+    def start(self) -> None:
+        """Start the thread, and wait until it has read the file. Does nothing if it runs."""
+        if self._thread is not None:
+            return
+        self._replica.persistence.is_open = True
+        former, self._ended = self._ended, threading.Event()
+        self._closing, self._loaded = threading.Event(), threading.Event()
+        thread = threading.Thread(target=self._serve, args=(former,), name="crdtcache storage", daemon=True)
+        # Set even if the thread cannot be started, so that `wait` reports the failure instead of returning.
+        self._thread = thread
+        try:
+            thread.start()
+        except (RuntimeError, MemoryError) as error:
+            self._ended = former
+            self._fails(error)
+            return
+        at_exit(self._at_exit)
+        if not self._loaded.wait(READ_DISK_S):
+            self._fails(TimeoutError(f"its file was not read within {READ_DISK_S:g} s"))
+
+    def close(self, timeout: float = _LAST_S) -> None:
+        """Write the last changes and end the thread. Returns after at most `timeout` seconds."""
+        thread, self._thread = self._thread, None
+        not_at_exit(self._at_exit)
+        self._replica.persistence.is_open = False
+        self._closing.set()
+        self._commits.wanted.set()
+        if thread is not None and thread.ident is not None:
+            await_end(thread, self._ended, timeout)
+            if thread.is_alive():
+                _log.warning(
+                    "closing: the last changes may be missing in %s, because the disk has not answered for %g s",
+                    self._folder,
+                    timeout,
+                )
+
+    def _at_exit(self) -> None:
+        despite_signals(self.close, self._ended, _LAST_S)
+
+    def after_fork(self) -> None:
+        """In a forked child: leave the file to the parent."""
+        self._thread = None
+        self._ended = threading.Event()
+        self._ended.set()
+        self._waiting = {}  # a thread of the child may reuse the identifier of one that waited in the parent
+        self._fork_lock = threading.RLock()
+        self.overflow.after_fork()
+        self._commits = Commits()
+        self._writer = None
+        not_at_exit(self._at_exit)
+        if self._lock_file >= 0:
+            os.close(self._lock_file)
+            self._lock_file = -1
+        self._replica.persistence.untrack()
+
+    def _fails(self, error: Exception) -> None:
+        text = f"the cache is not saved in {self._folder}"
+        self._state = "failing"
+        self.conditions.begin("disk", text, error=error)
+        self._commits.fail(f"{text}: {error}")
+
+    # ---- in the thread --------------------------------------------------------------------------------------------
+
+    def _serve(self, former: threading.Event) -> None:
+        ended = self._ended
+        try:
+            self._run(former)
+        finally:
+            ended.set()
+
+    def _run(self, former: threading.Event) -> None:
+        closing, loaded = self._closing, self._loaded
+        # Wait for the thread of the previous run. `join` would not do: Python 3.11 counts a thread as ended once a join
+        # was interrupted.
+        former.wait()
+        last = False  # after `close`, there is one more attempt
+        patient_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
+        expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
+        self.succeeds = self.inherits = False
+        while True:
+            pause_s = TIMEOUTS.log_retry_s
+            try:
+                with self._locked(), contextlib.ExitStack() as files:
+                    self._keep(files, closing, loaded)
+                    return
+            except BlockingIOError:
+                if time.monotonic() < patient_until and not closing.wait(_DYING_S / 100):
+                    continue
+                # Another process has the folder. Retry soon, because nothing is saved between its end and the next
+                # attempt.
+                pause_s = TIMEOUTS.log_save_s
+                self._state = "standby"
+                if time.monotonic() < expected_until and not closing.is_set():
+                    self.overflow.expect()
+                    loaded.set()
+                    closing.wait(TIMEOUTS.log_save_s / 10)
+                    continue
+                self.conditions.end("disk", f"another process saves its cache in {self._folder}")
+                self._commits.fail(f"another process saves its cache in {self._folder}, so this one does not")
+            except Exception as error:  # noqa: BLE001 - no such folder, no rights, no memory
+                self._fails(error)
+                if not loaded.is_set():  # a folder that cannot be written may still have entries
+                    self._salvage()
+            self.overflow.give_up()
+            loaded.set()
+            if last:
+                return
+            last = closing.wait(pause_s)
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Keep other processes from using the folder. Raises BlockingIOError if one does."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # No fork may come before `_lock_file` is set. The child could not close its copy, and would keep the folder
+        # locked.
+        with self._fork_lock:
+            self._lock_file = os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            lock_for_file(self._lock_file)
+            yield
+        finally:
+            with self._fork_lock:
+                os.close(self._lock_file)
+                self._lock_file = -1
+
+    def _open(self, *, writes: bool = True) -> ChangeLogFile:
+        return ChangeLogFile(self._folder, self._replica.profile.cluster, self._fork_lock, writes=writes)
+
+    def _salvage(self) -> None:
+        """Load what entries can be read from a file that cannot be opened for writing. All errors are ignored."""
+        with (
+            contextlib.suppress(Exception),
+            self._open(writes=False) as database,
+            contextlib.closing(ValueLog(self._folder, 0, writes=False)) as values,
+        ):
+            self.overflow.keep_salvaged_keys()
+            Replay(database, values, self._replica, self._lock, self._clock).run()
+
+    def _keep(self, files: contextlib.ExitStack, closing: threading.Event, loaded: threading.Event) -> None:
+        """Read the folder once, and write to it until `closing`, whatever the disk does. `files` gets the value log.
+
+        Raises `Removed`, and BlockingIOError if another process writes to the file.
+        """
+        keeper: ValueKeeper | None = None
+        reads = True
+        aside = last = False
+        while True:
+            try:
+                if aside:
+                    set_aside(self._folder)
+                    aside = False
+                with self._open() as database:
+                    if keeper is None:  # only now is the folder known to be this cluster's
+                        values = files.enter_context(self.overflow.running(loaded))
+                        keeper = ValueKeeper(self.overflow, values, self._replica, self._lock, self._clock)
+                    goes_on = reads and self._load(database, keeper)
+                    reads = False
+                    loaded.set()
+                    self._save(database, keeper, closing, anew=not goes_on)
+                    return
+            except (Removed, BlockingIOError):  # the folder's lock file was removed; `_run` locks it again
+                raise
+            except Exception as error:
+                # Catch every error, because no problem of the disk may end this thread. The loop tries again.
+                if isinstance(error, FileNotFoundError) and not (self._folder / "lock").exists():
+                    raise  # the folder is gone, and only `_locked` makes it again
+                aside |= self._report(error, is_unread=keeper is None)
+            finally:
+                self._writer = None
+                with self._lock:
+                    self._replica.persistence.untrack()
+            self.overflow.give_up()
+            loaded.set()
+            if last:
+                return
+            last = closing.wait(TIMEOUTS.log_save_s if aside else TIMEOUTS.log_retry_s)
+
+    def _report(self, error: Exception, *, is_unread: bool) -> bool:
+        """Begin the condition for `error`. Returns whether the file is to be set aside."""
+        is_damaged = isinstance(error, Unreadable) or is_damage(error)
+        if is_unread and (is_damaged or not self._loaded.is_set()):
+            self._salvage()
+        if is_damaged:
+            text = f"the cache in {self._folder} could not be used as it was; the file is aside.db now"
+            self.conditions.begin("aside", text, error=error, lasts_s=_ASIDE_S)
+        else:
+            self._fails(error)
+        return is_damaged
+
+    def _load(self, database: ChangeLogFile, keeper: ValueKeeper) -> bool:
+        """Load the entries into the replica. Returns whether new changes may be appended to the file."""
+        replay = Replay(database, keeper.values, self._replica, self._lock, self._clock, keeper.write_while_loading)
+        goes_on = replay.run()
+        if self._state == "loading":  # a "failing" state stays until a save succeeds
+            self._state = "saving"
+        return goes_on and not keeper.has_unwanted
+
+    def _save(self, database: ChangeLogFile, keeper: ValueKeeper, closing: threading.Event, *, anew: bool) -> None:
+        """Save the changes twice a second until `closing`, and then once more. Other work is done in between."""
+        node = self._replica, self._lock, self._clock
+        self._writer = writer = LogWriter(database, keeper, self.evicted, *node, self._commits, self._note_progress)
+        watch = DiskWatch(self.overflow, keeper.values, self._replica, self.conditions)
+        if anew:
+            self._confirm(database, keeper, writer.rewrite())
+            keeper.remove_unwanted()
+        while self._pause(keeper, writer, closing):
+            self._confirm(database, keeper, writer.save())
+            watch.check()
+        self._confirm(database, keeper, writer.save(compacts=False))
+        watch.check()
+        end_s = time.monotonic() + _FINISH_S  # some programs never live long enough to tidy up otherwise
+        while (keeper.tidy() or writer.is_compacting) and time.monotonic() < end_s:
+            writer.save()
+        writer.save_order()
+        keeper.values.save_uses()
+
+    def _pause(self, keeper: ValueKeeper, writer: LogWriter, closing: threading.Event) -> bool:
+        """Tidy the value log until the next save is due. False if the node closes."""
+        wanted = self._commits.wanted
+        due_s = time.monotonic() + (0 if writer.is_compacting else TIMEOUTS.log_save_s)
+        is_busy = not closing.is_set() and keeper.tidy()
+        while is_busy and not wanted.is_set() and time.monotonic() < due_s:
+            is_busy = keeper.free()
+        if not closing.is_set():
+            wanted.wait(max(0.0, due_s - time.monotonic()))
+        wanted.clear()
+        return not closing.is_set()
+
+    def _note_progress(self) -> None:
+        self._stalled_s = 0.0
+
+    def _confirm(self, database: ChangeLogFile, keeper: ValueKeeper, number: int) -> None:
+        """Tell those who wait that checkpoint `number` is saved. Raises `Removed` if the files are gone."""
+        database.check_path()
+        if keeper.values.is_removed():
+            raise Removed("the values were removed")
+        self._commits.save(number)
+        self.on_saved()
+        with contextlib.suppress(OSError):
+            os.utime(self._folder / "lock")  # shows a backup that cannot ask this node that the file is current
+        self._note_progress()
+        self._state = "saving"
+        self.conditions.end("disk", f"the cache is saved in {self._folder} again")

@@ -1,0 +1,390 @@
+"""The values on disk, whether they are also in memory or evicted. Each is written once, at the end of a segment.
+
+This is WiscKey's separation of keys and values. Only the change log says which version of a key is current, and a value
+is found only by key and version. So no record here can undo a write or a delete, whatever a crash has left.
+
+Decision: segments, which `value_cleaner` frees whole. Refused: rows of SQLite. A value of 1 kB then changes a page of
+the table and one of its index, each through the journal, when it comes and again when it goes.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import threading
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import compress, islice
+from operator import add
+from pathlib import Path
+from typing import Final
+
+from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.process.files import RandomAccessFile, sync_folder
+from crdtcache.storage.value_log.segment_file import (
+    PAGE_BYTES,
+    PAGE_SLOTS,
+    Segment,
+    Slots,
+    Stored,
+    encode_record,
+    filled,
+    id_of,
+    segments_in,
+)
+from crdtcache.storage.value_log.value_index import Position, ValueIndex
+
+VALUES: Final = "values"
+# A close saves the id and `Position.used` of the used records in this file. It is only a hint, so it has no checksum.
+_USES: Final = "uses"
+_USE: Final = struct.Struct(">16sI")
+_FIRST_NUMBER: Final = 1 << 28  # leaves numbers for the segments of `add_older`
+_SEGMENTS: Final = 32  # of a full log
+_OPEN_SEGMENTS: Final = 96  # the others are opened for each read
+_BYTES_PER_SLOT: Final = 1_024  # of a new segment, unless the one before has needed more slots
+_GROWTH: Final = 8  # a new segment has up to 1/_GROWTH of the bytes and of the records of the log
+_YOUNG_BYTES: Final = 4_000_000  # and up to this many bytes while the log is small
+_LEAST_BYTES: Final = 16_384
+_MOST_BYTES: Final = 1 << 29
+_SMALL_BYTES: Final = 32_768  # the largest record that is read in the thread of a lookup
+_MEMORY_PER_BUCKET: Final = 8_192  # of `max_bytes`, which bounds the number of keys
+_SAMPLE_STEP: Final = 32
+_MOST_NOTES: Final = 131_072
+
+
+class ValueLog:
+    """The segments below `folder`, which should have about `most_bytes`. `max_bytes` is the limit of the node's memory.
+
+    Any thread may read. Changes take `lock`, which comes before the lock of the node.
+    """
+
+    def __init__(self, folder: Path, most_bytes: int, max_bytes: int | None = None, *, writes: bool = True) -> None:
+        self.lock = threading.RLock()
+        self.most_bytes = most_bytes
+        self.disk_bytes = most_bytes  # the size for which the disk has room
+        self.index = ValueIndex(min(1 << 20, 256 + (max_bytes or 1 << 30) // _MEMORY_PER_BUCKET))
+        self.segments: dict[int, Segment] = {}
+        self.damaged = 0  # how many damaged records were found
+        self.written_pages = 0.0  # how much was appended, in steps of the cleaner
+        self._folder = folder / VALUES
+        self._newest = _FIRST_NUMBER
+        self._heads: dict[bool, Segment] = {}  # the segment that takes new values, and under True that for older ones
+        self._unsynced: dict[Segment, list[tuple[bytes, int, int]]] = {}
+        self._used: deque[tuple[bytes, int]] = deque(maxlen=_MOST_NOTES)
+        self._unreadable: deque[Position] = deque(maxlen=_MOST_NOTES)
+        try:
+            self._open(os.O_RDWR if writes else os.O_RDONLY)
+        except BaseException:
+            self.close()
+            raise
+
+    def _open(self, flags: int) -> None:
+        self.index.load(self._open_segment(path, flags) for path in segments_in(self._folder))
+        # Only the segments at the two ends are appended to, so only those can have been cut short by a kill.
+        self.damaged += sum(segment.is_damaged for segment in list(self.segments.values())[1:-1])
+        if self.segments:
+            self._newest = max(self.segments)
+            self._continue(self.segments[self._newest], flags)
+        self._assign_descriptors()
+
+    def _open_segment(self, path: Path, flags: int) -> tuple[int, Slots, list[bool]]:
+        """Returns the segment's number, its slots, and which of them have their whole record in the file."""
+        segment = Segment(path, flags)
+        self.segments[segment.number] = segment
+        slots = segment.read_slots()
+        segment.release()
+        end = segment.end
+        are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
+        segment.held_bytes = sum(compress(slots.sizes, are_whole))
+        if not all(are_whole) and max(map(add, slots.offsets, slots.sizes)) > end:
+            segment.is_damaged = True
+        return segment.number, slots, are_whole
+
+    def _continue(self, head: Segment, flags: int) -> None:
+        """Check the newest segment, in which a power failure may have left slots without their records."""
+        for page in head.pages():
+            for stored in page:
+                if stored.record is None:
+                    self.discard_damaged(head, stored)
+        if flags == os.O_RDWR:
+            self._unsynced[head] = []  # a killed process may have left its last records only in the page cache
+            self._heads[False] = head
+
+    def close(self) -> None:
+        """Close the files. It takes no lock, so a forked child may call it."""
+        for segment in list(self.segments.values()):
+            segment.close()
+
+    def _assign_descriptors(self) -> None:
+        """Keep those segments open that are written to, and those with the most values."""
+        written = {*self._heads.values(), *self._unsynced}
+        ranked = sorted(self.segments.values(), key=lambda segment: (segment not in written, -segment.held_bytes))
+        for segment in ranked[self.most_open :]:
+            segment.release()
+        for segment in ranked[: self.most_open]:
+            segment.reopen()
+
+    @property
+    def most_open(self) -> int:
+        """How many segments may keep a descriptor. A huge log gets more, because the size of a segment is limited."""
+        return _OPEN_SEGMENTS + self.size // _MOST_BYTES
+
+    @property
+    def size(self) -> int:
+        """The bytes of all records, outdated ones included."""
+        return sum(segment.size for segment in list(self.segments.values()))
+
+    @property
+    def capacity(self) -> int:
+        """The `size` at which the log is full."""
+        return min(self.most_bytes, self.disk_bytes)
+
+    @property
+    def held_bytes(self) -> int:
+        """The bytes of the records that are not known to be outdated."""
+        return sum(segment.held_bytes for segment in list(self.segments.values()))
+
+    def is_removed(self) -> bool:
+        """Whether somebody has removed the files. Writes would still succeed, but be lost."""
+        head = self._heads.get(False)
+        return head is not None and not head.path.exists()
+
+    # ---- reading --------------------------------------------------------------------------------------------------
+
+    def has(self, key: Key, entry: Entry) -> bool:
+        """Whether there is a record for the value of `entry`. The disk is not read."""
+        return id_of(key, entry) in self.index
+
+    def read(self, key: Key, entry: Entry) -> Entry | None:
+        """`entry` with its value, or None if that is not here. Raises OSError."""
+        record_id = id_of(key, entry)
+        while (position := self.index.find(record_id)) is not None:
+            found = None
+            try:
+                if (segment := self.segments.get(position.segment)) is not None:
+                    found = filled(key, entry, segment.read(position.offset, position.size))
+            except OSError:
+                if self.index.find(record_id) == position:
+                    raise
+            if found is not None:
+                return found
+            if self.index.find(record_id) == position:  # otherwise the cleaner has just moved the record
+                self._unreadable.append(position)
+                break
+        return None
+
+    def read_small(self, key: Key, entry: Entry, *, waits: bool) -> Entry | None:
+        """One attempt to `read` a small value. Unless it `waits`, only the page cache is asked. Raises OSError."""
+        position = self.index.find(id_of(key, entry))
+        if position is None or position.size > _SMALL_BYTES or (segment := self.segments.get(position.segment)) is None:
+            return None
+        file = segment.file if waits else segment.open_file
+        if file is None:
+            return None
+        read = file.read if waits else file.read_cached
+        return filled(key, entry, read(position.size, position.offset))
+
+    def read_ahead(self, ghosts: Sequence[tuple[Key, Entry]]) -> None:
+        """Ask the disk for all these values at once, unless a sample of them is in the page cache.
+
+        After a reboot, a start would otherwise wait for the disk once for each value.
+        """
+        with suppress(OSError):  # `read` reports it
+            sample = self._records(ghosts[::_SAMPLE_STEP])
+            if not all(file.read_cached(1, position.offset) for file, position in sample):
+                for file, position in self._records(ghosts):
+                    file.read_ahead(position.size, position.offset)
+
+    def _records(self, ghosts: Iterable[tuple[Key, Entry]]) -> Iterator[tuple[RandomAccessFile, Position]]:
+        for key, ghost in ghosts:
+            position = self.index.find(id_of(key, ghost))
+            if position is not None and (segment := self.segments.get(position.segment)) is not None:
+                yield segment.file, position
+
+    def note_use(self, key: Key, entry: Entry) -> bool:
+        """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""
+        record_id = id_of(key, entry)
+        if record_id not in self.index:
+            return False
+        self._used.append((record_id, self._newest))
+        return True
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def add(self, values: Iterable[tuple[Key, Entry]]) -> None:
+        """Append those of `values` that are not here yet."""
+        with self.lock:
+            self.append(self._new_records(values))
+
+    def add_older(self, values: Iterable[tuple[Key, Entry]]) -> bool:
+        """Add values that are to be dropped before all others. False if there is no room for them."""
+        with self.lock:
+            records = self._new_records(values)
+            if self.size + sum(len(record) for _, record in records) > self.capacity:
+                return False
+            self.append(records, older=True)
+            return True
+
+    def _new_records(self, values: Iterable[tuple[Key, Entry]]) -> list[tuple[bytes, bytes]]:
+        return [
+            (record_id, encode_record(key, entry[:2], entry[VALUE]))
+            for key, entry in values
+            if (record_id := id_of(key, entry)) not in self.index
+        ]
+
+    def append(self, records: Sequence[tuple[bytes, bytes]], *, older: bool = False) -> None:
+        """Append records, each given with its id. Callers hold `lock`."""
+        while records:
+            head = self._heads.get(older)
+            count = 0 if head is None else self._fitting(head, records)
+            if head is None or not count:
+                self._begin_segment(older=older)
+                continue
+            try:
+                slots = head.append(records[:count])
+            except OSError:
+                self._abandon(head)
+                raise
+            self._unsynced.setdefault(head, []).extend(slots)
+            self.index.add(head.number, slots)
+            head.held_bytes += sum([size for _, _, size in slots])
+            self.written_pages += max(count / PAGE_SLOTS, (head.end - slots[0][1]) / PAGE_BYTES)
+            records = records[count:]
+
+    def segment_bytes(self) -> int:
+        """The size at which a segment is full."""
+        size = self.size
+        wanted = min(max(self.capacity, size) // _SEGMENTS, max(_YOUNG_BYTES, size // _GROWTH))
+        return min(max(wanted, _LEAST_BYTES), _MOST_BYTES)
+
+    def _fitting(self, head: Segment, records: Sequence[tuple[bytes, bytes]]) -> int:
+        """How many of `records` go into `head`. The last one may exceed its size."""
+        left = 0 if head.is_damaged else self.segment_bytes() - head.size
+        count = 0
+        for _, record in records[: head.slots - head.used_slots]:
+            if left <= 0:
+                break
+            left -= len(record)
+            count += 1
+        return count
+
+    def _begin_segment(self, *, older: bool) -> None:
+        if not self._folder.exists():
+            self._folder.mkdir(mode=0o700)
+            sync_folder(self._folder.parent)
+        self.sync()
+        if older:
+            number = min([*self.segments, self._newest + 1]) - 1
+        else:
+            number = self._newest = self._newest + 1
+        slots = self._slots_after(self._heads.get(older))
+        segment = Segment(self._folder / f"{number:08x}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        self.segments[number] = self._heads[older] = segment
+        try:
+            segment.begin(slots)
+            sync_folder(self._folder)
+        except OSError:
+            self._abandon(segment)
+            raise
+        self._assign_descriptors()
+
+    def _slots_after(self, previous: Segment | None) -> int:
+        """The number of slots for a new segment. It follows the latest values, whatever the sizes of the others."""
+        slots = self.segment_bytes() // _BYTES_PER_SLOT
+        if previous is not None:
+            slots = max(slots, 2 * previous.used_slots)
+        return min(slots, max(1_024, self.index.count // _GROWTH))
+
+    def _abandon(self, segment: Segment) -> None:
+        """Write no more to a segment after an error. The cleaner moves its values."""
+        segment.is_damaged = True
+        if not segment.used_slots:
+            self.remove(segment)
+
+    def sync(self) -> None:
+        """Return when all records would survive a power failure."""
+        with self.lock:
+            while self._unsynced:
+                segment, slots = self._unsynced.popitem()
+                try:
+                    segment.file.sync()
+                except OSError:  # a second `fsync` would succeed without writing, so these must be appended again
+                    for record_id, offset, size in slots:
+                        self.discard(segment, Position(record_id, offset, size, segment.number, 0))
+                    segment.is_damaged = True
+                    raise
+
+    def save_uses(self) -> None:
+        """Let the next process know which evicted values are in use, if the disk has room for that."""
+        with self.lock, suppress(OSError):
+            self.apply_notes()
+            all(self.inherit_uses())
+            uses = bytearray()
+            for use in self.index.uses():
+                uses += _USE.pack(*use)
+            if uses:
+                with closing(RandomAccessFile(self._folder / _USES, os.O_RDWR | os.O_CREAT | os.O_TRUNC)) as file:
+                    file.write(bytes(uses), 0)
+
+    # ---- for the cleaner, which holds `lock` ----------------------------------------------------------------------
+
+    def inherit_uses(self) -> Iterator[bool]:
+        """Enter the uses that an earlier process has saved, in steps."""
+        with suppress(OSError):
+            data = (self._folder / _USES).read_bytes()
+            uses = _USE.iter_unpack(data[: len(data) - len(data) % _USE.size])
+            while some := list(islice(uses, PAGE_SLOTS)):
+                for record_id, used in some:
+                    self.index.note_use(record_id, min(used, self._newest))
+                yield True
+
+    def apply_notes(self) -> None:
+        """Enter the uses and the damage that other threads have noted."""
+        for _ in range(len(self._used)):
+            self.index.note_use(*self._used.popleft())
+        while self._unreadable:
+            position = self._unreadable.popleft()
+            if (segment := self.segments.get(position.segment)) is not None:
+                self.discard_damaged(segment, position)
+
+    def discard(self, segment: Segment, record: Stored | Position) -> bool:
+        """Count a record as garbage. Returns whether it was held until now."""
+        was_held = self.index.remove(record.id, record.offset, record.size, segment.number)
+        segment.held_bytes -= record.size * was_held
+        return was_held
+
+    def discard_damaged(self, segment: Segment, record: Stored | Position) -> None:
+        """Give up a record that cannot be read."""
+        self.damaged += self.discard(segment, record)
+        segment.is_damaged = True
+
+    def move(self, segment: Segment, records: list[Stored]) -> None:
+        """Move records of `segment` to the newest one. Lookups find them all the while."""
+        self.append([(stored.id, stored.record) for stored in records if stored.record is not None])
+        self.sync()
+        for stored in records:
+            self.discard(segment, stored)
+
+    def seal(self, segment: Segment) -> None:
+        """Append nothing more to `segment`."""
+        self._heads = {older: head for older, head in self._heads.items() if head is not segment}
+
+    def remove_all(self) -> None:
+        """Delete all segments."""
+        self.index = ValueIndex(1)
+        (self._folder / _USES).unlink(missing_ok=True)
+        for segment in list(self.segments.values()):
+            self.remove(segment)
+
+    def remove(self, segment: Segment) -> None:
+        """Delete a segment."""
+        self.seal(segment)
+        if segment.held_bytes:
+            self.index.remove_segment(segment.number)
+        self._unsynced.pop(segment, None)
+        del self.segments[segment.number]
+        segment.close()
+        self._assign_descriptors()
+        with suppress(FileNotFoundError, PermissionError):  # Windows refuses while a backup reads the file
+            segment.path.unlink()

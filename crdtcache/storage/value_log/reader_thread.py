@@ -1,0 +1,332 @@
+"""The evicted values on disk, and the thread that reads them when a lookup wants them again.
+
+Most values are in the value log before they are evicted. The others wait here for the thread that saves.
+
+Decision: a lookup reads a small value itself if the page cache has it, and a blocking `fetch` does so in any case
+(`read_now`). With the hand-over to the thread and back, 1 kB took 14 times the CPU of diskcache. The price is that a
+disk that hangs can hold one caller beyond its timeout.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
+from itertools import starmap
+from pathlib import Path
+from typing import NamedTuple
+
+from crdtcache.core.clock import NEVER
+from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STATE, Entry, Key
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import now
+from crdtcache.storage.evicted_values import EvictedValues, Silence
+from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.old_values import OldValues, has_values, remove_values
+from crdtcache.storage.value_log.warm_up import DiskCopy
+from crdtcache.telemetry.condition_reports import Conditions
+from crdtcache.timeouts import TIMEOUTS
+
+_REST_S = 3.0  # the longest sleep of the thread, after which it notices that a member's reply is late
+
+_log = logging.getLogger("crdtcache")
+
+
+class _CopiedDisk(NamedTuple):
+    """The `Disk` of a `DiskCopy`."""
+
+    has: Callable[[Key, Entry], bool]
+    read: Callable[[Key, Entry], Entry | None]
+    add_older: Callable[[list[tuple[Key, Entry]]], bool]
+
+
+class DiskValues(EvictedValues):
+    """The evicted values of `replica`, in at most `most_bytes` of `folder`. `lock` is that of the node.
+
+    `changed` is called without the lock after a change of the replica. `conditions` are those of the disk.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        conditions: Conditions,
+        most_bytes: int,
+        changed: Callable[[], object],
+    ) -> None:
+        super().__init__(replica, lock, clock, changed)
+        self.fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
+        self.folder = folder
+        self.most_bytes = most_bytes
+        #: False also beside an overflow store. That gets the evictions, and calls `read` for the earlier ones.
+        self.keeps_evicted = most_bytes > 0
+        self.save_soon: Callable[[], object] = lambda: None
+        self.has_refused = False  # an evicted value has found the queue full
+        self.old: OldValues | None = None
+        self._values: ValueLog | None = None
+        self._conditions = conditions
+        self._caller = threading.RLock()  # held by the one caller that may wait for the disk
+        self._is_expected = False  # true while lookups wait for the former replica to release the folder
+        self._failure: Silence | None = None  # set while the system refuses reads
+        self._busy_s: float | None = None  # when the thread last began to work or answered lookups; None while it rests
+
+    # ---- lookups --------------------------------------------------------------------------------------------------
+
+    def expect(self) -> None:
+        """Queue lookups and evicted values until the file can be opened, while the host's former replica has it."""
+        if self.keeps_evicted and not self._is_expected:
+            with self._lock:
+                self._replica.persistence.keep_evicted(self._keep)
+                self._open = self._is_expected = True
+
+    def give_up(self) -> None:
+        """End the waits of `expect`, because the folder has not become free."""
+        if self._is_expected:
+            self._is_expected = False
+            self._stop()
+
+    def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
+        """Request an evicted value. While the former replica still has the folder, also ask the members at once."""
+        saved = self._read_small(key, waits=False)
+        if saved is not None and self._replica.persistence.take_back(key, saved, self._clock.reading()):
+            self._note_answer(key, None)
+            return True
+        is_wanted = super().fetch_value(key, within_ms)
+        if is_wanted and self._is_expected:
+            self._replica.operations.ask_members(key, self._clock.reading(), within_ms)
+        return is_wanted
+
+    def is_reading(self, key: Key) -> bool:
+        """Whether `key` is still being read. A wait for the folder ends as soon as a member has sent the value."""
+        return super().is_reading(key) and not (self._is_expected and self._ghost(key) is None)
+
+    def read_now(self, key: Key) -> bool:
+        """Read a small evicted value back into memory in the caller's thread. False if that fails or would wait."""
+        if key in self._wanted:
+            return False
+        try:  # `acquire` is inside the `try`, or a signal handler that raises right after it would leak the lock
+            saved = self._read_small(key, waits=self._caller.acquire(blocking=False))
+        finally:
+            try:  # noqa: SIM105 - a signal handler could run inside `suppress`, before the release
+                self._caller.release()
+            except RuntimeError:
+                pass  # another caller has the lock
+        if saved is None:
+            return False
+        with self._lock:
+            found = self._replica.persistence.take_back(key, saved, self._clock.reading())
+        # Peers need not learn that a value is back in memory, so wake the driver only for event handlers and followers.
+        if (journal := self._replica.report.journal).listening or journal.watched:
+            self._changed()
+        return found
+
+    def _read_small(self, key: Key, *, waits: bool) -> Entry | None:
+        ghost = self._ghost(key)
+        values = self._values
+        if ghost is None or values is None or not self._open:
+            return None
+        try:
+            return values.read_small(key, ghost, waits=waits)
+        except OSError:  # the thread will meet the same error, and report it
+            return None
+
+    def read(self, key: Key, ghost: Entry) -> Entry | Silence | None:
+        """The entry of `ghost` with its value, or None if the folder does not have it. It may wait for the disk."""
+        values = self._values
+        if values is None:
+            return None
+        try:
+            # The old file comes first, because a value may move from there to the log at any moment.
+            found = self._read_old(key, ghost) or values.read(key, ghost)
+        except (OSError, sqlite3.Error) as error:
+            self.fails(error)
+            self._failure = self._failure or Silence(now())
+            return self._failure
+        self._failure = None
+        if self._busy_s is not None:
+            self._busy_s = now()
+        return found
+
+    def _read_old(self, key: Key, ghost: Entry) -> Entry | None:
+        old = self.old
+        try:
+            return None if old is None else old.read(key, ghost)
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if self.old is old and not is_damage(error):
+                raise
+            return None
+
+    def _silence(self) -> Silence | None:
+        busy_s = self._busy_s
+        return Silence(busy_s) if busy_s is not None and now() - busy_s > TIMEOUTS.silent_disk_s else None
+
+    def fails(self, error: Exception) -> None:
+        """Report that values cannot be read or moved. The condition ends unless that is repeated."""
+        text = f"evicted values are not kept in {self.folder}"
+        self._conditions.begin("disk evicted", text, error=error, lasts_s=3 * TIMEOUTS.values_retry_s)
+
+    # ---- evictions ------------------------------------------------------------------------------------------------
+
+    def keep_salvaged_keys(self) -> None:
+        """Until the folder opens, let its entries leave ghosts. A forgotten key would later be removed there too."""
+        if self.keeps_evicted and not self._open:
+            with self._lock:
+                self._replica.persistence.keep_evicted(lambda _, entry: entry[ORIGIN] != self._replica.origin)
+
+    def _keep(self, key: Key, entry: Entry) -> bool:
+        if entry[STATE] != LIVE:
+            return False
+        self._replica.persistence.note_evicted(key, entry)
+        if self._values is not None and self._values.note_use(key, entry):
+            return True
+        had_many = self._evicted.many
+        kept = self._evicted.add(key, entry)
+        self.has_refused |= not kept
+        if self._evicted.many and not had_many:
+            self.save_soon()
+        return kept
+
+    @property
+    def has_many_unwritten(self) -> bool:
+        """Whether the evicted values that wait should be written before their queue overflows."""
+        return self._evicted.many
+
+    @contextlib.contextmanager
+    def unwritten(self) -> Iterator[Mapping[Key, Entry]]:
+        """The evicted values that the block is to write. If it raises, they come again."""
+        earlier = self._latest(self._writing)
+        with self._lock:
+            taken = self._evicted.take()
+            self._writing = earlier | taken if earlier else taken
+        yield self._writing
+        self._writing = {}
+
+    # ---- the files and the thread ---------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def running(self, loaded: threading.Event) -> Iterator[ValueLog]:
+        """Keep evicted values while the block runs. Only the process that has locked the folder may enter it.
+
+        `loaded`: set when the map has all entries of the disk.
+        """
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._close_files)
+            self._values = values = ValueLog(self.folder, self.most_bytes, self._replica.table.budget.max_bytes)
+            self._open_old()
+            if self.keeps_evicted:
+                stack.enter_context(self._reading(values, loaded))
+            yield values
+
+    def _open_old(self) -> None:
+        if not has_values(self.folder):
+            return
+        try:
+            self.old = OldValues(self.folder, self.fork_lock) if self.most_bytes else None
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if not is_damage(error):
+                raise
+        if self.old is None:
+            remove_values(self.folder)
+
+    def remove_old(self) -> None:
+        """Delete the evicted values of an earlier release."""
+        self._close_old()
+        remove_values(self.folder)
+
+    def _close_old(self) -> None:
+        old = self.old
+        self.old = None
+        if old is not None:
+            old.close()
+
+    def _close_files(self) -> None:
+        values = self._values
+        self._values = None
+        if values is not None:
+            values.close()
+        self._close_old()
+
+    def after_fork(self) -> None:
+        """In a forked child: leave the files to the parent."""
+        self.fork_lock = threading.RLock()
+        self._caller = threading.RLock()
+        self._busy_s = None
+        self.old = None
+        self._close_files()  # or deleted segments would keep their room for as long as the child lives
+        super().after_fork()
+
+    @contextlib.contextmanager
+    def _reading(self, values: ValueLog, loaded: threading.Event) -> Iterator[None]:
+        closing = threading.Event()
+        thread = threading.Thread(
+            target=self._run, args=(values, closing, loaded), name="crdtcache evicted values", daemon=True
+        )
+        thread.start()
+        try:
+            with self._lock:
+                self._replica.persistence.keep_evicted(
+                    self._keep, self._request, silent_s=self.unanswered_s, is_on_disk=values.has
+                )
+                self._replica.warm_up.attach(self._wake.set, is_new=not values.segments and self.old is None)
+                self._open = True
+                self._is_expected = False
+            yield
+            self._warn_of_values(values)
+        finally:
+            closing.set()
+            self._wake.set()
+            thread.join()
+            self._stop()
+
+    def _run(self, values: ValueLog, closing: threading.Event, loaded: threading.Event) -> None:
+        while not closing.is_set():
+            try:
+                self._serve(values, closing, loaded)
+            except Exception as error:  # noqa: BLE001 - the system may refuse anything
+                self.fails(error)
+                self._answer(dict.fromkeys(list(self._wanted), Silence(now())))
+                closing.wait(TIMEOUTS.values_retry_s)
+
+    def _serve(self, values: ValueLog, closing: threading.Event, loaded: threading.Event) -> None:
+        disk = _CopiedDisk(partial(self._has, values), self._read_for_member, values.add_older)
+        copy = DiskCopy(disk, self._replica, self._lock, self._clock, self._changed)
+        while not closing.is_set():
+            self._busy_s = now()
+            self._read_wanted(lambda ghosts: starmap(self.read, ghosts))
+            if loaded.is_set() and copy.step():
+                self._wake.set()
+            self._busy_s = None
+            self._wake.wait(_REST_S)
+            self._wake.clear()
+
+    def _has(self, values: ValueLog, key: Key, ghost: Entry) -> bool:
+        return values.has(key, ghost) or self._read_old(key, ghost) is not None
+
+    def _read_for_member(self, key: Key, ghost: Entry) -> Entry | None:
+        found = self.read(key, ghost)
+        if found is None:
+            with self._lock:
+                found = self._unwritten(key, ghost)
+            found = found or self.read(key, ghost)  # it may have been written just now
+        return None if isinstance(found, Silence) else found
+
+    def _warn_of_values(self, values: ValueLog) -> None:
+        """Warn at close if evicted values may exist only on this disk."""
+        if self._replica.warm_up.has_heir:
+            return
+        with self._lock:
+            table, peers = self._replica.table, self._replica.report.peers(self._clock.reading().mono_ns)
+            ghosts = len(table.entries) - table.budget.live if table.budget.sizes[GHOST] else 0
+        if any(peer.standing != "left" for peer in peers) and (count := min(ghosts, values.index.count)):
+            text = (
+                "closing with up to %d evicted values only in %s: they are lost unless a node opens that folder again"
+            )
+            _log.warning(text, count, self.folder)

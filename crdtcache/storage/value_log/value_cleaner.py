@@ -1,0 +1,265 @@
+"""Frees the segments of the value log, in steps between two saves.
+
+- A segment with much garbage is compacted: its other values move to the newest one.
+- A full log drops its oldest segment. Values that are in memory, or have been lately, move instead. That is FIFO with
+  reinsertion, as in CacheLib, and comes close to LRU without a write for each read.
+- A full volume gives way by the same two rules, at once. Only then do the values in use go too.
+- Every other segment is swept once an hour, which overwrites its deleted values with zeroes.
+
+A start takes every record for current. So before the cleaner drops its first value, it takes stock of the garbage and
+the uses that the earlier process has left.
+
+A value stays until the change that outdates it is saved. Otherwise a crash would leave its key with neither value.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from enum import Enum, auto
+from itertools import chain
+from math import inf
+from typing import Final
+
+from crdtcache.core.entry import DEAD, GHOST, STATE, Entry, Key
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+from crdtcache.storage.change_log.disk_format import batches
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.segment_file import Segment, Stored, id_of, key_id, write_in
+from crdtcache.timeouts import TIMEOUTS
+
+_SPARE_BYTES: Final = 4_000_000  # this much garbage is tolerated even in a small log
+_WORTH_COMPACTING: Final = 1 / 3  # the share of garbage for which a full log compacts a segment, and drops none
+_OVERFULL: Final = 9 / 8  # of its limit; a log of this size takes stock without a pause for saves
+_STOCK_KEYS: Final = 1_024  # the keys that one step looks up
+_KEEP_ALL: Final = 0
+
+
+class _Need(Enum):
+    """What a record is still good for."""
+
+    NONE = auto()
+    LOOKUP = auto()  # its value is evicted
+    RESTART = auto()  # its value is in memory, or the change log may still name it
+
+
+class Cleaner:
+    """Keeps `values` within `max_disk_bytes`, beside the values that `replica` has in memory.
+
+    `is_unsaved` says whether the latest change of a key has yet to be saved. It is called under `lock`, the node's.
+    """
+
+    def __init__(
+        self,
+        values: ValueLog,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        max_disk_bytes: int,
+        is_unsaved: Callable[[Key], bool],
+    ) -> None:
+        self._values = values
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._max_disk_bytes = max_disk_bytes
+        self._is_unsaved = is_unsaved
+        self._freeing: Iterator[bool] = iter(())
+        self._sweeping: Iterator[bool] = iter(())
+        self._stocktaking: Iterator[bool] = iter(())
+        if values.segments:
+            self._stocktaking = chain(self._count_unnamed(), values.inherit_uses())
+        # Whether the last dropped segment let the replica forget keys. If not, none is dropped just to free memory.
+        self._frees_keys = True
+        self._least_bytes = -inf  # the size of the log when `give_way` last had nothing more to give
+
+    def set_limit(self, free_bytes: int) -> None:
+        """Adapt the limit of the log to the values in memory, and its segments to the room on the disk."""
+        in_memory = self._replica.table.budget.value_bytes
+        self._values.most_bytes = self._max_disk_bytes + round(in_memory / (1 - _WORTH_COMPACTING))
+        self._values.disk_bytes = self._values.size + free_bytes
+
+    def retire(self, saved: Mapping[Key, Entry | None]) -> None:
+        """Count the values as garbage that these changes, which were just saved, have outdated."""
+        values = self._values
+        entries = self._replica.table.entries
+        with values.lock:
+            for key, entry in saved.items() if values.index.count else ():
+                needed = _record_id(key, entry)
+                for position in values.index.versions(key_id(key), but=needed):
+                    current = entries.get(key)
+                    if current is entry or position.id != _record_id(key, current):
+                        values.discard(values.segments[position.segment], position)
+
+    def free_step(self) -> bool:
+        """Do one step of freeing a segment. False if none needs to go."""
+        with self._values.lock:
+            self._values.apply_notes()
+            if next(self._freeing, False):
+                return True
+            self._freeing = self._next_to_free()
+            return next(self._freeing, False)
+
+    def sweep_step(self) -> bool:
+        """Do one step of erasing outdated values. False if no segment is due."""
+        with self._values.lock:
+            if next(self._sweeping, False):
+                return True
+            for segment in self._values.segments.values():
+                if abs(time.time() - segment.swept_s) > TIMEOUTS.erase_s and not segment.is_damaged:
+                    self._sweeping = self._sweep(segment)
+                    return True
+            return False
+
+    def give_way(self, has_room: Callable[[], bool]) -> None:
+        """Free segments until the disk `has_room`."""
+        values = self._values
+        with values.lock:
+            if abs(values.size - self._least_bytes) < values.segment_bytes():
+                return
+            values.apply_notes()
+            all(self._stocktaking)
+            for segment, used_since in self._by_worth():
+                try:
+                    all(self._free(segment, used_since))
+                except OSError:  # there is no room to move the values that stay, but the next may have none
+                    continue
+                if has_room():
+                    return
+            self._least_bytes = values.size
+
+    def _by_worth(self) -> Iterator[tuple[Segment, float]]:
+        """The arguments of `_free` that drop garbage, then unused values, and then all evicted ones."""
+        segments = self._values.segments
+        for segment in sorted(segments.values(), key=lambda segment: -segment.garbage_share):
+            if segment.garbage_share >= _WORTH_COMPACTING:
+                yield segment, _KEEP_ALL
+        for used_since in (self._younger_half(), inf):
+            for number, segment in sorted(segments.items()):
+                if number < used_since:
+                    yield segment, used_since
+
+    def _next_to_free(self) -> Iterator[bool]:
+        values = self._values
+        if not values.segments:
+            return iter(())
+        worst = max(values.segments.values(), key=lambda segment: (segment.is_damaged, segment.garbage_share))
+        is_full = values.size > values.most_bytes
+        is_wasteful = values.size > 2 * values.held_bytes + _SPARE_BYTES or not worst.held_bytes
+        is_tight = is_full or len(values.segments) > values.most_open
+        if worst.is_damaged or is_wasteful or (is_tight and worst.garbage_share >= _WORTH_COMPACTING):
+            return self._free(worst, _KEEP_ALL)
+        must_drop = is_full or (self._frees_keys and self._replica.persistence.has_many_ghosts())
+        if (must_drop or is_tight) and next(self._stocktaking, False):
+            return self._take_stock()
+        if must_drop:
+            self._frees_keys = False
+            return self._free(values.segments[min(values.segments)], self._younger_half())
+        return iter(())
+
+    def _take_stock(self) -> Iterator[bool]:
+        for step in self._stocktaking:
+            if self._values.size < _OVERFULL * self._values.most_bytes:
+                yield step
+        yield True
+
+    def _count_unnamed(self) -> Iterator[bool]:
+        """Set `unnamed_bytes` of each segment. Unlike a sweep, this reads no file."""
+        values = self._values
+        table = self._replica.table
+        held_before = {segment: segment.held_bytes for segment in values.segments.values()}
+        named: Counter[int] = Counter()
+        with self._lock:
+            all_keys = table.snapshot()
+        for keys in batches(all_keys, _STOCK_KEYS):
+            with self._lock:
+                entries = list(map(table.entries.get, keys))
+            for key, entry in zip(keys, entries, strict=True):
+                if entry is not None and entry[STATE] != DEAD and (position := values.index.find(id_of(key, entry))):
+                    named[position.segment] += position.size
+            yield True
+        for segment, held_bytes in held_before.items():
+            segment.unnamed_bytes = max(0, min(held_bytes, segment.held_bytes) - named[segment.number])
+        yield True
+
+    def _younger_half(self) -> int:
+        """The number of the first segment in the younger half of what the log can keep."""
+        left = min(self._values.size, self._values.most_bytes) // 2
+        for number, segment in sorted(self._values.segments.items(), reverse=True):
+            left -= segment.size
+            if left < 0:
+                return number + 1
+        return _KEEP_ALL
+
+    def _pages(self, segment: Segment) -> Iterator[list[Stored]]:
+        """The pages of `segment`, until it is removed between two steps."""
+        pages = segment.pages()
+        while self._values.segments.get(segment.number) is segment and (page := next(pages, None)) is not None:
+            yield page
+
+    def _free(self, segment: Segment, used_since: float) -> Iterator[bool]:
+        """Remove `segment`. Evicted values move if they left the memory when the segment `used_since` had begun."""
+        values = self._values
+        values.seal(segment)
+        for page in self._pages(segment):
+            if not segment.held_bytes:
+                break
+            values.move(segment, self._sift(segment, page, used_since))
+            yield True
+        if values.segments.get(segment.number) is segment:
+            values.damaged += segment.held_bytes > 0  # the slots of these records were unreadable
+            values.remove(segment)
+        yield True
+
+    def _sweep(self, segment: Segment) -> Iterator[bool]:
+        for page in self._pages(segment):
+            kept = {stored.slot for stored in self._sift(segment, page, _KEEP_ALL)}
+            for stored in page:
+                if stored.record is not None and stored.slot not in kept:
+                    segment.erase(stored)
+            yield True
+        if self._values.segments.get(segment.number) is segment:
+            segment.unnamed_bytes = 0
+            segment.note_sweep()
+
+    def _sift(self, segment: Segment, page: list[Stored], used_since: float) -> list[Stored]:
+        """Return the records that must stay, and take the others out of the index."""
+        values = self._values
+        held = []
+        for stored in page:
+            position = values.index.find(stored.id)
+            if stored.record is None:
+                values.discard_damaged(segment, stored)
+            elif position is not None and (position.segment, position.offset) == (segment.number, stored.offset):
+                held.append((stored, position.used, *write_in(stored.record)))
+            elif position is not None:  # a kill has interrupted its move
+                values.discard(segment, stored)
+        kept = []
+        dropped = []
+        # Under the lock, so that no value returns to memory in the belief that the disk keeps it.
+        with self._lock:
+            for stored, used, key, version in held:
+                need = self._need(key, version)
+                if need is _Need.RESTART or (need is _Need.LOOKUP and used >= used_since):
+                    kept.append(stored)
+                    continue
+                values.discard(segment, stored)
+                if need is _Need.LOOKUP:
+                    dropped.append(key)
+            if dropped and self._replica.persistence.drop_ghosts(dropped, self._clock.reading()):
+                self._frees_keys = True
+        return kept
+
+    def _need(self, key: Key, version: tuple[int, int]) -> _Need:
+        entry = self._replica.table.entries.get(key)
+        if entry is None or entry[STATE] == DEAD or entry[:2] != version:
+            return _Need.RESTART if self._is_unsaved(key) else _Need.NONE
+        return _Need.LOOKUP if entry[STATE] == GHOST else _Need.RESTART
+
+
+def _record_id(key: Key, entry: Entry | None) -> bytes | None:
+    """The id of the record with the value of `entry`, if it has a value."""
+    return None if entry is None or entry[STATE] == DEAD else id_of(key, entry)

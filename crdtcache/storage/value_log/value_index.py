@@ -1,0 +1,113 @@
+"""Where each value is in the value log, in 32 bytes of memory. A dict would take five times as much.
+
+The index is a hash table whose buckets are strings of bytes, which `rfind` searches. A change replaces a whole bucket.
+So one thread at a time may change the index, while others read it without a lock.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterable, Iterator
+from itertools import compress
+from typing import Final, NamedTuple
+
+from crdtcache.storage.value_log.segment_file import Slots
+
+_ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
+_PLACE: Final = struct.Struct(">II")
+_head: Final = struct.Struct(">I").unpack_from
+_NAME: Final = struct.Struct(">16sIII")  # the beginning of an item, which no other item has
+
+
+class Position(NamedTuple):
+    """A record in a segment. `used` is the number of the newest segment when its value last left the memory, or 0."""
+
+    id: bytes
+    offset: int
+    size: int
+    segment: int
+    used: int
+
+
+class ValueIndex:
+    """The positions of records by their ids. All versions of a key share one of the `buckets`."""
+
+    def __init__(self, buckets: int) -> None:
+        self._buckets = [b""] * buckets
+        self.count = 0
+
+    def _bucket_of(self, record_id: bytes) -> int:
+        head: int = _head(record_id)[0]
+        return head % len(self._buckets)
+
+    def __contains__(self, record_id: bytes) -> bool:
+        return record_id in self._buckets[self._bucket_of(record_id)]
+
+    def find(self, record_id: bytes) -> Position | None:
+        """The position that was added last for this id."""
+        bucket = self._buckets[self._bucket_of(record_id)]
+        at = bucket.rfind(record_id)
+        return None if at % _ITEM.size else Position(*_ITEM.unpack_from(bucket, at))
+
+    def versions(self, key_id: bytes, *, but: bytes | None) -> list[Position]:
+        """The positions of all records of one key, except for those with the id `but`."""
+        bucket = self._buckets[self._bucket_of(key_id)]
+        found = []
+        at = -1
+        while (at := bucket.find(key_id, at + 1)) >= 0:
+            is_excepted = but is not None and bucket.startswith(but, at)
+            if not (at % _ITEM.size or is_excepted):
+                found.append(Position(*_ITEM.unpack_from(bucket, at)))
+        return found
+
+    def load(self, segments: Iterable[tuple[int, Slots, list[bool]]]) -> None:
+        """Fill the empty index. Each segment comes with its number, its slots, and which of them have records."""
+        growing = [bytearray() for _ in self._buckets]  # to append to `bytes` would copy them
+        count = len(growing)
+        for number, slots, are_whole in segments:
+            place = _PLACE.pack(number, 0)
+            for head, slot in compress(zip(slots.heads, slots.packed(), strict=True), are_whole):
+                growing[head % count] += slot + place
+            self.count += are_whole.count(True)
+        for number in reversed(range(count)):
+            self._buckets[number] = bytes(growing.pop())
+
+    def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
+        """Add records of `segment`, each given by its id, offset and size."""
+        for record_id, offset, size in slots:
+            self._buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
+        self.count += len(slots)
+
+    def remove(self, record_id: bytes, offset: int, size: int, segment: int) -> bool:
+        """Remove a record, and return whether it was there."""
+        found = self._replace(_NAME.pack(record_id, offset, size, segment), b"")
+        self.count -= found
+        return found
+
+    def remove_segment(self, segment: int) -> None:
+        """Remove all records of `segment`, by a search of the whole index."""
+        for bucket in self._buckets:
+            for record_id, offset, size, number, _ in _ITEM.iter_unpack(bucket):
+                if number == segment:
+                    self.remove(record_id, offset, size, number)
+
+    def note_use(self, record_id: bytes, used: int) -> None:
+        """Raise `Position.used`."""
+        position = self.find(record_id)
+        if position is not None and position.used < used:
+            self._replace(_NAME.pack(*position[:-1]), _ITEM.pack(*position[:-1], used))
+
+    def uses(self) -> Iterator[tuple[bytes, int]]:
+        """The id and `Position.used` of each record that was used after its segment was full."""
+        for bucket in filter(None, self._buckets):
+            for record_id, _, _, segment, used in _ITEM.iter_unpack(bucket):
+                if used > segment:
+                    yield record_id, used
+
+    def _replace(self, name: bytes, item: bytes) -> bool:
+        number = self._bucket_of(name)
+        bucket = self._buckets[number]
+        at = bucket.find(name)
+        if at >= 0:
+            self._buckets[number] = bucket[:at] + item + bucket[at + _ITEM.size :]
+        return at >= 0

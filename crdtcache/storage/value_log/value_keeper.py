@@ -1,0 +1,180 @@
+"""What the saving thread does for the value log: it writes values, finds room for them, and tidies up between saves."""
+
+from __future__ import annotations
+
+import errno
+import sqlite3
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Final
+
+from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
+from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import wire_size
+from crdtcache.process.clocks import TimeSource
+from crdtcache.storage.change_log.disk_format import portions
+from crdtcache.storage.sqlite_file import is_damage
+from crdtcache.storage.value_log.disk_room import Room
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.old_values import OldValues
+from crdtcache.storage.value_log.reader_thread import DiskValues
+from crdtcache.storage.value_log.value_cleaner import Cleaner
+from crdtcache.timeouts import TIMEOUTS
+
+_RECORD_BYTES: Final = 60  # about what a record and its slot take beside key and value
+_SWEEP_STEPS: Final = 4  # a few times a second
+_STEPS_PER_PAGE: Final = 3  # of freeing, for each page that a save has written; a step frees a third at least
+
+
+class ValueKeeper:
+    """Writes to `values`, the open value log of `overflow`. `lock` is that of the node."""
+
+    def __init__(
+        self,
+        overflow: DiskValues,
+        values: ValueLog,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+    ) -> None:
+        self._overflow = overflow
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._retry_s = 0.0
+        self._sweep_s = 0.0
+        self.values = values
+        self.takes_values = overflow.keeps_evicted
+        self.room = Room(overflow.folder)
+        #: The changes that were taken from the replica and are not saved yet, the oldest first.
+        self.unsaved: list[dict[Key, Entry | None]] = []
+        self.cleaner = Cleaner(values, replica, lock, clock, overflow.most_bytes, self._is_unsaved)
+        self.cleaner.set_limit(self.room.left())
+
+    def _is_unsaved(self, key: Key) -> bool:
+        return key in (self._replica.report.journal.unsaved or ()) or any(key in part for part in self.unsaved)
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def write(self, in_memory: Mapping[Key, Entry]) -> None:
+        """Write values that are in memory. Raises OSError if there is no room, even without the evicted values."""
+        if in_memory:
+            self.make_room(_size_of(in_memory.items()))
+            self.values.add(in_memory.items())
+
+    def write_evicted(self, before: Mapping[Key, Entry | None] | None = None) -> None:
+        """Write the evicted values that wait. They are dropped if the changes `before` them need their room."""
+        with self._overflow.unwritten() as evicted:
+            reserved = _size_of(before.items()) if before and evicted else 0
+            for some in portions(evicted.items(), self._replica.tuning.step_entries):
+                if self.make_room(reserved + _size_of(some)):
+                    self.values.add(some)
+                else:
+                    with self._lock:
+                        self._replica.persistence.drop_ghosts([key for key, _ in some], self._clock.reading())
+
+    def write_while_loading(self) -> None:
+        """Write what a start evicts. It drops nothing for that, because the keys of other values are yet to come."""
+        if self._overflow.has_many_unwritten:
+            try:
+                with self._overflow.unwritten() as evicted:
+                    self.values.add(evicted.items())
+            except OSError as error:
+                self._overflow.fails(error)
+
+    def make_room(self, size: int = 0) -> bool:
+        """Drop evicted values until the disk has room for the change log and `size` bytes. Returns whether it has."""
+        has_room = partial(self._has_room, size)
+        while not has_room():
+            old = self._overflow.old
+            if old is None:
+                self.cleaner.give_way(has_room)
+                return has_room()
+            self.values.sync()
+            if not old.give_way():
+                self._overflow.remove_old()
+        return True
+
+    def _has_room(self, size: int) -> bool:
+        for_the_cleaner = min(self.values.segment_bytes(), self.values.size)  # it moves values before it frees any
+        return self.room.left() >= size + for_the_cleaner
+
+    @property
+    def has_unwanted(self) -> bool:
+        """Whether the folder has values of a run with another `max_disk_bytes`, which is 0 now."""
+        return not self._overflow.most_bytes and bool(self.values.segments)
+
+    def remove_unwanted(self) -> None:
+        """Remove those values, once the change log has the ones that are in memory."""
+        if self.has_unwanted:
+            with self.values.lock:
+                self.values.remove_all()
+
+    # ---- between two saves ----------------------------------------------------------------------------------------
+
+    def tidy(self) -> bool:
+        """Do what is due right after a save, and enough to keep up with it. Returns whether urgent work is left."""
+        self.cleaner.set_limit(self.room.left())
+        if self._has_migrated():
+            self._overflow.remove_old()
+        if time.monotonic() >= self._sweep_s:
+            self._sweep_s = time.monotonic() + TIMEOUTS.log_save_s / 2
+            self._repeat(self.cleaner.sweep_step, _SWEEP_STEPS)
+        return self.free(1 + int(_STEPS_PER_PAGE * self.values.written_pages)) or self._has_migrated()
+
+    def free(self, steps: int = 1) -> bool:
+        """Free segments, or the file of an earlier release. Returns whether more may be left to free."""
+        is_busy = self._repeat(lambda: self.cleaner.free_step() or self._migrate_step(), steps)
+        self.values.written_pages = 0
+        return is_busy
+
+    def _repeat(self, step: Callable[[], bool], count: int) -> bool:
+        try:
+            return time.monotonic() >= self._retry_s and all(step() for _ in range(count))
+        except (OSError, sqlite3.Error) as error:
+            self._overflow.fails(error)
+            self._retry_s = time.monotonic() + TIMEOUTS.values_retry_s
+            return False
+
+    def _has_migrated(self) -> bool:
+        return self._overflow.old is not None and self._overflow.old.is_moved
+
+    def _migrate_step(self) -> bool:
+        """Move some values out of the file of an earlier release. It is removed after the save that follows the last.
+
+        That save syncs the values, and logs the changes for which others were left behind. After a kill, the next
+        process begins again, and skips the values that the log has.
+        """
+        old = self._overflow.old
+        if old is None or old.is_moved:
+            return False
+        try:
+            some = old.next_values(self._current)
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if not is_damage(error):
+                raise
+            self.values.damaged += 1
+            self._overflow.remove_old()
+            return False
+        if some := {key: entry for key, entry in some.items() if not self.values.has(key, entry)}:
+            self._make_room_to_migrate(old, _size_of(some.items()))
+            self.values.add(some.items())
+        old.advance()
+        return True
+
+    def _make_room_to_migrate(self, old: OldValues, size: int) -> None:
+        """Free only the room of values that have moved, or raise OSError. Lookups find the others where they are."""
+        while not self._has_room(size + self.values.segment_bytes()):  # so that the next save need not drop any
+            self.values.sync()
+            if not old.give_way(only_moved=True):
+                raise OSError(errno.ENOSPC, "there is no room to move the values of an earlier release")
+
+    def _current(self, key: Key) -> Entry | None:
+        entry = self._replica.table.entries.get(key)
+        return entry if entry is not None and entry[STATE] != DEAD else None
+
+
+def _size_of(changes: Iterable[tuple[Key, Entry | None]]) -> int:
+    return sum([_RECORD_BYTES + wire_size(key) + wire_size(entry[VALUE]) for key, entry in changes if entry])

@@ -1,0 +1,207 @@
+"""V7: copies evicted values between the disks of a region. `core.full_cache.warm_up` shows the conversation.
+
+The thread of the disk does the work in short steps, between its lookups and writes. No value passes through a table.
+
+A reply is a msgpack list with an item for each of the first requested versions: `[kind, content]` as in `value_bytes`,
+or nil if the member lacks that value.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager
+from itertools import islice
+from typing import Final, Protocol, TypeAlias, TypeVar
+
+import msgpack
+
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
+from crdtcache.core.full_cache.last_use import LastUses, merged
+from crdtcache.core.full_cache.warm_up import REPLY_BYTES
+from crdtcache.core.link_state import Link
+from crdtcache.core.replica import Replica
+from crdtcache.core.value_bytes import part_of, value_of, wire_size
+from crdtcache.core.wire.fields import FrameError, as_bytes, as_list, as_number
+from crdtcache.core.wire.messages import Warm
+from crdtcache.core.wire.regional import is_foreign
+from crdtcache.process.clocks import TimeSource
+
+_T = TypeVar("_T")
+_Entries: TypeAlias = list[tuple[Key, Entry]]
+_Steps: TypeAlias = Generator[bool, None, _T]  # each step yields whether the next one can follow at once
+
+_STEP_KEYS: Final = 1_024  # the keys that are looked up each time the lock is held
+_VERSION_BYTES: Final = 24  # what a request takes beside each key
+
+
+class Disk(Protocol):
+    """The evicted values of one folder. Each is found by its key, and the version of the given entry."""
+
+    def has(self, key: Key, entry: Entry, /) -> bool:
+        """Whether the value is here."""
+
+    def read(self, key: Key, entry: Entry, /) -> Entry | None:
+        """`entry` with its value, or None. It does not count as a use."""
+
+    def add_older(self, values: _Entries, /) -> bool:
+        """Add values that are to be dropped before all present ones. False if there is no room for them."""
+
+
+class _NotServed(Exception):
+    """Raised when a member has no disk, or its reply is late or malformed."""
+
+
+class DiskCopy:
+    """Fills `disk` from the members, and serves their copies. `changed` wakes the driver; `lock` is the node's."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        changed: Callable[[], object],
+    ) -> None:
+        self._disk = disk
+        self._replica = replica
+        self._warm_up = replica.warm_up
+        self._lock = lock
+        self._clock = clock
+        self._changed = changed
+        self._steps = self._copy_from_members()
+
+    def step(self) -> bool:
+        """Answer the waiting requests, and do one step of the own copy. Returns whether another one is due at once."""
+        with self._lock:
+            requests = self._warm_up.requests()
+        for link, request in requests:
+            data = self._read(request)
+            with self._lock:
+                self._warm_up.answer(link, request, data)
+            self._changed()
+        return next(self._steps)
+
+    def _read(self, request: Warm) -> bytes:
+        """The reply to `request`."""
+        with self._lock:
+            entries = [self._replica.table.entries.get(key) for key, _, _ in request.versions]
+        items: list[tuple[int, bytes] | None] = []
+        room = REPLY_BYTES
+        for (key, stamp, origin), entry in zip(request.versions, entries, strict=True):
+            is_current = entry is not None and entry[:2] == (stamp, origin)
+            item = self._item(key, entry, request.largest) if entry and is_current else None
+            items.append(item)
+            if item is not None:
+                room -= len(item[1])
+            if room < 0:
+                break
+        data: bytes = msgpack.packb(items)
+        return data
+
+    def _item(self, key: Key, entry: Entry, largest: int) -> tuple[int, bytes] | None:
+        if entry[STATE] not in (LIVE, GHOST) or is_foreign(key, self._replica.profile.region):
+            return None
+        saved = entry if entry[STATE] == LIVE else self._disk.read(key, entry)
+        if saved is None:
+            return None
+        kind, size, content = part_of(saved[VALUE], 0, largest)
+        return (kind, content) if size <= largest else None
+
+    # ---- the own copy ---------------------------------------------------------------------------------------------
+
+    def _copy_from_members(self) -> Iterator[bool]:
+        while True:
+            with self._lock:
+                link = self._warm_up.source()
+            if link is None:
+                yield False
+                continue
+            was_served = False
+            try:
+                yield from self._copy_from(link)
+                was_served = True
+            except _NotServed:
+                pass  # the next member is asked for the rest
+            with self._lock:
+                self._warm_up.end(link, was_served=was_served)
+            self._changed()
+
+    def _copy_from(self, link: Link) -> _Steps[None]:
+        """Copy what one member has of the missing values, until the disk is full."""
+        yield from self._ask(link, [])
+        keys = yield from self._missing_keys()
+        ghosts: _Entries = []
+        while (more := list(islice(keys, _STEP_KEYS - len(ghosts)))) or ghosts:
+            ghosts += self._ghosts_of(more)
+            answered, values = yield from self._ask(link, ghosts)
+            del ghosts[:answered]
+            if values and not self._disk.add_older(values):
+                return
+
+    def _missing_keys(self) -> _Steps[Iterator[Key]]:
+        """The keys whose values are neither in memory nor on the disk, the most recently written or touched first."""
+        region = self._replica.profile.region
+        with self._lock:
+            keys = self._replica.table.snapshot()
+        runs: list[LastUses] = []
+        while True:
+            with self._lock:
+                some = list(islice(keys, _STEP_KEYS))
+            if not some:
+                return (key for key, _ in merged(runs, latest_first=True))
+            run = LastUses([], array("q"))
+            for key, ghost in self._ghosts_of(some):
+                if not (self._disk.has(key, ghost) or is_foreign(key, region)):
+                    run.keys.append(key)
+                    run.times.append(stamp_ms(ghost[TOUCH]))
+            runs.append(run.sorted(latest_first=True))
+            yield True
+
+    def _ghosts_of(self, keys: list[Key]) -> _Entries:
+        with self._lock:
+            entries = list(map(self._replica.table.entries.get, keys))
+        return [(key, entry) for key, entry in zip(keys, entries, strict=True) if entry and entry[STATE] == GHOST]
+
+    def _ask(self, link: Link, ghosts: _Entries) -> _Steps[tuple[int, _Entries]]:
+        """Request values. Returns for how many of the first `ghosts` the member has answered, and what it had."""
+        versions = _versions_of(ghosts, self._replica.tuning.frame_bytes - 64)
+        with self._lock:
+            reply = self._warm_up.ask(link, versions, self._clock.reading().mono_ns)
+        self._changed()
+        while True:
+            yield False
+            with self._lock:
+                if not self._warm_up.is_coming(reply, self._clock.reading().mono_ns):
+                    break
+        if not (reply.is_complete and reply.data):
+            raise _NotServed
+        try:
+            return _decode(reply.data, ghosts[: len(versions)])
+        except (FrameError, ValueError) as error:
+            raise _NotServed from error
+
+
+def _versions_of(ghosts: _Entries, room: int) -> list[tuple[Key, int, int]]:
+    """The versions of as many of the first `ghosts` as fit into `room` bytes, and at least one."""
+    versions: list[tuple[Key, int, int]] = []
+    for key, ghost in ghosts:
+        room -= wire_size(key) + _VERSION_BYTES
+        if room < 0 and versions:
+            break
+        versions.append((key, ghost[STAMP], ghost[ORIGIN]))
+    return versions
+
+
+def _decode(data: bytearray, ghosts: _Entries) -> tuple[int, _Entries]:
+    """The number of items in a reply for `ghosts`, and the entries with their values."""
+    items = as_list(msgpack.unpackb(data, use_list=False, max_array_len=_STEP_KEYS, max_map_len=0, max_ext_len=0))
+    if ghosts and not items:
+        raise FrameError("a reply without an item")
+    values: _Entries = []
+    for (key, ghost), item in zip(ghosts[: len(items)], items, strict=True):
+        if item is not None:
+            kind, content = as_list(item)
+            values.append((key, (*ghost[:STATE], LIVE, value_of(as_number(kind), as_bytes(content), 0))))
+    return len(items), values

@@ -1,0 +1,70 @@
+"""A condition is a current problem of a node. This module has its record, and the registry of its kinds.
+
+To add a kind, name it in `KINDS` and give it a row in docs/troubleshooting.md. A component that sees the problem begin
+and end reports it to `telemetry.condition_reports`. One that can be computed belongs in `admin.node_conditions`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+#: All kinds, grouped by the label under which `crdtcache_condition` counts them. Users' alerts select these labels.
+KINDS: Final[Mapping[str, tuple[str, ...]]] = {
+    "cut_off": ("alone", "isolated", "host", "closed"),
+    "region": ("region",),
+    "seed": ("seed", "silent-seed", "joining"),
+    "refused": ("refused",),
+    "disk": ("disk", "aside", "disk-loss"),
+    "overflow": ("overflow", "overflow-loss"),
+    "memory": (
+        "evicted-keys",
+        "disk-keys",
+        "python-table",
+        "tombstones",
+        "counters",
+        "late-writes",
+        "pins",
+        "sessions",
+    ),
+    "clock": ("clock",),
+    "dropped_writes": ("queue", "late-follower"),
+    "other": (
+        *("not-started", "fork", "first", "apart", "advertise", "strangers", "name", "full", "lag", "flapping"),
+        *("tls", "http-certificate", "resp-certificate", "http-port", "resp-port", "control", "sharing", "settings"),
+        *("uncached", "regional", "partition-ttl", "container", "slow-handler", "handler-loop", "thread"),
+        *("connection", "failed", "network", "redis", "http", "slow-host"),
+    ),
+}
+_LABELS: Final = {kind: label for label, kinds in KINDS.items() for kind in kinds}
+
+
+class Condition(NamedTuple):
+    """One problem. `subject` tells those of one kind apart, such as by an address, and may be empty.
+
+    `text` is the line for people. Its wording may change, so no code reads it.
+    """
+
+    kind: str
+    subject: str
+    text: str
+
+    @property
+    def label(self) -> str:
+        """The Prometheus label of this condition; "other" for a kind that only another release knows."""
+        return _LABELS.get(self.kind, "other")
+
+
+def conditions_json(conditions: list[Condition]) -> dict[str, Any]:
+    """The fields in which `status()`, and a replica process to its workers, report `conditions`."""
+    return {
+        "conditions": [each.text for each in conditions],
+        "condition_records": [each._asdict() for each in conditions],
+    }
+
+
+def conditions_in(report: Mapping[str, Any]) -> list[Condition]:
+    """The reverse of `conditions_json`. Releases up to 0.4 report only the texts, so their kind is empty."""
+    if "condition_records" not in report:
+        return [Condition("", "", text) for text in report.get("conditions", ())]
+    return [Condition(each["kind"], each["subject"], each["text"]) for each in report["condition_records"]]

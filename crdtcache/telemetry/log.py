@@ -1,0 +1,160 @@
+"""The log of the package, and its spans for OpenTelemetry. Warnings reach stderr unless the application handles them.
+
+Decision: no `NullHandler`, which libraries usually add. The background work of a node never raises, so the log is its
+only voice, and Django's default LOGGING has no handler for it. Refused: Python's own `logging.lastResort`. It neither
+names the package nor stops a cause that repeats with each request from filling the log.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import re
+import sys
+import time
+import traceback
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import cache
+from math import inf
+from typing import Any, Final
+
+from crdtcache.telemetry.redaction import without_tokens
+
+_AGAIN_S: Final = 3_600.0  # a repeated warning is printed on stderr at most once in this time
+_MOST_CAUSES: Final = 1_024
+# Control characters, separators of lines, and the marks that turn the direction of the following text.
+_STEERING: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+# The parts of a traceback that come from code: a frame with its source line, or the class before an exception's text.
+_OF_CODE: Final = re.compile(r'[ |+]*(?:File "(?s:.*)|[\w.<>]+(?:: |$))?')
+
+_log = logging.getLogger("crdtcache")
+
+_NO_SPAN: Final = nullcontext()
+
+
+def harmless(text: str) -> str:
+    """`text`, with an escape as in JSON for each character that would steer a terminal."""
+    return _STEERING.sub(lambda found: json.dumps(found[0])[1:-1], text)
+
+
+class HarmlessFormatter(logging.Formatter):
+    """Escapes control characters, since a message may quote untrusted text. Only a traceback has several lines."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802, D102 - the name is that of `logging`
+        return harmless(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:  # noqa: D102
+        return "\n".join(map(harmless, super().format(record).split("\n")))
+
+
+def _cause(text: str) -> str:
+    """`text` without its counts, times and ports, so that repeats of one warning compare equal. Addresses stay."""
+    return re.sub(r"(?<![\w.])\d+(\.\d+)?(?![\w.])", "", text)
+
+
+class _Fallback(logging.Handler):
+    """Prints warnings on stderr if the application has no log handler for them, and suppresses repeats."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.setFormatter(HarmlessFormatter("crdtcache[%(process)d] %(levelname)s: %(message)s"))
+        self._printed_s: dict[str, float] = {}
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if len(_log.handlers) > 1 or (_log.propagate and logging.root.handlers) or sys.stderr is None:
+            return
+        try:
+            cause, now = _cause(record.getMessage()), time.monotonic()
+            if now - self._printed_s.get(cause, -inf) >= _AGAIN_S:
+                if len(self._printed_s) >= _MOST_CAUSES:
+                    del self._printed_s[next(iter(self._printed_s))]
+                self._printed_s[cause] = now
+                sys.stderr.write(f"{self.format(record)}\n")
+                sys.stderr.flush()
+        except Exception:  # noqa: BLE001 - stderr may be closed, and logging never raises
+            self.handleError(record)
+
+
+def cut_tokens(record: logging.LogRecord) -> bool:
+    """A filter that shortens the tokens in a record's exceptions, since `KeyError` and many others quote a key.
+
+    A traceback with a token becomes text, or a handler could format the exception again.
+    """
+    if isinstance(record.args, tuple) and any(isinstance(each, BaseException) for each in record.args):
+        with suppress(Exception):  # an exception's `__str__` may raise; the handler then reports that
+            whole = record.getMessage()
+            if (text := without_tokens(whole)) != whole:
+                record.msg, record.args = "%s", (text,)
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        parts = traceback.format_exception(error)
+        shown = [part[: (end := _code_end(part))] + without_tokens(part[end:]) for part in parts]
+        if shown != parts:
+            record.exc_info, record.exc_text = None, "".join(shown).rstrip("\n")
+    return True
+
+
+_log.addFilter(cut_tokens)
+
+
+def _code_end(part: str) -> int:
+    found = _OF_CODE.match(part)
+    return found.end() if found else 0
+
+
+def speak_on_stderr() -> None:
+    """Make the warnings of "crdtcache" reach stderr by default, unless that logger already has a handler."""
+    if not _log.handlers:
+        _log.addHandler(_Fallback())
+
+
+def span(what: str, function: str = "", *, nested: bool = False) -> AbstractContextManager[Any]:
+    """The span around a `with` block, such as "crdtcache load shop.prices". The block gets the span, or None.
+
+    There is none if `what` is empty. A `nested` span exists only inside a recorded one, so that the node's own threads
+    begin no traces. A span has the name of the function and no key, because keys may be secrets, such as the token of
+    a session. Any exception may quote a key, so a span records only the class of what a `function` has raised.
+
+    Decision: nothing is imported. A program that collects spans has loaded OpenTelemetry itself.
+    """
+    trace: Any = sys.modules.get("opentelemetry.trace")
+    if trace is None or getattr(trace.__spec__, "_initializing", False):  # another thread is just importing it
+        return _NO_SPAN
+    if not what or not _is_set_up(trace) or (nested and not trace.get_current_span().is_recording()):
+        return _NO_SPAN
+    found: AbstractContextManager[Any] = trace.get_tracer("crdtcache").start_as_current_span(
+        f"crdtcache {what} {function}".rstrip(),
+        attributes={"crdtcache.function": function} if function else None,
+        record_exception=False,
+        set_status_on_exception=False,
+    )
+    return _noting_failure(trace, found) if function else found
+
+
+def _is_set_up(trace: Any) -> bool:
+    """Whether OpenTelemetry has a provider of tracers. Libraries import it also in programs that never set one.
+
+    Without one, `get_tracer_provider` searches the environment at each call, which is slow.
+    """
+    is_unset = getattr(trace, "_TRACER_PROVIDER", True) is None
+    if is_unset and not _environment_names_provider():
+        return False
+    return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+
+
+@cache
+def _environment_names_provider() -> bool:
+    return "OTEL_PYTHON_TRACER_PROVIDER" in os.environ
+
+
+@contextmanager
+def _noting_failure(trace: Any, started: AbstractContextManager[Any]) -> Iterator[Any]:
+    with started as current:
+        try:
+            yield current
+        except Exception as error:
+            kind = error.__class__.__qualname__
+            current.add_event("exception", {"exception.type": kind})
+            current.set_status(trace.Status(trace.StatusCode.ERROR, kind))
+            raise

@@ -1,0 +1,67 @@
+"""Reports one node's memory, lookups and writes by group of keys, as JSON types, for `host_table` to combine."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from math import inf
+from typing import Any, Final
+
+from crdtcache.core.replica import Replica
+from crdtcache.telemetry.usage.census import Contents, census
+from crdtcache.telemetry.usage.counts import Counts
+from crdtcache.telemetry.usage.key_groups import Group, group_of
+
+# Estimating the memory of each group of keys (`census`) costs CPU. An estimate is reused for long enough that this work
+# takes at most this share of a core.
+_SHARE: Final = 0.01
+_CHEAP: Final = 500  # a table with fewer entries is counted anew for each report
+
+
+class Usage(Counts):
+    """Reports a node's lookups and writes together with a census of its table. `lock` is the node's lock."""
+
+    def __init__(self, lock: AbstractContextManager[object]) -> None:
+        super().__init__()
+        self._lock = lock
+        self._replica: Replica | None = None
+        self._contents: dict[Group, Contents] = {}
+        self._valid_until_s = -inf
+
+    def watch(self, replica: Replica | None) -> None:
+        """Count the writes and evictions of `replica` from now on. A follower passes None: its upstream counts them."""
+        self._replica, self._contents, self._valid_until_s = replica, {}, -inf
+        if replica is not None:
+            replica.report.observe(self.writes.sample, self.evictions.sample)
+
+    def report(self, shown: Callable[[Any], object], *, recent: bool) -> list[dict[str, Any]]:
+        """A row for each group. `shown` turns a key into JSON types.
+
+        With `recent`, the counts are those of the last one to two minutes, else those since the start.
+        """
+        self.assign()
+        rows: defaultdict[Group, dict[str, Any]] = defaultdict(dict)
+        written: Counter[Any] = Counter()
+        for period in reversed(self.recent) if recent else [self.total]:
+            written += period.written.copy()
+            for group, figures in period.groups.copy().items():
+                rows[group] |= {name: rows[group].get(name, 0) + number for name, number in figures.copy().items()}
+            for group, key in period.missed.copy().items():
+                rows[group]["missed"] = shown(key)
+        for key, writes in written.most_common():
+            rows[group_of(key)].setdefault("most_written", [writes, shown(key)])
+        for group, contents in self._census().items():
+            rows[group] |= {"keys": contents.keys, "bytes": contents.bytes, "seen": contents.seen}
+            if recent:
+                rows[group]["largest"] = [contents.largest[0], shown(contents.largest[1])]
+        return [{**group._asdict(), **row} for group, row in rows.items()]
+
+    def _census(self) -> dict[Group, Contents]:
+        if (replica := self._replica) is not None and time.monotonic() >= self._valid_until_s:
+            began_s = time.thread_time()
+            self._contents = census(replica.table, self._lock)
+            if len(replica.table.entries) >= _CHEAP:
+                self._valid_until_s = time.monotonic() + (time.thread_time() - began_s) / _SHARE
+        return self._contents

@@ -1,0 +1,28 @@
+"""Names the spans of loads. A tracing system indexes these names, so they are bounded as the labels of metrics are."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from crdtcache.telemetry.usage.key_groups import OTHER, group_of
+from crdtcache.telemetry.usage.labels import MOST_LABELS
+
+_NAMESPACE: Final = "namespace "
+
+_prefixes: set[str] = set()  # those that this process has used in the name of a span
+
+
+@lru_cache(maxsize=1_024)
+def span_name(source: str) -> str:
+    """The name for the loads of a function or a namespace. A namespace's own name may be a customer's id, or a token.
+
+    >>> span_name("shop.prices"), span_name("namespace customer:42")
+    ('shop.prices', 'namespace customer')
+    """
+    if not source.startswith(_NAMESPACE):
+        return source
+    prefix = group_of(f"{source.removeprefix(_NAMESPACE)}:").prefix
+    if len(_prefixes) < MOST_LABELS - 1:
+        _prefixes.add(prefix)
+    return _NAMESPACE + (prefix if prefix in _prefixes else OTHER.prefix)

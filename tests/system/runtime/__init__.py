@@ -1,0 +1,1 @@
+"""Tests of `crdtcache.runtime` that need sockets or processes."""
