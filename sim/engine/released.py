@@ -28,6 +28,7 @@ from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from sim.engine.releases import archive
+from sim.engine.renamed import add_current_names
 
 __all__ = ["RELEASE", "has_rounds", "hidden", "is_partial", "module", "release_of", "replica"]
 
@@ -56,6 +57,7 @@ class _Importer(MetaPathFinder, Loader):
         source = _IMPORT.sub(rf"\1{package}", archive(release).read(file).decode())
         source = source.replace('"crdtcache.native._compiled"', f'"{package}.native._compiled"')  # so it finds none
         exec(compile(source, f"{release}:{file}", "exec", dont_inherit=True), vars(module))  # noqa: S102 - our history
+        add_current_names(module, source)
         if file == "crdtcache/core/entry.py":
             vars(module)["Packed"] = Packed  # values are told apart by this class, so both cores need the same one
 
