@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.member_list import Member, Standing
+from crdtcache.core.members.member_list import Member, MemberState
 from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, is_localhost, machine_of
 from crdtcache.core.replica_state import ReplicaState
@@ -112,7 +112,7 @@ class Partitions:
         awaited = {}
         judged: dict[int, None] = {}
         for origin, member in self._members.known.items():
-            if member.claim.standing == Standing.LEFT:
+            if member.claim.state == MemberState.LEFT:
                 continue
             if not self._members.has_ended(member):
                 awaited[origin] = self._follow(member, reading)
@@ -142,7 +142,7 @@ class Partitions:
     def _first_arrival(self, member: Member, reading: Reading) -> Arrival:
         if member.row.origin in self._judged:  # it was cut off after all
             return Arrival(member.lost_ns or member.down_ns, is_behind=True)
-        if member.link is None and member.claim.standing != Standing.ALIVE:
+        if member.link is None and member.claim.state != MemberState.ALIVE:
             return Arrival(member.down_ns)
         return Arrival(reading.mono_ns, is_behind=bool(self._seeds))  # it may have run behind one of these
 
@@ -151,7 +151,7 @@ class Partitions:
         member = self._members.known.get(origin)
         if member is None:
             return True
-        if member.claim.standing == Standing.LEFT:
+        if member.claim.state == MemberState.LEFT:
             return self._arrivals[origin].is_overdue  # else it has left in order, after handing over its writes
         # A joiner hears of members that the others have given up already.
         return bool(member.up_ns) or unix_ms(member.down_ns, reading) > self._doubted.all_until_ms

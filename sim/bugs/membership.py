@@ -36,11 +36,11 @@ def accused_not_told() -> list[Patch]:
 
 
 @bug("who-is-alive")
-def standing_before_incarnation() -> list[Patch]:
-    """Claims: the worse standing wins, even if the accused member has refuted it."""
+def state_before_incarnation() -> list[Patch]:
+    """Claims: the worse state wins, even if the accused member has refuted it."""
     return [
-        Patch(Claim, "__gt__", lambda a, b: (a.generation, a.standing, a.incarnation) > (b[0], b[2], b[1])),
-        Patch(Claim, "__lt__", lambda a, b: (a.generation, a.standing, a.incarnation) < (b[0], b[2], b[1])),
+        Patch(Claim, "__gt__", lambda a, b: (a.generation, a.state, a.incarnation) > (b[0], b[2], b[1])),
+        Patch(Claim, "__lt__", lambda a, b: (a.generation, a.state, a.incarnation) < (b[0], b[2], b[1])),
     ]
 
 

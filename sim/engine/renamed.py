@@ -11,6 +11,7 @@ __all__ = ["add_current_names"]
 RENAMED: Final[tuple[tuple[str, str], ...]] = (
     # The map and its context.
     # Members.
+    ("standing", "state"),
     # Links and repair.
     # Calls.
 )

@@ -18,7 +18,7 @@ from typing import Any
 
 from crdtcache.core.entry import DEAD, STATE, VALUE
 from crdtcache.core.events import Change, Dial, Event, LinkBroken, PeerGone, PeerUp
-from crdtcache.core.members.member_list import Standing
+from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import ContextMessage
@@ -201,7 +201,7 @@ class TranscriptStage:
         """Show the claims that each node holds about the others."""
         for name, replica in self.world.nodes.items():
             believed = [
-                f"{self._words.names[origin]} {Standing(member.claim.standing).name.lower()}"
+                f"{self._words.names[origin]} {MemberState(member.claim.state).name.lower()}"
                 + (f" in incarnation {member.claim.incarnation}" if member.claim.incarnation else "")
                 for origin, member in sorted(replica.members.known.items())
             ]

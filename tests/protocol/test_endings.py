@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from crdtcache.core import endings
-from crdtcache.core.members.member_list import Standing
+from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Claims
 from crdtcache.runtime.views.replica_conditions import isolation_of
@@ -190,7 +190,7 @@ def test_nor_does_one_that_hears_of_the_majority_before_it_gets_its_writes(heard
     members = world["x"]._state.members
     for name in heard:
         member = members.known[world[name].origin]
-        members.believe(member, member.claim._replace(standing=Standing.ALIVE))
+        members.believe(member, member.claim._replace(state=MemberState.ALIVE))
         member.vouched_ns = world.reading("x").mono_ns
     world.wait(300)
     world.join()

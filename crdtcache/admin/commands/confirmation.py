@@ -37,7 +37,7 @@ def confirmation_of(status: Mapping[str, Any], absent: Collection[str] | None = 
     """Judge by the `status` of a node. `absent` are the nodes that have not answered, and its `Cuts.unreachable`.
 
     A wait for all nodes is not enough. It leaves out those that are down, which may serve users beyond a partition.
-    Releases up to 0.6 know no cuts, so without `absent` the standings of the peers decide.
+    Releases up to 0.6 know no cuts, so without `absent` the states of the peers decide.
     """
     peers = status["peers"]
     if absent is None:

@@ -35,7 +35,7 @@ from crdtcache.core.full_cache.spared_keys import SparedKeys, SparedSessions
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
-from crdtcache.core.members.member_list import Member, Standing
+from crdtcache.core.members.member_list import Member, MemberState
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.merkle_digest import GROUPS
 
@@ -328,7 +328,7 @@ class Rounds:
     def _has_just_returned(self, member: Member, reading: Reading) -> bool:
         """Whether `member` was cut off until lately. Its writes may come through others while it counts as down."""
         tuning = self._map.tuning
-        if member.link is None and member.claim.standing != Standing.ALIVE:
+        if member.link is None and member.claim.state != MemberState.ALIVE:
             origin = member.row.origin
             heard_ms = stamp_ms(self._map.context.frontier.get(origin, 0))
             return bool(self._state.gaps.target(origin)) or reading.wall_ms - heard_ms < tuning.keepalive_ms

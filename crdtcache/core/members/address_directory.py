@@ -16,7 +16,7 @@ import random
 
 from crdtcache.core.clock import MS
 from crdtcache.core.members.clock_correction import ClockOffset, offset_of
-from crdtcache.core.members.member_list import Claim, Member, Members, Standing
+from crdtcache.core.members.member_list import Claim, Member, Members, MemberState
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
 from crdtcache.core.wire.messages import Hello, MemberRow
 
@@ -83,7 +83,7 @@ class Directory:
             member.up_ns = now_ns
         member.row, member.link, member.max_bytes = row, link, hello.max_bytes
         member.is_of_earlier_release = not hello.takes_verdicts
-        self.members.believe(member, max(member.claim, Claim(row.generation, 0, Standing.ALIVE)))
+        self.members.believe(member, max(member.claim, Claim(row.generation, 0, MemberState.ALIVE)))
         self.members.note_generation(row)
         # The handshake gives a first measurement of the peer's clock. If we dialled, its error is at most the duration
         # of the dial. If the peer dialled, the handshake may have waited for seconds in a busy process, so the error is
@@ -171,7 +171,7 @@ class Directory:
         for entry in self.book.addresses.values():
             if entry.origin != member.row.origin:
                 continue
-            if lasted and (entry.seed or member.claim.standing != Standing.LEFT):
+            if lasted and (entry.seed or member.claim.state != MemberState.LEFT):
                 entry.failures = 0
                 entry.due_ns = now_ns + round(self._rng.uniform(0.02, 0.1) * self._tuning.redial_ms * MS)
                 self.book.note_due(entry)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.members.control_link import ControlLink, JoinStage
-from crdtcache.core.members.member_list import Members, Standing
+from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Progress
@@ -142,7 +142,7 @@ class Excuse:
                 each.probes = each.has_come = None
         for origin, until_ns in list(self._unaware.items()):
             member = self._members.known.get(origin)
-            has_noticed = member is None or member.link is not None or member.claim.standing == Standing.LEFT
+            has_noticed = member is None or member.link is not None or member.claim.state == MemberState.LEFT
             if has_noticed or now_ns >= until_ns:
                 del self._unaware[origin]
 

@@ -23,7 +23,7 @@ _MOST_MEMBERS = 4_096  # the most members that are remembered, including gone on
 _MOST_LEFT = 64  # the most members that are remembered after they left so long ago that no peer mentions them
 
 
-class Standing(IntEnum):
+class MemberState(IntEnum):
     """The state of a member, as a claim gives it. If two claims are otherwise equal, the greater state wins."""
 
     ALIVE = 0
@@ -49,13 +49,13 @@ class Claim(NamedTuple):
     generation: int
     # A counter that only the member itself raises, so that its "alive" beats a claim that it is suspect or down.
     incarnation: int
-    standing: int
+    state: int
     ended: bool = False  # it is down, and there is evidence that it is not merely cut off (M4)
 
     @property
     def gone(self) -> bool:
         """Whether the process is down or has left."""
-        return self.standing >= Standing.DOWN
+        return self.state >= MemberState.DOWN
 
 
 _MOST_CONFIRMATIONS = 3
@@ -138,7 +138,7 @@ class Member:
     complete_at: int = 0
 
     def __post_init__(self) -> None:
-        self.claim = Claim(self.row.generation, 0, Standing.ALIVE)
+        self.claim = Claim(self.row.generation, 0, MemberState.ALIVE)
 
 
 @dataclass(slots=True)
@@ -167,7 +167,7 @@ class Members:
         """Replace the claim about a member."""
         member.claim = claim
         member.closed_for = {}
-        if claim.standing == Standing.ALIVE or member.link is not None:
+        if claim.state == MemberState.ALIVE or member.link is not None:
             member.is_given_up = member.may_be_majority = False
         self._recent[member.row.origin] = member
 
@@ -222,7 +222,7 @@ class Members:
         """Whether `member` has no link here, and there is no sign that it runs."""
         if member.link is not None:
             return False
-        if member.claim.standing != Standing.ALIVE or self.succeeded(member):
+        if member.claim.state != MemberState.ALIVE or self.succeeded(member):
             return True
         return self.worth(member.row.origin) and member.vouched_ns <= member.lost_ns
 
@@ -232,7 +232,7 @@ class Members:
 
     def may_return(self, member: Member) -> bool:
         """Whether this member may come back: it has not left, and no later process has taken its name."""
-        return member.claim.standing != Standing.LEFT and not self.succeeded(member)
+        return member.claim.state != MemberState.LEFT and not self.succeeded(member)
 
     def in_use(self, now_ns: int) -> list[Member]:
         """Members that are connected, or gone for less than `gc_hold_ms`, and have neither left nor been succeeded."""
@@ -282,7 +282,7 @@ class Members:
         return [
             member
             for member in self.known.values()
-            if (not member.claim.gone or (member.claim.standing == Standing.DOWN and member.down_ns > since))
+            if (not member.claim.gone or (member.claim.state == MemberState.DOWN and member.down_ns > since))
             and not self.succeeded(member)
         ]
 

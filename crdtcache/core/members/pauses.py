@@ -11,7 +11,7 @@ from crdtcache.core.clock import MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, Entry
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.control_link import ControlLink
-from crdtcache.core.members.member_list import Standing
+from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Probe
@@ -71,7 +71,7 @@ class Pauses:
         added_ns = reading.mono_ns - (reading.wall_ms - stamp_ms(added[STAMP])) * MS
         was_paused = self.is_behind(reading.mono_ns) or self._resumed_ns > max(0, added_ns)
         writer = self._members.known.get(added[ORIGIN])
-        has_crashed = writer is not None and writer.link is None and writer.claim.standing != Standing.LEFT
+        has_crashed = writer is not None and writer.link is None and writer.claim.state != MemberState.LEFT
         return (was_paused or has_crashed) and bool(added[EXPIRES])
 
     def reset(self) -> None:

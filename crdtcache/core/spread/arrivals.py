@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading, stamp_ms
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.member_list import Member, Standing
+from crdtcache.core.members.member_list import Member, MemberState
 from crdtcache.core.replica_state import ReplicaState
 
 
@@ -82,7 +82,7 @@ def _is_missing(state: ReplicaState, origin: int, stamp: int) -> bool:
 
 def _is_relayed(state: ReplicaState, member: Member, reading: Reading) -> bool:
     """Whether other members pass on the writes of `member`, which has no link here. Their frames then name those."""
-    if member.claim.standing != Standing.ALIVE:
+    if member.claim.state != MemberState.ALIVE:
         return False
     if not (member.up_ns and state.members.worth(member.row.origin)):
         return True  # others watch it

@@ -27,7 +27,7 @@ from functools import partial
 from crdtcache.cache.local_add import Bid, bid_value, expire_version
 from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Version
-from crdtcache.core.members.member_list import Standing
+from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.replica import Replica
 from crdtcache.errors import NotSaved
 from crdtcache.runtime.waits.wait_replicated import AckWait
@@ -36,7 +36,7 @@ from crdtcache.runtime.waits.wait_replicated import AckWait
 def has_all_voters(replica: Replica, reading: Reading) -> bool:
     """Whether all members are up and in this region, as far as this replica knows."""
     members, region = replica.members.in_use(reading.mono_ns), replica.profile.region
-    return all(member.claim.standing == Standing.ALIVE and member.row.region == region for member in members)
+    return all(member.claim.state == MemberState.ALIVE and member.row.region == region for member in members)
 
 
 def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
@@ -47,7 +47,7 @@ def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
             continue
         # A firewall can refuse a dial too. Other members then vouch for this one.
         is_refused = replica.links.directory.is_vacant(member) and member.vouched_ns <= member.down_ns
-        if is_refused or member.claim.standing == Standing.SUSPECT:
+        if is_refused or member.claim.state == MemberState.SUSPECT:
             lost[member.row.origin] = (reading.mono_ns - member.down_ns) / 1e9
     return lost
 

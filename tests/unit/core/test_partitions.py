@@ -7,7 +7,7 @@ import random
 import pytest
 
 from crdtcache.core.clock import MS, Reading
-from crdtcache.core.members.member_list import Standing
+from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.replica import Replica
 
 SEED = "192.0.2.2:2738"
@@ -33,7 +33,7 @@ def test_the_address_of_a_member_that_has_left(is_refused, is_pod, counts):
     own.links.directory.book.pooled = {SEED} if is_pod else ()
     assert own.links.connected(1, replica(2, SEED).links.hello(at(1)), at(1), dialed=SEED) is None
     member = own.members.known[2]
-    own.members.believe(member, member.claim._replace(standing=Standing.LEFT))
+    own.members.believe(member, member.claim._replace(state=MemberState.LEFT))
     own.links.disconnected(1, at(5))
     own.links.dial_failed(SEED, at(6), vacant=is_refused)
     assert [SEED in own.partitions.review(at(seconds)).unreachable for seconds in (40, 200)] == counts

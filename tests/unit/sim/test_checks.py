@@ -711,7 +711,7 @@ def test_i12_a_healthy_member_declared_down(world):
     verdicts.judged(here, 12345, "down", 0)
     member = here.replica.members.known[there.replica.origin]
     verdicts.final()
-    member.claim = member.claim._replace(standing=2)
+    member.claim = member.claim._replace(state=2)
     expect("I12", verdicts.final)
 
 

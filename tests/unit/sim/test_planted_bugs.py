@@ -46,7 +46,7 @@ FOUND_IN = {
     "receipt-when-sent": ("waits", 0),
     "spaces-that-miss-what-comes-later": ("cleared-namespace", 0),
     "stall-accuses": ("who-is-alive", 0),
-    "standing-before-incarnation": ("who-is-alive", 0),
+    "state-before-incarnation": ("who-is-alive", 0),
     "vouched-by-hearsay": ("who-is-alive", 3),
     "w7-no-reminders": ("confirmed-writes", 0),
     "watermark-ignored": ("away-across-collection", 1),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.members.member_list import Claim, Standing
+from crdtcache.core.members.member_list import Claim, MemberState
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
 
@@ -46,14 +46,14 @@ def test_a_member_that_answers_at_a_seed_is_dialled_at_once_unless_its_address_f
 @pytest.mark.parametrize("is_vacant", [False, True])
 def test_a_refuted_suspicion_ends_the_back_off_only_if_the_port_was_closed(pair, is_vacant):
     member, contact = pair.lose_b(3)
-    contact.vacant, member.claim = is_vacant, Claim(member.row.generation, 0, Standing.SUSPECT)
-    pair.a._state.detector._believe(member, Claim(member.row.generation, 1, Standing.ALIVE), pair.now)
+    contact.vacant, member.claim = is_vacant, Claim(member.row.generation, 0, MemberState.SUSPECT)
+    pair.a._state.detector._believe(member, Claim(member.row.generation, 1, MemberState.ALIVE), pair.now)
     assert contact.failures == (0 if is_vacant else 3)
 
 
 def test_a_member_that_is_down_counts_as_alive_for_the_given_time(pair):
     member, _ = pair.lose_b(0)
-    member.claim = Claim(member.row.generation, 0, Standing.DOWN)
+    member.claim = Claim(member.row.generation, 0, MemberState.DOWN)
     assert [pair.a.members.alive(pair.now + 50 * MS, ms) for ms in (40, 60)] == [[], [member]]
 
 

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from crdtcache.core.members.member_list import Claim, Standing, Suspicion
+from crdtcache.core.members.member_list import Claim, MemberState, Suspicion
 
 SECOND = 1_000_000_000
 
@@ -14,14 +14,14 @@ SECOND = 1_000_000_000
 def test_what_beats_what() -> None:
     """Every pair: the higher generation, then the higher incarnation; at one of both left, down, suspect, alive."""
     table = [
-        (Claim(6, 0, Standing.ALIVE), Claim(5, 9, Standing.LEFT)),
-        (Claim(5, 1, Standing.ALIVE), Claim(5, 0, Standing.LEFT)),
-        (Claim(5, 0, Standing.LEFT), Claim(5, 0, Standing.DOWN)),
-        (Claim(5, 0, Standing.DOWN), Claim(5, 0, Standing.SUSPECT)),
-        (Claim(5, 0, Standing.SUSPECT), Claim(5, 0, Standing.ALIVE)),
+        (Claim(6, 0, MemberState.ALIVE), Claim(5, 9, MemberState.LEFT)),
+        (Claim(5, 1, MemberState.ALIVE), Claim(5, 0, MemberState.LEFT)),
+        (Claim(5, 0, MemberState.LEFT), Claim(5, 0, MemberState.DOWN)),
+        (Claim(5, 0, MemberState.DOWN), Claim(5, 0, MemberState.SUSPECT)),
+        (Claim(5, 0, MemberState.SUSPECT), Claim(5, 0, MemberState.ALIVE)),
     ]
     assert all(winner > loser for winner, loser in table)
-    claims = [Claim(g, i, s) for g, i, s in product((5, 6), (0, 1, 2), Standing)]
+    claims = [Claim(g, i, s) for g, i, s in product((5, 6), (0, 1, 2), MemberState)]
     assert sorted(claims) == claims, "in the order of the product"
     assert [claim.gone for claim in claims[:4]] == [False, False, True, True]
 

@@ -10,14 +10,14 @@ import pytest
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.failure_detector import Detector
-from crdtcache.core.members.member_list import Claim, Member, Members, Standing
+from crdtcache.core.members.member_list import Claim, Member, Members, MemberState
 from crdtcache.core.wire.frames import Limits, decode, frame
 from crdtcache.core.wire.messages import Claims, Heard, Hello, Message, Probe, Statement
 from crdtcache.tuning import Tuning
 from tests.unit.core.members.test_redial import hello
 
 MS = 1_000_000
-ALIVE, SUSPECT, DOWN, LEFT = Standing
+ALIVE, SUSPECT, DOWN, LEFT = MemberState
 TUNING = Tuning()
 GENERATION = 100
 ME = 1_000
@@ -78,12 +78,12 @@ class Bench:
             if self.detector.due_ns <= self.now:
                 self.detector.advance(self.now)
 
-    def standing(self, origin: int) -> int:
-        return self[origin].claim.standing
+    def state(self, origin: int) -> int:
+        return self[origin].claim.state
 
 
-def statement(origin: int, standing: int, incarnation: int = 0, *, witness: bool = False) -> Statement:
-    return Statement(origin, 1, incarnation, standing, witness)
+def statement(origin: int, state: int, incarnation: int = 0, *, witness: bool = False) -> Statement:
+    return Statement(origin, 1, incarnation, state, witness)
 
 
 def asked(bench: Bench, about: int) -> list[int]:
@@ -107,9 +107,9 @@ def test_the_silent_one_and_three_others_are_asked_before_anybody_is_suspected()
     those = asked(bench, 5)
     assert 5 in those
     assert len(those) == 1 + TUNING.helpers
-    assert bench.standing(5) == ALIVE
+    assert bench.state(5) == ALIVE
     bench.run(1_200, *rest)
-    assert bench.standing(5) == SUSPECT
+    assert bench.state(5) == SUSPECT
     assert statement(5, SUSPECT, witness=True) in bench.said(5)[0].statements, "the accused is told so"
 
 
@@ -145,7 +145,7 @@ def test_a_member_that_hears_it_vouches_for_it_as_of_when_it_did() -> None:
     for _ in range(30):
         bench.run(500, 1, 2, 3)
         bench.detector.vouched(bench.links[1], Heard(4, 100), bench.now)
-    assert bench.standing(4) == ALIVE
+    assert bench.state(4) == ALIVE
 
 
 def test_only_what_one_hears_oneself_is_vouched_for() -> None:
@@ -165,9 +165,9 @@ def down_after(bench: Bench, origin: int, *witnesses: int, incarnation: int = 0)
     """Seconds from its last word until a member is down, if these say that they do not hear it either."""
     rest = [each for each in bench.links if each != origin]
     began = bench.now_ms
-    while bench.standing(origin) < DOWN:
+    while bench.state(origin) < DOWN:
         bench.run(50, *rest)
-        if bench.standing(origin) == SUSPECT:
+        if bench.state(origin) == SUSPECT:
             for witness in witnesses:
                 bench.merge_claims(witness, statement(origin, SUSPECT, incarnation, witness=True))
         assert bench.now_ms - began < 120_000
@@ -198,13 +198,13 @@ def test_nobody_is_down_for_a_member_that_hears_it() -> None:
     bench.merge_claims(2, statement(1, SUSPECT, witness=True))
     bench.merge_claims(3, statement(1, SUSPECT, witness=True))
     bench.run(60_000, *bench.links)
-    assert bench.standing(1) == SUSPECT
+    assert bench.state(1) == SUSPECT
 
 
 def test_the_accused_refutes_in_a_higher_incarnation_and_notifies_all() -> None:
     bench = Bench(3)
-    for incarnation, standing in ((0, SUSPECT), (1, DOWN), (7, SUSPECT)):
-        bench.merge_claims(2, Statement(ME, GENERATION, incarnation, standing, False))
+    for incarnation, state in ((0, SUSPECT), (1, DOWN), (7, SUSPECT)):
+        bench.merge_claims(2, Statement(ME, GENERATION, incarnation, state, False))
         bench.run(100, *bench.links)
         refuted = Claims([Statement(ME, GENERATION, incarnation + 1, ALIVE, False)])
         assert [bench.said(origin) for origin in bench.links] == [[refuted]] * 3
@@ -229,11 +229,11 @@ def test_a_refutation_ends_the_suspicion_and_brings_back_a_member_that_was_down(
     bench.run(60_000, *bench.links)
     assert bench[1].claim == Claim(1, 1, ALIVE)
     bench.merge_claims(2, statement(1, DOWN, 1))
-    assert bench.standing(1) == DOWN
+    assert bench.state(1) == DOWN
     bench.merge_claims(3, statement(1, SUSPECT, 1))
-    assert bench.standing(1) == DOWN, "down beats suspect"
+    assert bench.state(1) == DOWN, "down beats suspect"
     bench.merge_claims(1, statement(1, ALIVE, 2))
-    assert bench.standing(1) == ALIVE
+    assert bench.state(1) == ALIVE
     assert down_after(bench, 1, 2, 3, incarnation=2) < 10, "and it is watched again"
 
 
@@ -255,9 +255,7 @@ def test_after_a_stall_of_this_process_nobody_is_suspected_for_what_it_did_not_h
     bench.now_ms += 30_000
     bench.detector.stalled(bench.now)
     bench.run(1_000)
-    assert {origin: bench.standing(origin) for origin in bench.links} == {1: SUSPECT} | dict.fromkeys(
-        range(2, 10), ALIVE
-    )
+    assert {origin: bench.state(origin) for origin in bench.links} == {1: SUSPECT} | dict.fromkeys(range(2, 10), ALIVE)
     assert not any(bench[origin].asked_ns for origin in bench.links)
     bench.run(5_000, *bench.links)
     assert bench.detector.judged == [bench[1]], "only when it was suspected"
@@ -269,7 +267,7 @@ def test_a_node_that_leaves_says_so_and_is_not_waited_for() -> None:
     goodbye = Claims([Statement(ME, GENERATION, 0, LEFT, False)])
     assert [bench.said(origin) for origin in bench.links] == [[goodbye]] * 3
     bench.merge_claims(1, Statement(ME, GENERATION, 0, DOWN, False))
-    assert bench.detector.own.standing == LEFT
+    assert bench.detector.own.state == LEFT
     other = Bench(3)
     other.merge_claims(1, statement(1, LEFT))
     other.lose(1)
@@ -320,7 +318,7 @@ def test_words_of_later_versions_and_made_up_numbers_are_passed_over() -> None:
         1, Statement(2, 1, 0, 4, False), Statement(2, 1, 1 << 62, DOWN, False), Statement(99, 1, 0, DOWN, False)
     )
     bench.merge_claims(1, Statement(ME, GENERATION, 1 << 63, DOWN, False))
-    assert bench.standing(2) == ALIVE
+    assert bench.state(2) == ALIVE
     assert bench.detector.own == Claim(GENERATION, 0, ALIVE)
 
 
@@ -330,7 +328,7 @@ def test_whatever_incarnation_is_claimed_the_accused_can_answer_and_is_believed(
         accused.merge_claims(1, Statement(ME, GENERATION, incarnation, DOWN, False))
         other.merge_claims(1, statement(2, DOWN, incarnation))
     other.merge_claims(1, statement(2, ALIVE, accused.detector.own.incarnation))
-    assert other.standing(2) == ALIVE
+    assert other.state(2) == ALIVE
 
 
 def test_a_member_that_others_watch_is_missed_once_they_have_not_named_it_for_long() -> None:
@@ -341,10 +339,10 @@ def test_a_member_that_others_watch_is_missed_once_they_have_not_named_it_for_lo
     bench.directory.learn(bench[1].row, bench.now)
     bench.detector.named(bench[1], bench.now, connected=True)
     bench.run(190_000, 2, 3, 4, look_ms=500)
-    assert bench.standing(1) == ALIVE
+    assert bench.state(1) == ALIVE
     assert not asked(bench, 1)
     bench.run(60_000, 2, 3, 4, look_ms=500)
-    assert bench.standing(1) == DOWN
+    assert bench.state(1) == DOWN
 
 
 def test_a_member_is_watched_again_once_a_link_to_it_is_useful() -> None:
@@ -352,10 +350,10 @@ def test_a_member_is_watched_again_once_a_link_to_it_is_useful() -> None:
     bench.directory.linked_anew({2: None, 3: None}, bench.now)
     bench.lose(1)
     bench.run(60_000, 2, 3)
-    assert bench.standing(1) == ALIVE
+    assert bench.state(1) == ALIVE
     bench.directory.linked_anew(None, bench.now)
     bench.run(60_000, 2, 3)
-    assert bench.standing(1) == DOWN
+    assert bench.state(1) == DOWN
 
 
 def test_a_suspicion_is_left_to_those_who_watch_the_suspect() -> None:
@@ -365,7 +363,7 @@ def test_a_suspicion_is_left_to_those_who_watch_the_suspect() -> None:
     bench.run(5_000, 2, 3)
     bench.merge_claims(2, statement(1, SUSPECT, witness=True))
     bench.run(60_000, 2, 3)
-    assert bench.standing(1) == SUSPECT
+    assert bench.state(1) == SUSPECT
     assert not asked(bench, 1)
 
 

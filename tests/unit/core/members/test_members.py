@@ -10,7 +10,7 @@ import pytest
 
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.address_directory import Directory
-from crdtcache.core.members.member_list import Members, Standing
+from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.wire.messages import MemberRow, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
@@ -421,7 +421,7 @@ def test_of_those_that_left_long_ago_only_the_last_ones_stay_known() -> None:
         member = world["a"].links.directory.learn(reported, now_ns)
         assert member is not None
         if origin != 200:  # this one was cut off
-            member.claim = member.claim._replace(standing=Standing.LEFT)
+            member.claim = member.claim._replace(state=MemberState.LEFT)
     world["a"].links.directory.forget(now_ns)
     assert list(members.known) == [*range(1, 65), 200]
     assert len(world["a"].links.directory.book.addresses) == 65
@@ -463,12 +463,12 @@ def test_a_killed_member_is_missing_for_the_hold_and_no_longer_than_until_its_na
     world.add("c")
     world.link("a", "c")
 
-    def standings(later_ms: int) -> list[tuple[str, bool]]:
+    def states(later_ms: int) -> list[tuple[str, bool]]:
         world.run(later_ms)
         return sorted((peer.name, peer.standing == "left") for peer in world["a"].report.peers())
 
-    assert standings(100) == [("b", False), ("c", False), ("c", True)]
-    assert standings(1_200) == [("b", True), ("c", False), ("c", True)]
+    assert states(100) == [("b", False), ("c", False), ("c", True)]
+    assert states(1_200) == [("b", True), ("c", False), ("c", True)]
 
 
 @pytest.mark.thorough
@@ -495,14 +495,14 @@ def test_a_process_that_left_long_ago_is_forgotten_with_the_earlier_ones_of_its_
     """Its clock was ahead. The next one of that name must not count as ended, or deletes would not wait for it."""
     world = World("a")
     members, now_ns, today = world["a"].members, 9 * HOUR_MS * MS, world.wall_ms("a")
-    workers = [("web", today - 8 * HOUR_MS, Standing.DOWN), ("web", today + 24 * HOUR_MS, Standing.LEFT)]
-    workers += [(f"cron {number}", today - 2 * HOUR_MS, Standing.LEFT) for number in range(70)]
-    for number, (name, generation, standing) in enumerate(workers, 1):
+    workers = [("web", today - 8 * HOUR_MS, MemberState.DOWN), ("web", today + 24 * HOUR_MS, MemberState.LEFT)]
+    workers += [(f"cron {number}", today - 2 * HOUR_MS, MemberState.LEFT) for number in range(70)]
+    for number, (name, generation, state) in enumerate(workers, 1):
         member = world["a"].links.directory.learn(
             MemberRow(number, generation, name, "node", "", "", 3 * HOUR_MS - number), now_ns
         )
         assert member is not None
-        member.claim = member.claim._replace(standing=standing)
+        member.claim = member.claim._replace(state=state)
     world["a"].links.directory.forget(now_ns)
     world.add("web")
     world.link("a", "web")

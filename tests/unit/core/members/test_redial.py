@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from crdtcache.core.members.address_directory import Directory
-from crdtcache.core.members.member_list import Members, Standing
+from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.members.redial import Contact
 from crdtcache.core.wire.messages import Hello, MemberRow
 from crdtcache.tuning import Tuning
@@ -81,7 +81,7 @@ def test_a_node_that_was_cut_off_does_not_wait_for_its_turn_behind_those_that_ha
     directory, now = Directory(Members(99, Tuning()), random.Random(1)), _S
     for origin in range(100, 600):
         worker = directory.up(hello(origin)._replace(advertise="10.0.0.9:2738"), 1, now, None)
-        worker.claim = worker.claim._replace(standing=Standing.LEFT)
+        worker.claim = worker.claim._replace(state=MemberState.LEFT)
         directory.down(worker, now)
     lost = directory.up(hello(5), 2, now, None)
     directory.down(lost, now)
@@ -130,7 +130,7 @@ def test_a_seed_is_called_again_after_its_member_has_left_even_if_only_some_link
         directory.up(hello(origin), origin, _S, hello(origin).advertise)
     directory.linked_anew({1: None, 2: None}, _S)
     first = directory.members.known[1]
-    first.claim = first.claim._replace(standing=Standing.LEFT)
+    first.claim = first.claim._replace(state=MemberState.LEFT)
     directory.down(first, 10 * _S)
     directory.linked_anew({2: None}, 10 * _S)
     assert directory.book.calls(10 * _S + Tuning().redial_ms * _MS) == ["10.0.0.1:2738"]
@@ -146,7 +146,7 @@ def test_a_node_at_the_address_of_one_that_has_left_is_called_at_once() -> None:
         for origin in (1, 2):
             directory.up(hello(origin), origin, _S, hello(origin).advertise)
         left = directory.members.known[1]
-        left.claim = left.claim._replace(standing=Standing.LEFT)
+        left.claim = left.claim._replace(state=MemberState.LEFT)
         directory.down(left, _S)
         assert directory.book.calls(50 * _S) == []
         learn(directory, 50 * _S)
@@ -160,7 +160,7 @@ def test_an_address_that_another_cluster_has_now_is_forgotten() -> None:
     for origin in (1, 2):
         directory.down(directory.members.known[origin], _S)
     left = directory.members.known[1]
-    left.claim = left.claim._replace(standing=Standing.LEFT)
+    left.claim = left.claim._replace(state=MemberState.LEFT)
     for origin in (1, 2, 3):
         directory.book.refused(hello(origin).advertise, 0)
     assert list(directory.book.addresses) == ["10.0.0.2:2738", "10.0.0.3:2738"]
@@ -174,7 +174,7 @@ def dials_after_losses(lost: dict[int, bool], seed: int) -> dict[int, list[int]]
     origins = {hello(origin).advertise: origin for origin in lost}
     for origin in lost:
         member = directory.up(hello(origin), origin, now, None)
-        member.claim = member.claim._replace(standing=Standing.DOWN)
+        member.claim = member.claim._replace(state=MemberState.DOWN)
         directory.down(member, now)
     dials = {origin: [] for origin in lost}
     while (now := max(now, directory.book.next_call_ns)) < 120 * _S:
@@ -227,7 +227,7 @@ def test_a_new_driver_dials_at_once():
 def test_suspects_that_do_not_answer_share_no_dials():
     directory = lost(40)
     for member in list(directory.members.known.values()) * 10:
-        member.claim = member.claim._replace(standing=Standing.SUSPECT)
+        member.claim = member.claim._replace(state=MemberState.SUSPECT)
         directory.book.failed(member.row.advertise, 20 * _S)
     assert len(directory.book.calls(20 * _S + Tuning().redial_ms * _MS)) == 40
 
@@ -261,6 +261,6 @@ def test_a_suspect_seems_dead_if_nothing_listens_at_its_address():
     world = linked()
     world.cut("a", "b")
     book, member = world["a"].links.directory.book, world["a"].members.known[world["b"].origin]
-    member.claim = member.claim._replace(standing=Standing.SUSPECT)
+    member.claim = member.claim._replace(state=MemberState.SUSPECT)
     contacts = [Contact(0, failures=1, origin=member.row.origin, vacant=each) for each in (False, True)]
     assert list(map(book._seems_dead, contacts)) == [False, True]

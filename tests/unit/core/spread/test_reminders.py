@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.core.entry import dead_entry
 from crdtcache.core.follower_relay import Record
-from crdtcache.core.members.member_list import Members, Standing
+from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import MemberRow, Remind
 from crdtcache.runtime.waits.wait_replicated import AckWait
@@ -110,10 +110,10 @@ def test_members_that_are_gone_are_not_visited_until_they_return(monkeypatch: py
     for origin in range(1, 100):
         member = replica.members.meet(MemberRow(origin, 1, f"killed{origin}", "r0", "", "", 0))
         replica.members.note_generation(member.row)
-        replica.members.believe(member, member.claim._replace(standing=Standing.DOWN))
+        replica.members.believe(member, member.claim._replace(state=MemberState.DOWN))
     assert [each.name for each in replica.report.up()] == ["r0n1"]
     with monkeypatch.context() as patch:
         patch.setattr(Members, "is_gone", lambda *_: pytest.fail("a member without a link was visited"))
         replica.report.up()
-    replica.members.believe(member, member.claim._replace(incarnation=1, standing=Standing.ALIVE))
+    replica.members.believe(member, member.claim._replace(incarnation=1, state=MemberState.ALIVE))
     assert [each.name for each in replica.report.up()] == ["r0n1", "killed99"]
