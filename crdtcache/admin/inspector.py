@@ -36,7 +36,7 @@ class Inspector:
         for stored in similar_keys(self._reader, key):
             if is_djangos(stored, key):
                 return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
-        usual = self._loads.forms.as_key(DJANGO_DEFAULT + key)
+        usual = self._loads.converter.as_key(DJANGO_DEFAULT + key)
         # The key with Django's prefix has no value here either. If it has left a tombstone or a ghost, tell the user
         # what became of its value.
         if self._state.cluster.trace(usual).entry is not None:
@@ -44,7 +44,7 @@ class Inspector:
         return own
 
     def _explain(self, key: Any) -> str:
-        own_key = self._loads.forms.as_key(key)
+        own_key = self._loads.converter.as_key(key)
         self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
         entry, mark, seen, peers, evicted, here = self._state.cluster.trace(own_key)
@@ -54,7 +54,7 @@ class Inspector:
         unreadable = ""
         try:
             if entry is not None and isinstance(entry[VALUE], Packed):
-                self._loads.forms.unpack(entry[VALUE], own_key)
+                self._loads.converter.unpack(entry[VALUE], own_key)
         except EncodeError as error:
             unreadable = str(error)
         if self._loads.is_guard(key):
@@ -75,7 +75,7 @@ class Inspector:
             region=self._settings.region,
             evicted=evicted,
             here=here,
-            largest=self._loads.forms.largest,
+            largest=self._loads.converter.largest,
             unreadable=unreadable,
             bootstrapping=bootstrapping,
             refused=refused[-1][1:] if refused else None,

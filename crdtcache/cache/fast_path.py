@@ -59,8 +59,10 @@ def install(cls: type, slot: str) -> None:
 class Shortcuts:
     """Creates the `FastPath` of one node, and provides its callbacks into Python. It needs the extension."""
 
-    def __init__(self, state: NodeState, forms: ArgumentConverter, reader: Reader, *, has_system_clock: bool) -> None:
-        self._state, self._forms = state, forms
+    def __init__(
+        self, state: NodeState, converter: ArgumentConverter, reader: Reader, *, has_system_clock: bool
+    ) -> None:
+        self._state, self._converter = state, converter
         #: The part of the replica that gave the last permit. `_flush` reports the C code's writes to it.
         self._batches: Batches | None = None
         #: The value of `NodeState.writes` at the last housekeeping.
@@ -74,16 +76,16 @@ class Shortcuts:
             version=Version,
             read_clock=self._read_clock,
             open=reader.open,
-            as_key=forms.as_key,
+            as_key=converter.as_key,
             span_of=_span_ms,
             begin=self._begin,
             make_room=self._make_room,
             sample=reader.sample,
             longest_key=LONGEST_KEY,
             # With a user's codec, the limit of -1 makes the C code leave every write to Python.
-            largest_value=min(forms.largest, 1 << 62) if forms.exact else -1,
-            default_span=forms.ttl_ms,
-            jitter=forms.ttl_jitter,
+            largest_value=min(converter.largest, 1 << 62) if converter.exact else -1,
+            default_span=converter.ttl_ms,
+            jitter=converter.ttl_jitter,
             tagged=TAGGED,
             has_system_clock=has_system_clock,
             patience=PATIENCE,
@@ -107,7 +109,7 @@ class Shortcuts:
                 return
             permit = batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = batches
-            self._fast_path.allow(permit, subscribed + self._forms.regional_prefixes, state.driver, rng.random)
+            self._fast_path.allow(permit, subscribed + self._converter.regional_prefixes, state.driver, rng.random)
         # A finalizer may have written to the cache while this thread held the lock, and that write was postponed. Carry
         # it out now, even though it revokes the new permit.
         if state.postponed:

@@ -47,11 +47,11 @@ def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
 class PartitionTtl:
     """Applies the rule on one node. Each method takes the caller's `limit_ms`, and does nothing if that is 0."""
 
-    def __init__(self, state: NodeState, forms: ArgumentConverter, reader: Reader) -> None:
+    def __init__(self, state: NodeState, converter: ArgumentConverter, reader: Reader) -> None:
         #: Whether any caller has a limit. Only then does the node show the condition.
         self.is_used = False
         self._state = state
-        self._forms = forms
+        self._converter = converter
         self._reader = reader
         self._known = Cuts()
         self._known_ms = 0
@@ -94,7 +94,7 @@ class PartitionTtl:
         if state.wall_ms() - written_ms < limit_ms:
             return False
         is_doubted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
-        return bool(is_doubted) and not self._is_counter(self._forms.as_key(key))
+        return bool(is_doubted) and not self._is_counter(self._converter.as_key(key))
 
     def must_reread(self, key: Any) -> bool:
         """Whether the entry that has passed `rejects` may have replaced a doubted one, which the caller has found."""
@@ -108,7 +108,7 @@ class PartitionTtl:
 
     def _entry_of(self, key: Any) -> Entry | None:
         state = self._state
-        own = self._forms.as_key(key)
+        own = self._converter.as_key(key)
         return state.table.entries.get(own) or state.shared(own, with_value=False) or self._reader.visible(key)
 
     def _is_counter(self, key: Any) -> bool:
@@ -131,7 +131,7 @@ class PartitionTtl:
         """The time to live of a value that is stored now, and would usually get `ttl`."""
         if not self.applies(limit_ms):
             return ttl
-        usual_ms = self._forms.expiry(ttl, None, 0)
+        usual_ms = self._converter.expiry(ttl, None, 0)
         return ttl if 0 < usual_ms <= limit_ms else limit_ms / 1_000
 
     def unreachable(self) -> list[str]:

@@ -94,8 +94,8 @@ class _Answer(NamedTuple):
 class Lookups:
     """Runs the lookups that may wait, such as `fetch`, and tracks for how long the replica has not answered."""
 
-    def __init__(self, mapping: NodeMapping, state: NodeState, forms: ArgumentConverter, reader: Reader) -> None:
-        self._mapping, self._state, self._forms, self._reader = mapping, state, forms, reader
+    def __init__(self, mapping: NodeMapping, state: NodeState, converter: ArgumentConverter, reader: Reader) -> None:
+        self._mapping, self._state, self._converter, self._reader = mapping, state, converter, reader
         self._until = partial(Poll, state.waiters)
         # An outage is a time in which this node cannot tell whether a key is missing. These are the start of the
         # current outage, and the last time at which a call noticed it.
@@ -112,7 +112,7 @@ class Lookups:
     def is_local(self, key: Any) -> bool:
         """Whether `get` would answer at once, and with an entry that is current."""
         state = self._state
-        return not (self.is_behind() or (state.remote.exists and must_ask(state, self._forms.as_key(key))))
+        return not (self.is_behind() or (state.remote.exists and must_ask(state, self._converter.as_key(key))))
 
     def look(self, key: Any, *, strict: bool = False) -> Any:
         """The result of `get`, or MISSING, if it may be trusted; else UNTRUSTED. `strict`: as in `Patience`.
@@ -131,7 +131,7 @@ class Lookups:
 
     def look_here(self, key: Any, *, strict: bool = False) -> Any:
         """As `look`, for an event loop: the result is also UNTRUSTED if a follower would have to ask its upstream."""
-        if self._state.remote.exists and must_ask(self._state, self._forms.as_key(key)):
+        if self._state.remote.exists and must_ask(self._state, self._converter.as_key(key)):
             return UNTRUSTED
         return self.look(key, strict=strict)
 
@@ -155,7 +155,7 @@ class Lookups:
 
     def is_missing(self, key: Any, *, strict: bool = False) -> bool:
         """After a `get` that has missed: whether that answer is final, so that there is nothing to wait for."""
-        state, own = self._state, self._forms.as_key(key)
+        state, own = self._state, self._converter.as_key(key)
         return self.is_sure(strict=strict) and state.is_absent(own) and own not in state.table.sums
 
     def _gives_up(self, patience: Patience, end_s: float) -> bool:
@@ -203,7 +203,7 @@ class Lookups:
 
     def reach(self, keys: Iterable[Any], patience: Patience) -> StepsTo[None]:
         """Wait until the replica answers for `keys`, before a call that depends on their entries."""
-        end_s, own = now() + patience.outage_s, [*map(self._forms.as_key, keys)]
+        end_s, own = now() + patience.outage_s, [*map(self._converter.as_key, keys)]
         while (yield from self.outlast(patience, end_s)):
             if self.is_out() and not (yield from self.catch_up(patience, end_s)):
                 break
@@ -221,7 +221,7 @@ class Lookups:
         """Before a write with tags, wait until the replica answers for `keys`, unless their entries are known here."""
         state = self._state
         state.use()
-        if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._forms.as_key, keys))):
+        if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._converter.as_key, keys))):
             yield from self.reach(keys, Patience(TIMEOUTS.tags_s, 0, catches_up=False))
 
     def wait_for_tags(self, keys: Collection[Any]) -> None:
@@ -238,7 +238,7 @@ class Lookups:
 
     def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
         """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""
-        state, own = self._state, self._forms.as_key(key)
+        state, own = self._state, self._converter.as_key(key)
         if missed and self.is_missing(own, strict=patience.strict):
             return default
         end_s = now() + max(patience.outage_s, patience.value_s)
@@ -268,7 +268,7 @@ class Lookups:
         read_now = state.remote.fetch_nearby if state.remote.exists and not far_s else state.read_now
         if read_now is None or state.disabled or state.interrupts():
             return MISSING
-        own = self._forms.as_key(key)
+        own = self._converter.as_key(key)
         # Only an evicted value can be on the disk. Return early, so that ordinary misses create no tracing span.
         if (entry := state.table.entries.get(own)) is None or entry[STATE] != GHOST:
             return MISSING
@@ -314,7 +314,7 @@ class Lookups:
 
     def _note_lost(self, search: _Search, answer: _Answer) -> None:
         if search.patience.far_s == inf:  # a search with a limit asks only a few members
-            self._state.note_lost(self._forms.as_key(search.key), answer.entry)
+            self._state.note_lost(self._converter.as_key(search.key), answer.entry)
 
     def _may_ask(self, search: _Search) -> StepsTo[bool]:
         """Wait for the end of an outage. If it lasts, only a lookup that is not strict goes on."""
@@ -330,7 +330,7 @@ class Lookups:
     def _ask(self, search: _Search, prefetch: Prefetch) -> StepsTo[_Answer]:
         """Ask the sources of an evicted value once, and wait for them."""
         state = self._state
-        own = self._forms.as_key(search.key)
+        own = self._converter.as_key(search.key)
         far_s = search.patience.far_s
 
         def has_ended() -> bool:
@@ -356,7 +356,7 @@ class Lookups:
         if not self.is_sure(strict=search.patience.strict):
             return False
         state = self._state
-        own = self._forms.as_key(search.key)
+        own = self._converter.as_key(search.key)
         return bool(state.disabled) or state.cluster.knows(own) or state.is_absent(own)
 
     def _is_over(self, search: _Search) -> bool:

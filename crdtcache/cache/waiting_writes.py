@@ -60,20 +60,20 @@ class BlockingCalls:
     def __init__(
         self,
         state: NodeState,
-        forms: ArgumentConverter,
+        converter: ArgumentConverter,
         lookups: Lookups,
         lifecycle: Life,
         start: Callable[[], object],
         *,
         seeks_peers: bool,
     ) -> None:
-        self.lookups, self.state, self.as_key = lookups, state, forms.as_key
-        self.encoded = forms.encoded
+        self.lookups, self.state, self.as_key = lookups, state, converter.as_key
+        self.encoded = converter.encoded
         self._seeks_peers = seeks_peers
         self._start = start
         self._owes_start = False  # whether a start by `_join` has failed or was interrupted
         self._joins_until_s = 0.0  # after a start by `_join`: until when elections wait for the node to become ready
-        self._state, self._forms = state, forms
+        self._state, self._converter = state, converter
         self._lifecycle, self._waiters = lifecycle, state.waiters
         self._until = partial(Poll, state.waiters)
 
@@ -137,7 +137,7 @@ class BlockingCalls:
         the upstream to say whether it has room for a pin. If the task is cancelled while that thread runs, `undo` is
         called with the result of `change`. Unless it `adds`, only an evicted value with tags is awaited.
         """
-        state, own = self._state, [*map(self._forms.as_key, keys)]
+        state, own = self._state, [*map(self._converter.as_key, keys)]
         state.use()
         if own and state.may_settle():
             await self._until(lambda: not state.may_settle(), TIMEOUTS.settle_s).await_()
@@ -157,7 +157,7 @@ class BlockingCalls:
         changed the database already. With `catch_up`, a slow host first waits for the writes that it must beat.
         """
         state = self._state
-        with Prefetch(state, [*map(self._forms.as_key, keys)]) as prefetch:
+        with Prefetch(state, [*map(self._converter.as_key, keys)]) as prefetch:
             try:
                 if catch_up is not None and self.lookups.is_out():
                     await await_(self.lookups.catch_up(catch_up))
@@ -180,7 +180,7 @@ class BlockingCalls:
 
     def take_back(self, key: Any, version: Version | None) -> None:
         """Revert an unconfirmed `add` that has written `version`, because its caller will not learn of it."""
-        state, own = self._state, self._forms.as_key(key)
+        state, own = self._state, self._converter.as_key(key)
         if version is not None:
             state.change_now(lambda at: expire_version(state.backend, own, version, at), False, (own,), patient=False)
 
@@ -319,11 +319,11 @@ class BlockingCalls:
         state.use()
         if patience_s is not None and not (yield from self._may_elect(patience_s)):
             return False
-        own = self._forms.as_key(key)
-        stored = cast("int", value) if counter else self._forms.encoded(value, key=key)
+        own = self._converter.as_key(key)
+        stored = cast("int", value) if counter else self._converter.encoded(value, key=key)
 
         def begin() -> Wait[bool]:
-            expires = self._forms.expiry(ttl, None, state.wall_ms())
+            expires = self._converter.expiry(ttl, None, state.wall_ms())
             if state.disabled or self._is_taken(own):
                 return Done(False)
             if patience_s is None:

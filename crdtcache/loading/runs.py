@@ -231,6 +231,6 @@ def learning(cache: LoaderApi) -> Iterator[Run]:
 
 def add_tags(cache: LoaderApi, tags: list[str]) -> None:
     """Give `tags` to the result of the running function. It is not stored if one has changed since the run began."""
-    keys, run = cache.forms.tag_keys(tags), _innermost(cache)
+    keys, run = cache.converter.tag_keys(tags), _innermost(cache)
     if run is not None:
         run.add_tags(keys)

@@ -101,7 +101,7 @@ class Internals:
 
     def trace(self, key: Any) -> Trace:
         """What the replica stores under `key`, even a tombstone. It does not count as a use."""
-        return self._parts.state.cluster.trace(self._parts.forms.as_key(key))
+        return self._parts.state.cluster.trace(self._parts.converter.as_key(key))
 
     def entry_keys(self) -> Iterable[Any]:
         """The keys of all entries, perhaps also of deleted ones. It is much cheaper than `known_keys`."""
@@ -118,7 +118,7 @@ class Internals:
     def entry_here(self, key: Any) -> Entry | None:
         """The entry of `key`, unless a follower would have to ask for it or for its tags."""
         state = self._parts.state
-        own = self._parts.forms.as_key(key)
+        own = self._parts.converter.as_key(key)
         if must_ask(state, own):
             return None
         return state.table.entries.get(own) or state.table.shared(own, state.wall_ms(), True)
@@ -151,7 +151,7 @@ class Internals:
 
     def encoded(self, key: Any, value: object) -> Value:
         """The form in which the node stores `value`. Raises `EncodeError` or `ValueTooLarge`."""
-        return self._parts.forms.encoded(value, key=key)
+        return self._parts.converter.encoded(value, key=key)
 
     def not_stored(self, title: str, key: object, error: Exception) -> None:
         """Count a value that the adapter `title` could not store, and log its first such failure."""
@@ -241,7 +241,7 @@ class Internals:
             return False
         if not sliding or ttl is None:
             return (ttl is None and not entry[EXPIRES]) or loads.mapping.touch(key, ttl)
-        ttl_ms = loads.forms.expiry(ttl, None, 0)
+        ttl_ms = loads.converter.expiry(ttl, None, 0)
         return loads.sliding.is_settled(entry, ttl_ms) or loads.sliding.extend(key, ttl_ms, shortens=True)
 
     def lock_entry(self, key: Any, wait_s: float | None, patience: Patience) -> LockEntry:

@@ -254,7 +254,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
             return self._put_now(key, value, ttl, tags)
         check_times(ttl=ttl)
         marks = cache.writer.marks(tags)
-        stored = cache.forms.encoded(value, key=key, marks=marks)
+        stored = cache.converter.encoded(value, key=key, marks=marks)
         Saving(cache, self.rule.name, key, marks).finish(stored, *self.rule.times_now(cache, ttl), transactions)
         return cast("Version", None)
 
@@ -263,7 +263,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
         cache = self._cache
         if self.rule.home is None and self._loader.trust is Trust.UNTIL_ANY_INVALIDATION:
             marks = cache.writer.marks(tags)
-            stored = cache.forms.encoded(value, key=key, marks=marks)
+            stored = cache.converter.encoded(value, key=key, marks=marks)
             as_of = cache.began(key, writes=True)
             if marks is not None and (version := cache.put_loaded(key, stored, ttl, as_of, writes=True, marks=marks)):
                 return version

@@ -161,7 +161,7 @@ def _read_by_save(
         with suppress(Exception):
             at = key_of(*call)
             of_readers = [tag for each in readers.of(at, key_of, call) for tag in each.tags or ()]
-            keys += [cache.forms.as_key(at), *cache.forms.tag_keys(tags_of(*call) if tags_of else of_readers)]
+            keys += [cache.converter.as_key(at), *cache.converter.tag_keys(tags_of(*call) if tags_of else of_readers)]
     return keys
 
 
@@ -239,7 +239,7 @@ def _save(cache: LoaderApi, begun: _Begun, run: Run, result: object, arguments: 
 
 def _length_ms(cache: LoaderApi, ttl: Seconds | Default | None) -> float:
     if isinstance(ttl, Default):
-        return cache.forms.ttl_ms or inf
+        return cache.converter.ttl_ms or inf
     return inf if ttl is None else milliseconds(ttl, "ttl")
 
 
@@ -291,7 +291,7 @@ def invalidate_tags_at_end(cache: LoaderApi, tags: list[str], *, keep_stale: boo
     transactions = current()
     for tag in tags:
         again = functools.partial(cache.invalidate_tags, [tag], keep_stale=keep_stale)
-        at_end(transactions, cache, cache.forms.tag_keys([tag])[0], again)
+        at_end(transactions, cache, cache.converter.tag_keys([tag])[0], again)
 
 
 class _Invalidations(NamedTuple):
@@ -336,7 +336,7 @@ class _Remover(NamedTuple):
 
     def reads(self, gone: _Invalidations) -> list[Hashable]:
         """The keys whose entries the invalidations read."""
-        return [*gone.keys, *self.cache.forms.tag_keys(gone.tags)]
+        return [*gone.keys, *self.cache.converter.tag_keys(gone.tags)]
 
     async def _adelete(self, gone: _Invalidations, *, is_cancelled: bool = False) -> None:
         cache = self.cache
@@ -404,7 +404,7 @@ def invalidating(cache: LoaderApi, function: Any, targets: tuple[Target, ...], t
     def aim(call: Call) -> _Invalidations:
         """Work out what the call invalidates. That is done first, because the function may change its arguments."""
         gone = _Invalidations([], [], tags_of(*call) if tags_of else [], _arguments(call))
-        cache.forms.tag_keys(gone.tags)  # raises for an invalid tag
+        cache.converter.tag_keys(gone.tags)  # raises for an invalid tag
         for each in aims:
             each(call, gone)
         return gone

@@ -153,7 +153,7 @@ def fetch(cache: LoaderApi, name: str, loads: list[Load], far_s: float, coming_s
     # Also fetch the evicted guards of regional values. A guard's value records whether an invalidation had
     # `keep_stale`, and thus whether the old result may still be served if the source fails.
     if cache.has_regional:
-        keys += [guard for key in keys if cache.has_entry(key) for guard in cache.forms.guards(key, ())]
+        keys += [guard for key in keys if cache.has_entry(key) for guard in cache.converter.guards(key, ())]
     coming = dict.fromkeys(filter(cache.is_on_its_way, keys))
     asked = [(key, coming_s) for key in cache.begin_fetches(coming, coming_s)]
     asked += [(key, far_s) for key in cache.begin_fetches((key for key in keys if key not in coming), far_s)]

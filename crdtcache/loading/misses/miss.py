@@ -149,7 +149,7 @@ class Miss(Execution):
     def _isolate(self, load: Load, transactions: tuple[Transaction, ...]) -> None:
         """Drop a cached value that the caller's transactions have outdated, and decide whether its load is private."""
         marks = load.marks or load.old_marks
-        tags = [*self._cache.forms.guards(load.key, load.tags), *(mark[0] for mark in marks)]
+        tags = [*self._cache.converter.guards(load.key, load.tags), *(mark[0] for mark in marks)]
         if has_changed(self._cache, (load.key, self._source, *tags)) or self._shared.has_changed(marks):
             load.value = load.old = MISSING
             load.stamp = 0
@@ -241,7 +241,7 @@ class Miss(Execution):
             return False
         load.joined_s = load.joined_s or now()
         flight.is_joined = True
-        tags = self._cache.forms.guards(load.key, load.tags)
+        tags = self._cache.converter.guards(load.key, load.tags)
         return flight.marks is None or flight.marks == self._cache.marks_now(tags)
 
     def _await_flight(self, load: Load) -> Steps:

@@ -13,7 +13,7 @@ from crdtcache.values.tag_envelope import marks_in
 
 def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
     """Map each plain key with the prefix `below` to the key of its regional value, if that is in memory."""
-    reader, home = cache.reader, cache.forms.region
+    reader, home = cache.reader, cache.converter.region
     guards = reader.known_keys(below)
     found = {guard: key for guard in guards if (key := regional_key(home, guard)) in cache.mapping}
     short = {guard for guard in guards if guard not in found and may_be_short(guard)}

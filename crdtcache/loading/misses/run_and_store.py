@@ -304,7 +304,7 @@ class Execution:
         """
         cache, renews = self._cache, self._source.renews
         if cache.follows and event_loop() is not None:
-            keys = [key for load in loads for key in (load.key, *cache.forms.guards(load.key, load.tags))]
+            keys = [key for load in loads for key in (load.key, *cache.converter.guards(load.key, load.tags))]
             keys += [cache.renewal_key(load.key) for load in loads if renews or cache.has_entry(load.key)]
             keys += [mark[0] for mark in learned]
             if self._source.trust is Trust.UNTIL_ANY_INVALIDATION:
@@ -413,7 +413,7 @@ class Execution:
         again.
         """
         cache = self._cache
-        tags = cache.forms.guards(load.key, load.tags)
+        tags = cache.converter.guards(load.key, load.tags)
         if transactions and not load.is_private:
             load.is_private = self._is_private([load.key, *tags], transactions)
         load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags, self._lasting_ms()) if tags else ()
@@ -427,16 +427,16 @@ class Execution:
         rule = self._source.rule
         if rule.home is None or callable(rule.ttl):
             return 0
-        ttl_ms = self._cache.forms.expiry(rule.ttl, None, 0)
+        ttl_ms = self._cache.converter.expiry(rule.ttl, None, 0)
         return ttl_ms + rule.stale_ms if ttl_ms else None
 
     def _longest_ms(self, values: Sequence[Any]) -> int | None:
         """For how long any of `values` will be kept at most; None for ever."""
-        rule, forms, spans = self._source.rule, self._cache.forms, [1]
+        rule, converter, spans = self._source.rule, self._cache.converter, [1]
 
         def add_span(value: object) -> None:
             ttl = rule.ttl_of(value)
-            spans.append((forms.ttl_ms or 0) if ttl is DEFAULT else forms.expiry(ttl, None, 0))
+            spans.append((converter.ttl_ms or 0) if ttl is DEFAULT else converter.expiry(ttl, None, 0))
 
         for value in values:
             # Skip a value for which the user's `ttl=` function fails, because that value will not be stored.

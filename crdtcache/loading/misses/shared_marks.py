@@ -60,7 +60,7 @@ class SharedMarks:
         """
         cache, key, marks = self._cache, list_key(mark), (NO_LIST, *self._lists[mark])
         try:
-            stored = cache.forms.encoded(None, key=key, marks=marks)
+            stored = cache.converter.encoded(None, key=key, marks=marks)
         except ValueTooLarge as error:
             cache.not_stored(name, key, error)
             return False

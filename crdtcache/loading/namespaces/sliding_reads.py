@@ -34,7 +34,7 @@ class ReadExtension:
 
     def __init__(self, cache: LoaderApi, achange: AsyncChange, ttl: Seconds | Default | None, stale_ms: int) -> None:
         self._cache, self._sliding, self._aread, self._achange = cache, cache.sliding, cache.aread, achange
-        self._ttl_ms = cache.forms.ttl_ms if ttl is DEFAULT else cache.forms.expiry(ttl, None, 0)
+        self._ttl_ms = cache.converter.ttl_ms if ttl is DEFAULT else cache.converter.expiry(ttl, None, 0)
         if not self._ttl_ms:
             raise ConfigError("sliding=True needs a ttl=: the time without a read after which an entry ends")
         refuse_stale_time(stale_ms)
@@ -60,11 +60,11 @@ class ReadExtension:
 
     def deadline(self, expires_at: datetime | float) -> Deadline:
         """The `expires_at=` of a `set`, marked so that no read extends it. Raises as `Node.set` does."""
-        expires_ms = self._cache.forms.expiry(DEFAULT, expires_at, self._cache.now_ms())
+        expires_ms = self._cache.converter.expiry(DEFAULT, expires_at, self._cache.now_ms())
         return Deadline((expires_ms - 0.5) / 1_000)  # `set` rounds up to whole ms
 
     def expire(self, key: Any, ttl: Seconds | None) -> bool:
         """As `Node.expire`, but no read extends the new time."""
         if ttl is None or milliseconds(ttl, "ttl") <= 0:
             return self._cache.mapping.expire(key, ttl)
-        return self._sliding.end(key, self._cache.forms.expiry(ttl, None, self._cache.now_ms()))
+        return self._sliding.end(key, self._cache.converter.expiry(ttl, None, self._cache.now_ms()))

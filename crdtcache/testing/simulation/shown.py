@@ -96,6 +96,6 @@ def _text(node: Assembly, entry: Entry | None) -> str | None:
     if not isinstance(value, Packed):
         return brief(value)
     try:
-        return brief(node.forms.unpack(value))
+        return brief(node.converter.unpack(value))
     except CrdtCacheError:  # a replica process lacks the classes of the service
         return f"an object of {len(value)} bytes"

@@ -107,7 +107,7 @@ def test_a_codec_for_all_values_gets_text_and_bytes(value):
     cache = Node(codec=Reversed())
     cache.update(secret=value, number=5)
     assert (cache["secret"], cache.incr("number")) == (value, 6)
-    assert b"4321-nekot" in cache._assembly.forms.encoded(value)
+    assert b"4321-nekot" in cache._assembly.converter.encoded(value)
 
 
 @pytest.mark.parametrize(("declared", "warnings"), [({}, 1), ({"all_values": False}, 0), ({"all_values": True}, 0)])

@@ -62,10 +62,10 @@ def plant(node, key, data):
 
 def bad_pickles():
     """Each for the key of its name."""
-    signed = Node(pickle_key=KEY)._assembly.forms.encoded(Tripwire(), key="elsewhere")
-    harmless = Node(pickle_key=KEY)._assembly.forms.encoded(Basket([]), key="changed")
+    signed = Node(pickle_key=KEY)._assembly.converter.encoded(Tripwire(), key="elsewhere")
+    harmless = Node(pickle_key=KEY)._assembly.converter.encoded(Basket([]), key="changed")
     return {
-        "forged": Node(pickle_key="another")._assembly.forms.encoded(Tripwire(), key="forged"),
+        "forged": Node(pickle_key="another")._assembly.converter.encoded(Tripwire(), key="forged"),
         "swapped": signed,
         "changed": harmless[:33] + signed[33:],
         "zeros": bytes([PICKLED, *[0] * 32]) + signed[33:],
@@ -83,7 +83,7 @@ def test_the_safe_format_is_the_first_choice_if_it_keeps_all_classes():
     node = Node(pickle_key=KEY)
     for value in ({"a": [1, (2, {3})]}, Decimal(1), datetime.now(UTC), Path("a"), 1 << 70, "half \ud83d"):
         node["k"] = value
-        assert stored(node, "k") == Node()._assembly.forms.encoded(value)
+        assert stored(node, "k") == Node()._assembly.converter.encoded(value)
     for value in (Status.PAID, Pair(1, 2), bytearray(b"a")):
         node["k"] = value
         assert type(node["k"]) is type(value)
@@ -101,7 +101,7 @@ def test_a_node_without_a_key_neither_writes_nor_loads_a_pickle():
     node = Node()
     with pytest.raises(EncodeError, match=r"has no encoding.*pickle_key="):
         node["k"] = Basket([])
-    plant(node, "k", Node(pickle_key=KEY)._assembly.forms.encoded(Tripwire(), key="k"))
+    plant(node, "k", Node(pickle_key=KEY)._assembly.converter.encoded(Tripwire(), key="k"))
     assert read_in_every_way(node, "k") == [None] * 4
     assert "pickle_key=" in node.inspect("k")
     assert not loaded
