@@ -4,7 +4,7 @@
  */
 #include "format.h"
 
-enum { SHAPE, CLASS, FIELDS, SLOTS, DERIVED, BLANK, MEMBERS, STATES, COMPUTED, HAS_EXTRA }; /* the fields of `Layout` */
+enum { SHAPE, CLASS, FIELDS, SLOTS, DERIVED, RESET, MEMBERS, STATES, COMPUTED, HAS_EXTRA }; /* the fields of `Layout` */
 enum { ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION }; /* its shapes */
 enum { GIVEN, EXTRA, PRIVATE, MODEL_SLOTS };          /* the slots of a model */
 
@@ -44,7 +44,7 @@ static bool set_dict(PyObject *object, PyObject *dict)
 static PyObject *build_attributes(PyObject *layout, PyObject *state)
 {
     bool is_built = has_fields(layout, state);
-    EACH(name, PART(layout, BLANK))
+    EACH(name, PART(layout, RESET))
         is_built = is_built && PyDict_SetDefault(state, *name, Py_None) != NULL;
     PyObject *object = is_built ? CLASS_OF(layout)->tp_alloc(CLASS_OF(layout), 0) : NULL;
     is_built = object != NULL;

@@ -31,7 +31,7 @@ class Layout(NamedTuple):
     #: The attributes that are not stored.
     derived: tuple[str, ...] = ()
     #: The attributes that are set to None in a rebuilt object, such as the hash that attrs caches.
-    blank: tuple[str, ...] = ()
+    reset: tuple[str, ...] = ()
     #: For decoding an enum: maps each stored name or value to its member.
     members: Mapping[object, object] | None = None
     #: For encoding an enum: maps the `id` of each member to the name or value that is stored.
@@ -74,7 +74,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
     hides_dict = has_dict and any(isinstance(each, property) for each in dicts)
     slots = [name for name in dir(kind) if inspect.ismemberdescriptor(inspect.getattr_static(kind, name, None))]
     derived, missing = derived_attributes(kind), MissingFields(kind, fields)
-    blank = (_CACHED_HASH,) if _CACHED_HASH in (*slots, *_names_in_hash(kind)) else ()
+    reset = (_CACHED_HASH,) if _CACHED_HASH in (*slots, *_names_in_hash(kind)) else ()
 
     def take_apart(obj: Any) -> dict[str, object]:
         state: dict[str, object] = _hidden_attributes(obj) if hides_dict else obj.__dict__.copy() if has_dict else {}
@@ -90,7 +90,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
 
     def rebuild(state: dict[str, object]) -> object:
         state = missing.complete(state)
-        for name in blank:
+        for name in reset:
             state.setdefault(name, None)
         obj = object.__new__(kind)
         for name in [*state] if hides_dict else slots:
@@ -101,7 +101,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
         return obj
 
     descriptors = tuple(inspect.getattr_static(kind, name) for name in slots)
-    layout = Layout(ATTRIBUTES, kind, missing.expected, descriptors, derived, blank, computed=missing.computed)
+    layout = Layout(ATTRIBUTES, kind, missing.expected, descriptors, derived, reset, computed=missing.computed)
     is_usual = (
         kind.__getattribute__ is object.__getattribute__
         and all(map(inspect.isgetsetdescriptor, dicts))
