@@ -419,7 +419,7 @@ class BlockingCalls:
         pin = pin and state.rpc("admits_pin", key, weight(stored)) is not False
 
         def add(at: Reading) -> Version | None:
-            if state.is_guess(key) or not add_here(
+            if state.is_assumed_absent(key) or not add_here(
                 state.backend, key, stored, expires_at, at, counter=counter, pin=pin
             ):
                 return None

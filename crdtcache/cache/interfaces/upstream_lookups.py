@@ -139,7 +139,7 @@ class UpstreamLookups:
         """Whether the upstream may have an entry of `key` that is not known here. A closed follower has none."""
         return False
 
-    def keep_guess(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
+    def keep_local_only(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
         """Keep a loaded value in this process alone, while the upstream is silent. None if it is not kept."""
         return None
 

@@ -199,7 +199,7 @@ class LockEntry:
         def look(reading: Reading) -> float | None:
             if (entry := self._entry(grant, reading)) is not None:
                 return _monotonic_ms(entry[EXPIRES], reading)
-            return None if self._state.is_guess(self._own) else -inf
+            return None if self._state.is_assumed_absent(self._own) else -inf
 
         if self._state.disabled or self._waiting.has_left():
             return None

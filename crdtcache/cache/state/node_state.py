@@ -323,7 +323,7 @@ class NodeState:
         """Fetch the entries that `decision` depends on, call it once under the lock, and return its result.
 
         A follower holds these entries in its cache until the end, or another thread could evict one that was just
-        fetched. If the upstream does not answer, the follower decides on the entries that it has (`is_guess`).
+        fetched. If the upstream does not answer, the follower decides on the entries that it has (`is_assumed_absent`).
 
         - `keys`: the keys whose entries the decision reads.
         - `tagged`: one more key. The decision also reads the entries of the tags of its value.
@@ -384,7 +384,7 @@ class NodeState:
             return self.decide(decision, keys, patient=patient, notifies=notifies)
         return outcome
 
-    def is_guess(self, key: Key) -> bool:
+    def is_assumed_absent(self, key: Key) -> bool:
         """Whether `key` may exist although it is absent here. No condition may rely on such an absence.
 
         That is so if the upstream has not answered for the key or for a tag of its value, and while the entries of a

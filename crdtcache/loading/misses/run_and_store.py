@@ -223,7 +223,7 @@ class Execution:
     _error: Exception | None = None
     #: Whether `get_or_set` or a loader assumed that the key is missing, because the replica did not answer. The result
     #: then stays in this process, so that it cannot overwrite a value that does exist.
-    _has_guessed = False
+    _assumed_absent = False
     # Whether this is a renewal in the background, outside of the caller's thread or task.
     _is_detached = False
     _held: tuple[Prefetch, ...] = ()
@@ -322,7 +322,7 @@ class Execution:
         """Run the function once for `loads`, and store what it returns."""
         source, cache, transactions = self._source, self._cache, still_open()
         yield from self._prefetch(loads)
-        self._has_guessed = source.key_of is None and any(cache.is_guess(load.key) for load in loads)
+        self._assumed_absent = source.key_of is None and any(cache.is_assumed_absent(load.key) for load in loads)
         expected = [mark for load in loads for mark in self._begin(load, transactions)]
         run = Run(
             cache,
@@ -471,7 +471,7 @@ class Execution:
                     load.flight.shared = False
             else:
                 unseen.note(cache.mapping.delete, load.key)
-                store(cache, source.rule, load, run.began[0], is_guess=self._has_guessed)
+                store(cache, source.rule, load, run.began[0], is_local_only=self._assumed_absent)
             self._release(load)
 
     def _fail(self, loads: list[Load], run: Run, error: Exception, transactions: tuple[Transaction, ...]) -> None:

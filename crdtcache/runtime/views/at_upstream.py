@@ -228,12 +228,12 @@ class AtUpstream(UpstreamLookups):
         return not self._follower.has_older_upstream
 
     def is_unanswered(self, key: Key) -> bool:
-        """Whether the follower runs, and lacks `key` or has only a guess of it."""
-        return self._connection.running and (self.lacks(key) or key in self._follower.near.guesses)
+        """Whether the follower runs, and lacks `key` or has only a local-only value of it."""
+        return self._connection.running and (self.lacks(key) or key in self._follower.near.local_only)
 
-    def keep_guess(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
+    def keep_local_only(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
         """Keep a loaded value in the follower's own cache, without sending it to the upstream."""
-        return self._follower.keep_guess(key, value, expires_at, as_of, reading)
+        return self._follower.keep_local_only(key, value, expires_at, as_of, reading)
 
     def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
         """Call the upstream. None if it does not answer."""

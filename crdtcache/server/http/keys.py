@@ -120,7 +120,7 @@ class KeyResource:
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
             return _said(412, "it is here")
         if "if-none-match" in fields and not tag:
-            self._space.refuse_guess(name)
+            self._space.refuse_if_assumed_absent(name)
         if method == "PUT":
             return self._put(fields, name, body, is_new=not tag)
         self._space.delete(name)

@@ -107,7 +107,7 @@ def set_(client: Client, args: list[bytes]) -> bytes:
         if b"keepttl" in flags and current is not None:
             expires = current
         elif b"keepttl" in flags:
-            space.refuse_guess(name)
+            space.refuse_if_assumed_absent(name)
     written = old if b"get" in flags else OK
     if b"nx" in flags:
         return _put_missing(client, args, expires, written, None if b"get" in flags else old)
@@ -123,7 +123,7 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
     """
     space = client.space
     if not space.confirms or client.atomic or (expires is not None and expires <= space.now_ms):
-        space.refuse_guess(args[1])
+        space.refuse_if_assumed_absent(args[1])
         space.put_guard(args[1], args[2], expires)
         return won
     has_won = space.bid(args[1], args[2], expires)
@@ -245,7 +245,7 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("ERR wrong number of arguments for 'msetnx' command")
     if any(name in client.space for name in args[1::2]):
         return ZERO
-    client.space.refuse_guess(*args[1::2])
+    client.space.refuse_if_assumed_absent(*args[1::2])
     mset(client, args)
     return ONE
 

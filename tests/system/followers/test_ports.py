@@ -120,7 +120,7 @@ def test_a_flush_of_one_database_is_refused_without_an_upstream():
         replica.close(1)
         assert "nothing was deleted" in str(peer.ask("FLUSHDB"))
         eventually(lambda: peer.ask("GET", "a") is None)  # after LOADING
-        for command in ("SET a 1 KEEPTTL", "MSETNX a 1", "SET a 1 NX", "SETNX a 1"):  # no condition holds on a guess
+        for command in ("SET a 1 KEEPTTL", "MSETNX a 1", "SET a 1 NX", "SETNX a 1"):  # the key may exist
             assert peer.ask(*command.split()) not in (b"OK", 1)
         assert [peer.ask("SET", "a", 1), peer.ask("GET", "a"), peer.ask("DBSIZE")] == [b"OK", b"1", 1]
         follower.close(0)
