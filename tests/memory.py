@@ -228,7 +228,7 @@ class MemoryCluster(LocalCluster):
         refuse_loop("converged()", "await cluster.aconverged()")
         return self._advance_until(self._equal, seconds(timeout))
 
-    async def aconverged(self, timeout: Seconds = LIMIT_S) -> bool:  # noqa: ASYNC109 - the twin of converged
+    async def aconverged(self, timeout: Seconds = LIMIT_S) -> bool:  # noqa: ASYNC109 - as in converged
         return self._advance_until(self._equal, seconds(timeout))
 
     def _reset_cut_links(self) -> None:

@@ -33,14 +33,14 @@ def event_loop() -> str | None:
     return "asyncio" if running is not None and running() is not None else None
 
 
-def refuse_loop(blocking: str, twin: str) -> None:
-    """Raise `WouldBlock` if the call named `blocking` is made in an event loop. The message suggests `twin` instead.
+def refuse_loop(blocking: str, async_version: str) -> None:
+    """Raise `WouldBlock` if the call named `blocking` is made in an event loop. The message suggests `async_version`.
 
     A notebook cell may block, although it runs in the loop of its kernel: that loop has nothing else to do.
     """
     loop = event_loop()
     if loop is not None and not (loop == "asyncio" and _in_a_notebook()):
-        raise WouldBlock(f"{blocking} would block the {loop} loop that it is called in; use `{twin}`")
+        raise WouldBlock(f"{blocking} would block the {loop} loop that it is called in; use `{async_version}`")
 
 
 def _in_a_notebook() -> bool:

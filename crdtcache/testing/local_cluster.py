@@ -272,7 +272,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         refuse_loop("converged()", "await cluster.aconverged()")
         return wait_until(self._equal, seconds(timeout))
 
-    async def aconverged(self, timeout: Seconds = 5.0) -> bool:  # noqa: ASYNC109 - the twin of converged
+    async def aconverged(self, timeout: Seconds = 5.0) -> bool:  # noqa: ASYNC109 - as in converged
         """As `converged`, in trio or asyncio."""
         return await await_until(self._equal, seconds(timeout))
 

@@ -37,7 +37,7 @@ def is_public(name: str) -> bool:
 
 
 def test_each_public_name_has_an_example():
-    """A docstring that begins with "As `get`" or refers to its twin by "See `get`" needs none: the example is there."""
+    """A docstring that refers to another method by "As `get`" or "See `get`" needs none: the example is there."""
     found = {name: getattr(crdtcache, name) for name in filter(is_public, crdtcache.__all__)}
     names = filter(is_public, dir(crdtcache.Node()))
     found |= {f"Node.{name}": inspect.getattr_static(crdtcache.Node, name) for name in names}

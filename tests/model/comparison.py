@@ -36,19 +36,19 @@ class Call:
     method: str
     args: list = field(default_factory=list)
     options: dict = field(default_factory=dict)
-    #: The product is called in an event loop: through the async twin of the method, or with async functions.
+    #: The product is called in an event loop: through the async version of the method, or with async functions.
     is_async: bool = False
     #: A method of the result, which is called in turn.
     then: Call | None = None
     answer: Any = None  # of the source
     meanwhile: Call | None = None  # made during the first query of the source
 
-    def on(self, target, *, with_twin: bool = False):
+    def on(self, target, *, prefers_async: bool = False):
         target = getattr(target, self.way) if self.way else target
-        method = getattr(target, f"a{self.method}", None) if with_twin else None
+        method = getattr(target, f"a{self.method}", None) if prefers_async else None
         method = method or getattr(target, self.method)
         result = method(*self.args, **self.options) if callable(method) else method
-        return self.then.on(result, with_twin=with_twin) if self.then else result
+        return self.then.on(result, prefers_async=prefers_async) if self.then else result
 
     def __str__(self) -> str:
         arguments = ", ".join([*map(repr, self.args), *(f"{name}={value!r}" for name, value in self.options.items())])
@@ -143,7 +143,7 @@ class Comparison:
 
         async def in_loop():
             try:
-                result = call.on(product, with_twin=True)
+                result = call.on(product, prefers_async=True)
                 return await result if inspect.isawaitable(result) else result
             finally:
                 await aeventually(renewals.is_idle)

@@ -1,7 +1,7 @@
 """The machine makes every public call that reads or changes entries, with every option.
 
 If a test here fails for a new call, add a method of that name to the model in `reference/`. The machine finds it by
-itself, and its async twin too. A call that concerns no entry goes into the lists below.
+itself, and its async version too. A call that concerns no entry goes into the lists below.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ def lacking(product: type, model: type) -> list[str]:
     """The calls and options of `product` that `model` lacks."""
     found = []
     for name, method in inspect.getmembers(product, callable):
-        is_twin = inspect.iscoroutinefunction(method) and hasattr(product, name[1:])
-        plain = name[1:] if is_twin else name
+        is_async_version = inspect.iscoroutinefunction(method) and hasattr(product, name[1:])
+        plain = name[1:] if is_async_version else name
         if name.startswith("_") or plain in words(OTHER_CALLS):
             continue
         if not hasattr(model, plain):

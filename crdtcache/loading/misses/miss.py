@@ -463,12 +463,12 @@ class Miss(Execution):
             for load, version in idle.items():
                 outages.leave_to_callers(load.key, version)
             return
-        twin = copy.copy(self)
-        twin._shared, twin._held = SharedMarks(source.cache), ()  # noqa: SLF001 - of this class
-        twin.loads, twin._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
+        background = copy.copy(self)
+        background._shared, background._held = SharedMarks(source.cache), ()  # noqa: SLF001 - of this class
+        background.loads, background._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
 
         def end() -> None:
-            for load, version in zip(twin.loads, idle.values(), strict=True):
+            for load, version in zip(background.loads, idle.values(), strict=True):
                 # A load that got a value without ever starting (`as_of` is 0) was handled by another caller or node. It
                 # does not count as a failed renewal.
                 was_needed = load.as_of or load.value is MISSING
@@ -481,7 +481,7 @@ class Miss(Execution):
                         outages.leave_to_callers(load.key, version)
             ended.end()
 
-        renewal, steps = Renewal(source, [load.key for load in idle], end), twin._background_steps()  # noqa: SLF001
+        renewal, steps = Renewal(source, [load.key for load in idle], end), background._background_steps()  # noqa: SLF001
         if not source.flights.background.start(renewal, steps, state, plain=self._plain):
             return
         waits = most_s and not all(load.is_early for load in idle)
@@ -491,8 +491,8 @@ class Miss(Execution):
         for load in idle:
             load.serve_old()
         if waits and ended.ended:
-            self._error = twin._error  # noqa: SLF001 - of this class
-            for load, renewed in zip(idle, twin.loads, strict=True):
+            self._error = background._error  # noqa: SLF001 - of this class
+            for load, renewed in zip(idle, background.loads, strict=True):
                 if renewed.value is not MISSING:
                     load.value, load.marks, load.is_overdue = renewed.value, renewed.marks, renewed.is_overdue
                     load.until_ms = renewed.until_ms

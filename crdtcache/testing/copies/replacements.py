@@ -72,7 +72,7 @@ class Replacements:
         self._is_own = is_own
         self._first_values = first_values
         self._pairs: list[_Pair] = []
-        self._twins: dict[int, tuple[Any, Any]] = {}  # an object of the test and its copy, by the id of the former
+        self._copies: dict[int, tuple[Any, Any]] = {}  # an object of the test and its copy, by the id of the former
 
     def apply_settings(self, original: ModuleType, copy: ModuleType) -> None:
         """During an import: replace what the remaining modules could use to reach a database."""
@@ -95,8 +95,8 @@ class Replacements:
             for function in filter(_has_one_result, list(vars(original).values())):
                 kept = function()
                 is_plain = not any(map(belongs_to_its_process, parts_of(kept).values()))
-                if id(function) in self._twins and id(type(kept)) in self._twins and is_plain:
-                    yield kept, self._twin(function)()
+                if id(function) in self._copies and id(type(kept)) in self._copies and is_plain:
+                    yield kept, self._copy_of(function)()
 
     def watch(self, original: ModuleType, copy: ModuleType) -> None:
         """Follow a module that the test has only just imported."""
@@ -112,14 +112,14 @@ class Replacements:
             own = parts_of(pair.copy)
             for key in {**before, **now}:
                 wanted = now.get(key, _ABSENT)
-                difference = _Difference(pair, key, unwrapped(wanted), own.get(self._twin(key), _ABSENT))
+                difference = _Difference(pair, key, unwrapped(wanted), own.get(self._copy_of(key), _ABSENT))
                 if wanted is not before.get(key, _ABSENT) and _is_visible(pair, key) and self._counts(difference):
                     self._take(difference)
 
     # ---- comparing ------------------------------------------------------------------------------------------------
 
     def _differences(self, modules: Iterable[tuple[Any, Any]], compared: list[_Pair]) -> list[_Difference]:
-        """Breadth first, so that all globals have their twins before any is looked up as the key of an override."""
+        """Breadth first, so that all globals have their copies before any is looked up as the key of an override."""
         in_use = {id(pair.copy) for pair in self._pairs}
         seen = set()
         queue = deque(self._pair(original, copy, in_own=True) for original, copy in modules)
@@ -138,7 +138,7 @@ class Replacements:
         own = parts_of(pair.copy)
         for key, value in pair.parts.items():
             wanted = unwrapped(value)
-            found = unwrapped(own.get(self._twin(key), _ABSENT))
+            found = unwrapped(own.get(self._copy_of(key), _ABSENT))
             if wanted is found or not _is_visible(pair, key):
                 continue
             if self._are_alike(wanted, found):
@@ -157,10 +157,10 @@ class Replacements:
         return self._is_of_the_service(original) or not has_private_state(copy) or have_same_settings(original, copy)
 
     def _match(self, original: Any, copy: Any, *, in_own: bool) -> Iterator[_Pair]:
-        """Note two objects as twins, and yield what is to be compared inside of them."""
+        """Note `copy` as the copy of `original`, and yield what is to be compared inside of them."""
         if original is copy or is_a(original, PLAIN):
             return
-        self._twins[id(original)] = (original, copy)
+        self._copies[id(original)] = (original, copy)
         if is_a(original, SEQUENCES):
             if in_own:
                 for items in zip(original, copy, strict=False):
@@ -182,7 +182,7 @@ class Replacements:
         """Whether this is a replacement, and no trace of the use that earlier tests have made of their copy."""
         pair, _, wanted, found = difference
         if belongs_to_its_process(wanted):
-            return id(wanted) in self._twins or (callable(wanted) and callable(found))
+            return id(wanted) in self._copies or (callable(wanted) and callable(found))
         if is_a(wanted, ModuleType) and found is _ABSENT:
             return False
         return pair.is_own or not _is_bookkeeping(difference)
@@ -211,22 +211,22 @@ class Replacements:
         return True
 
     def _take(self, difference: _Difference) -> None:
-        _store(difference.pair.copy, self._twin(difference.key), self._translated(difference.wanted))
+        _store(difference.pair.copy, self._copy_of(difference.key), self._translated(difference.wanted))
 
-    def _twin(self, value: Any) -> Any:
-        return self._twins.get(id(unwrapped(value)), (value, value))[1]
+    def _copy_of(self, value: Any) -> Any:
+        return self._copies.get(id(unwrapped(value)), (value, value))[1]
 
     def _translated(self, value: Any, depth: int = 8) -> Any:
         """`value` for this process, which gets its own containers and its own node. It shares all else."""
         kind = type(value)
-        if id(unwrapped(value)) in self._twins or not depth:
-            return self._twin(value)
+        if id(unwrapped(value)) in self._copies or not depth:
+            return self._copy_of(value)
         if kind is dict:
-            return {self._twin(key): self._translated(each, depth - 1) for key, each in value.items()}
+            return {self._copy_of(key): self._translated(each, depth - 1) for key, each in value.items()}
         if kind in (list, tuple, set):
             return kind(self._translated(each, depth - 1) for each in value)
-        if id(kind) in self._twins and any(map(has_a_node, parts_of(value).values())):
-            copy = object.__new__(self._twin(kind))
+        if id(kind) in self._copies and any(map(has_a_node, parts_of(value).values())):
+            copy = object.__new__(self._copy_of(kind))
             for name, part in parts_of(value).items():
                 _store(copy, name, self._translated(part, depth - 1))
             return copy

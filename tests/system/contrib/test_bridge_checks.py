@@ -190,7 +190,7 @@ def test_the_copy_back_sets_no_counter_back_that_only_looks_like_a_key_of_django
 
 
 def test_an_alias_with_the_same_keys_stops_the_copy_back_and_the_report_says_so_before(bridge, server, alone, capsys):
-    apart = {"local": LocMemCache("", {}), "database": bridge(url=f"{server.url}/1").old, "twin": bridge("crdtcache")}
+    apart = {"local": LocMemCache("", {}), "database": bridge(url=f"{server.url}/1").old, "second": bridge("crdtcache")}
     assert copy(django.bridges_among({"default": bridge("crdtcache"), **apart}), back=True) == 0
     for other in (bridge(url=server.url.replace("127.0.0.1", "localhost")).old, bridge("crdtcache", alone)):
         with pytest.raises(copying.CopyFailed, match="keys of sessions"):
@@ -266,10 +266,10 @@ def test_a_rollback_ends_the_record_of_the_copy(bridge):
 
 def test_the_verdict_is_to_switch_only_after_a_copy_and_enough_equal_reads(bridge, capsys):
     cache, keys = bridge(), [f"key{number}" for number in range(100)]
-    caches = django.bridges_among({"default": cache, "twin": bridge()})
+    caches = django.bridges_among({"default": cache, "second": bridge()})
     cache.old.set_many(dict.fromkeys(keys, 1))
     cache.get_many(keys)
-    assert re.match(r"verdict: not yet. default, twin: no copy.*lacked 100 of 100", verdict_on(caches, capsys))
+    assert re.match(r"verdict: not yet. default, second: no copy.*lacked 100 of 100", verdict_on(caches, capsys))
     assert copy(caches) == 0
     assert "only 0 values were compared" in verdict_on(caches, capsys)
     report(caches, reset=True)

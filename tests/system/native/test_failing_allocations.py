@@ -18,9 +18,9 @@ from crdtcache.native import compiled
 from crdtcache.node import assembly_of
 from tests.pages import TOP
 from tests.tables import needs_native
+from tests.unit.native.table_pair import START_MS
 from tests.unit.native.test_fast_path import logged
 from tests.unit.native.test_hard_times import ENTRY, GHOSTLY, TOUCHED, filled
-from tests.unit.native.twins import START_MS
 
 capi = pytest.importorskip("_testcapi")
 

@@ -614,7 +614,7 @@ def loops():
 
 
 @loops()
-def test_what_would_block_says_so_and_names_its_twin(run):
+def test_what_would_block_says_so_and_names_its_async_version(run):
     async def main():
         async with make() as node:
             with pytest.raises(WouldBlock, match="aclose"):

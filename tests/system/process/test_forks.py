@@ -543,10 +543,10 @@ def test_a_lock_held_by_a_thread_that_a_fork_without_hooks_has_lost_is_free_agai
     assert reported == [{"keys": ["new", "warm"], "running": True}]
 
 
-@pytest.mark.parametrize("twin", [copy.copy, copy.deepcopy, pickle.dumps], ids=["copy", "deepcopy", "pickle"])
-def test_a_node_has_no_twin(twin):
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy, pickle.dumps], ids=["copy", "deepcopy", "pickle"])
+def test_a_node_cannot_be_copied(duplicate):
     with pytest.raises(TypeError, match=r"cannot be copied or pickled.*dict\(node.items\(\)\)"):
-        twin(Node())
+        duplicate(Node())
 
 
 @pytest.mark.slow

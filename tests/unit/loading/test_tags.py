@@ -51,7 +51,7 @@ def test_templates_and_functions_make_the_tags_of_a_call(cache):
     assert (by_function.peek([1, 2]), by_function.peek([3])) == (MISSING, 2)
 
 
-def test_the_async_twins_take_tags(cache):
+def test_the_async_versions_take_tags(cache):
     @cache.cached(key="c", tags=["t"])
     async def load():
         return 3

@@ -124,8 +124,8 @@ CONSTANTS = [
 
 def register_all():
     for kind in (*RECORDS, Colour, Status, Rank, Rights):
-        register(kind, name=f"twins.{kind.__name__}")
-    register(Custom, name="twins.Custom", encode=lambda custom: [custom.first], decode=lambda items: Custom(*items))
+        register(kind, name=f"native.{kind.__name__}")
+    register(Custom, name="native.Custom", encode=lambda custom: [custom.first], decode=lambda items: Custom(*items))
 
 
 def rich_atom(rng):

@@ -18,7 +18,7 @@ from crdtcache.core.wire.frames import decode, encode, frame
 from crdtcache.core.wire.messages import ItemColumns, Offer, Slice
 from crdtcache.tuning import Tuning
 from tests.tables import needs_native, same_size
-from tests.unit.native.twins import ODD_KEYS, START_MS
+from tests.unit.native.table_pair import ODD_KEYS, START_MS
 
 pytestmark = needs_native
 

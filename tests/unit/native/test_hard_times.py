@@ -19,7 +19,7 @@ from crdtcache.core.entry import GHOST, Packed, live_entry
 from crdtcache.core.table import new_table
 from crdtcache.native import compiled
 from tests.tables import POLICIES_IN_C, needs_native, on_both_tables
-from tests.unit.native.twins import START_MS
+from tests.unit.native.table_pair import START_MS
 
 pytestmark = needs_native
 

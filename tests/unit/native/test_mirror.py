@@ -17,7 +17,7 @@ from crdtcache.followers import shared_memory
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.timeouts import TIMEOUTS
-from tests.unit.native.twins import ODD_KEYS
+from tests.unit.native.table_pair import ODD_KEYS
 
 pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
 

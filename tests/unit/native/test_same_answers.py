@@ -11,13 +11,13 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from crdtcache.core.entry import live_entry
 from tests.tables import POLICIES_IN_C, needs_native
-from tests.unit.native.twins import ODD_KEYS, STEPS, Twins
+from tests.unit.native.table_pair import ODD_KEYS, STEPS, TablePair
 
 pytestmark = needs_native
 
 
 class BothTables(RuleBasedStateMachine):
-    twins = None
+    tables = None
 
     @initialize(
         maxsize=st.sampled_from([None, 1, 3, 8, 1_001]),
@@ -26,24 +26,24 @@ class BothTables(RuleBasedStateMachine):
         seed=st.sampled_from([None, 0, 2**64 - 1]),
     )
     def begin(self, maxsize, max_bytes, policy, seed):
-        self.twins = Twins(maxsize, max_bytes, policy, seed=seed, keys=8)
+        self.tables = TablePair(maxsize, max_bytes, policy, seed=seed, keys=8)
 
     @rule(step=st.sampled_from(list(STEPS)), choices=st.integers(0, 2**20))
     def take(self, step, choices):
-        step(self.twins, random.Random(choices))
+        step(self.tables, random.Random(choices))
 
     @rule(choices=st.integers(0, 2**20))
     def write_and_evict(self, choices):
-        self.twins.write(random.Random(choices))
-        self.twins.evict(random.Random(choices))
+        self.tables.write(random.Random(choices))
+        self.tables.evict(random.Random(choices))
 
     @invariant()
     def agree(self):
-        self.twins.compare_content()
+        self.tables.compare_content()
 
     def teardown(self):
-        if self.twins is not None:
-            self.twins.compare_digests()
+        if self.tables is not None:
+            self.tables.compare_digests()
 
 
 TestBothTables = BothTables.TestCase
@@ -56,25 +56,25 @@ def test_a_long_life_with_thousands_of_keys(seed, policy):
     """Sizes at which values become old, the hand spares 64 in a row, and the index grows and shrinks."""
     rng = random.Random(seed)
     maxsize, max_bytes, keys = [(1_001, None, 2_500), (None, 300_000, 2_500), (70, None, 100), (5, 9_000, 9)][seed % 4]
-    twins = Twins(maxsize, max_bytes, policy, keys=keys, index_bytes=rng.choice([110, 250]))
+    tables = TablePair(maxsize, max_bytes, policy, keys=keys, index_bytes=rng.choice([110, 250]))
     for number, step in enumerate(rng.choices(list(STEPS), list(STEPS.values()), k=8_000)):
-        step(twins, rng)
-        twins.compare_figures()
+        step(tables, rng)
+        tables.compare_figures()
         if not number % 500:
-            twins.compare_content()
-    twins.compare_digests()
-    keys = list(twins.reference.entries)
+            tables.compare_content()
+    tables.compare_digests()
+    keys = list(tables.reference.entries)
     rng.shuffle(keys)
     for number, key in enumerate(keys):
-        twins.replace(key, None)
+        tables.replace(key, None)
         if not number % 400:
-            twins.compare_content()
-    twins.compare_digests()
+            tables.compare_content()
+    tables.compare_digests()
 
 
 def test_every_form_of_a_key_has_the_same_hash():
-    twins = Twins(None, None, "lru")
+    tables = TablePair(None, None, "lru")
     for key in [*ODD_KEYS, tuple(ODD_KEYS[:28]), tuple(range(65_536))]:
-        twins.replace(key, live_entry(5, 7, 0, "v"))
-        twins.compare_figures()
-    twins.compare_digests()
+        tables.replace(key, live_entry(5, 7, 0, "v"))
+        tables.compare_figures()
+    tables.compare_digests()

@@ -68,7 +68,7 @@ SETTINGS = [
 ]
 
 
-class Twin:
+class Side:
     def __init__(self, clock, settings, *, native):
         self.node = Node(listen=None, clock=clock, **settings)
         if not native:
@@ -153,15 +153,15 @@ def usual_call(rng):
     value, ttl = rng.choice(VALUES[:1] if rng.random() < 0.5 else VALUES), rng.choice(TTLS)
     return (key, value, ttl), rng.choice(
         [
-            lambda twin: twin.node.get(key),
-            lambda twin: twin.node.get(key, MISSING),
-            lambda twin: twin.node.get(key, default=5),
-            lambda twin: twin.node[key],
-            lambda twin: key in twin.node,
-            lambda twin: twin.node.set(key, value),
-            lambda twin: twin.node.put(key, value, ttl),
-            lambda twin: twin.node.set(key, value, ttl=ttl),
-            *[lambda twin: operator.setitem(twin.node, key, value)] * 3,
+            lambda side: side.node.get(key),
+            lambda side: side.node.get(key, MISSING),
+            lambda side: side.node.get(key, default=5),
+            lambda side: side.node[key],
+            lambda side: key in side.node,
+            lambda side: side.node.set(key, value),
+            lambda side: side.node.put(key, value, ttl),
+            lambda side: side.node.set(key, value, ttl=ttl),
+            *[lambda side: operator.setitem(side.node, key, value)] * 3,
         ]
     )
 
@@ -171,38 +171,38 @@ def cached_call(rng):
     which, number, value = rng.randrange(4), rng.randrange(200), rng.choice(VALUES)
     key, ahead_ms = f"k{number}", rng.randrange(-1_020, 20)
     changes = [
-        lambda twin: twin.node.set(key, "newer"),
-        lambda twin: twin.node.delete(key),
-        lambda twin: twin.receive(key, ahead_ms),
-        lambda twin: twin.node.clear(),
-        lambda twin: [twin.node.set(each, "newer") for each in (key, *KEYS[:14])],
+        lambda side: side.node.set(key, "newer"),
+        lambda side: side.node.delete(key),
+        lambda side: side.receive(key, ahead_ms),
+        lambda side: side.node.clear(),
+        lambda side: [side.node.set(each, "newer") for each in (key, *KEYS[:14])],
     ]
     meanwhile = rng.choice(changes) if rng.random() < 0.05 else id
-    return (which, number, value), lambda twin: twin.functions[which](number, value, meanwhile)
+    return (which, number, value), lambda side: side.functions[which](number, value, meanwhile)
 
 
 def other_call(rng):
     key, value, tag = rng.choice(KEYS[:45]), rng.choice(VALUES), rng.choice("ab")
     ahead_ms, kind = rng.randrange(-20, 20), rng.choice(["set", "evicted", "deleted"])
     often = [
-        lambda twin: twin.node.delete(key),
-        lambda twin: twin.node.touch(key, 30),
-        lambda twin: twin.node.evict(key),
-        lambda twin: twin.node.incr(key),
-        lambda twin: twin.node.get_or_set(key, lambda: value),
-        lambda twin: twin.node.set(key, value, if_absent=True),
-        lambda twin: twin.node.set(key, value, tags=[tag, "c"]),
-        lambda twin: twin.node.invalidate_tags(tag),
-        lambda twin: twin.receive(key, ahead_ms),
-        lambda twin: len(twin.node),
+        lambda side: side.node.delete(key),
+        lambda side: side.node.touch(key, 30),
+        lambda side: side.node.evict(key),
+        lambda side: side.node.incr(key),
+        lambda side: side.node.get_or_set(key, lambda: value),
+        lambda side: side.node.set(key, value, if_absent=True),
+        lambda side: side.node.set(key, value, tags=[tag, "c"]),
+        lambda side: side.node.invalidate_tags(tag),
+        lambda side: side.receive(key, ahead_ms),
+        lambda side: len(side.node),
     ]
     rare = [
-        lambda twin: twin.node.clear(),
-        lambda twin: twin.node.namespace("user").clear(),
-        lambda twin: twin.listen(kind, "user:"),
-        lambda twin: twin.listen(kind, ""),
-        Twin.use_disk,
-        Twin.fork,
+        lambda side: side.node.clear(),
+        lambda side: side.node.namespace("user").clear(),
+        lambda side: side.listen(kind, "user:"),
+        lambda side: side.listen(kind, ""),
+        Side.use_disk,
+        Side.fork,
     ]
     return (key, value), rng.choice(rare if rng.random() < 0.04 else often)
 
@@ -216,7 +216,7 @@ def run(seed, patch, calls=1_500, loads=0.0):
     patch.setattr(backends, "new_origin", lambda: OWN)
     patch.setattr(fast_path, "PATIENCE", 0)
     patch.setattr(fork_hooks.rng, "random", lambda: number % 10 / 10)  # for the jitter
-    fast, plain = (Twin(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
+    fast, plain = (Side(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
     flush = fast.state.replica.batches.flush
     fast.state.replica.batches.flush = lambda batch: (batches.append(len(batch.keys)), flush(batch))
     for number in range(calls):

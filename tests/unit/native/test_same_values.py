@@ -187,7 +187,7 @@ def test_an_encoder_that_empties_the_container_around_its_object(kind):
     class Vandal:
         pass
 
-    register(Vandal, name=f"twins.Vandal.{kind.__name__}", encode=lambda _: value.clear(), decode=str)
+    register(Vandal, name=f"native.Vandal.{kind.__name__}", encode=lambda _: value.clear(), decode=str)
     parts = [Vandal(), *([n] for n in range(50))]
     value = parts if kind is list else dict(enumerate(parts))
     del parts
@@ -203,7 +203,7 @@ def test_a_signal_handler_that_raises_in_a_lookup_is_heard():
                 raise interrupts.pop()
             return 1
 
-    register(Key, name="twins.Key", encode=lambda _: 0, decode=lambda _: Key())
+    register(Key, name="native.Key", encode=lambda _: 0, decode=lambda _: Key())
     node = Node()
     node["k"] = {Key(): 1}
     interrupts.append(TimeoutError())
@@ -217,7 +217,7 @@ def test_a_value_is_encoded_once_although_it_could_be_pickled():
         pass
 
     seen = []
-    register(Counted, name="twins.Counted", encode=seen.append, decode=lambda _: Counted())
+    register(Counted, name="native.Counted", encode=seen.append, decode=lambda _: Counted())
     Node(pickle_key="k" * 32).set("k", [Counted()])
     assert len(seen) == 1
 

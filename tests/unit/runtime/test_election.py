@@ -107,7 +107,7 @@ def test_other_regions_are_not_awaited():
         cluster.latency(0)
 
 
-def test_the_async_twin_has_one_winner_in_both_loops():
+def test_the_async_version_has_one_winner_in_both_loops():
     with MemoryCluster(2) as cluster:
         cluster.latency(0.005)
 

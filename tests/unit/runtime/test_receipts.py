@@ -73,7 +73,7 @@ def test_a_version_that_was_handed_on_is_waited_for() -> None:
         assert eu.wait_seen(eu.version("k"), timeout=0)
 
 
-def test_the_twins_wait_in_a_loop_and_the_plain_ones_refuse_to() -> None:
+def test_the_async_versions_wait_in_a_loop_and_the_plain_ones_refuse_to() -> None:
     async def use(first: Node[Any, Any], second: Node[Any, Any]) -> None:
         version = first.set("k", 1)
         assert (await first.areplicated(to="all")).ok

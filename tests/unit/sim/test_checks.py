@@ -163,15 +163,15 @@ def test_only_frames_count_as_unread(world):
     assert node._unread() == node._unread(connection) == 200 * MS
 
 
-@pytest.mark.parametrize("twin_ns", [None, -1, 0])
-def test_the_dead_that_come_back(world, twin_ns):
+@pytest.mark.parametrize("duplicate_ns", [None, -1, 0])
+def test_the_dead_that_come_back(world, duplicate_ns):
     """Only the same delete under a lower stamp (T5) may call for it: one that was made at the same instant."""
     dead, delete = world.nodes[0].replica.table.entries["gone"], world.oracle.winner("gone")
     world.engine.run(9_000 * MS)
-    if twin_ns is not None:
-        world.oracle.wrote(replace(delete, version=(dead[0] - 1, dead[1]), at=delete.at + twin_ns))
+    if duplicate_ns is not None:
+        world.oracle.wrote(replace(delete, version=(dead[0] - 1, dead[1]), at=delete.at + duplicate_ns))
     forge(world, 0, "gone", dead)
-    if twin_ns == 0:
+    if duplicate_ns == 0:
         check(world, StaysForgotten).sample()
     else:
         expect("I14", check(world, StaysForgotten).sample)

@@ -32,7 +32,7 @@ VALUES += [Packed(b"\x03tagged"), b"\x03bytes"]
 TTLS = [0, 0, 1, 50, 64, 900, 60_000, 66_000, 131_072, 200_000, 86_400_000]
 
 
-class Twins:
+class TablePair:
     """`keys`: how many usual keys the steps choose from."""
 
     def __init__(self, maxsize, max_bytes, policy, *, seed=7, keys=12, index_bytes=110):
@@ -220,23 +220,23 @@ class Twins:
 
 # Each step, with its weight in seeded runs.
 STEPS = {
-    Twins.write: 300,
-    Twins.write_other_state: 30,
-    Twins.touch: 30,
-    Twins.mark_session: 60,
-    Twins.forget: 40,
-    Twins.add: 4,
-    Twins.drop: 1,
-    Twins.evict: 100,
-    Twins.read: 30,
-    Twins.use: 300,
-    Twins.show: 30,
-    Twins.hide: 10,
-    Twins.inherit: 10,
-    Twins.expire: 3,
-    Twins.schedule: 10,
-    Twins.use_snapshots: 10,
-    Twins.list_prefix: 0.2,
-    Twins.clear_namespace: 1,
-    Twins.reorder_all: 0.2,
+    TablePair.write: 300,
+    TablePair.write_other_state: 30,
+    TablePair.touch: 30,
+    TablePair.mark_session: 60,
+    TablePair.forget: 40,
+    TablePair.add: 4,
+    TablePair.drop: 1,
+    TablePair.evict: 100,
+    TablePair.read: 30,
+    TablePair.use: 300,
+    TablePair.show: 30,
+    TablePair.hide: 10,
+    TablePair.inherit: 10,
+    TablePair.expire: 3,
+    TablePair.schedule: 10,
+    TablePair.use_snapshots: 10,
+    TablePair.list_prefix: 0.2,
+    TablePair.clear_namespace: 1,
+    TablePair.reorder_all: 0.2,
 }
