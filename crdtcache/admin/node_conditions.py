@@ -44,7 +44,7 @@ class NodeConditions:
             *self._of_results(),
             *self._state.cluster.conditions(),
             *self._loads.partition.conditions(),
-            *(conditions_in(connection.attachment.host) if connection is not None else ()),
+            *(conditions_in(connection.upstream_link.host) if connection is not None else ()),
             *(self._of_regional_values() if self._loads.has_regional else ()),
             *(disk.conditions.current() if disk is not None else ()),
             *(store.conditions.current() if (store := self._roles.store) is not None else ()),

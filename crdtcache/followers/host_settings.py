@@ -65,9 +65,9 @@ class SettingsCheck:
 
     def review(self, conditions: Conditions) -> None:
         """Ask the replica if that is due, and report its answer. It never waits."""
-        attachment = self._connection.attachment
-        peers = attachment.peers
-        if not (attachment.welcomed and peers) or attachment.retiring:
+        upstream_link = self._connection.upstream_link
+        peers = upstream_link.peers
+        if not (upstream_link.welcomed and peers) or upstream_link.retiring:
             return
         if peers[0].origin != self._replica:
             self._replica = peers[0].origin

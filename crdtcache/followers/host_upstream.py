@@ -97,24 +97,24 @@ class HostSource(UpstreamFinder):
 
         While that replica is missing or about to leave, first try to take the host lock, in order to replace it.
         """
-        attachment, at_s = self._connection.attachment, now()
+        upstream_link, at_s = self._connection.upstream_link, now()
         connected = self._connection.channel is not None
-        if connected and attachment.welcomed:
+        if connected and upstream_link.welcomed:
             self._pause_s = FIRST_PAUSE_S
-            if not attachment.retiring:
+            if not upstream_link.retiring:
                 self.due_s = inf
                 return None
         if at_s < self.due_s < inf:
             return None
         self._pause_s = min(1.5 * self._pause_s, _LONGEST_PAUSE_S)
-        self.due_s = at_s + (_CONTEND_S if attachment.welcomed else self._pause_s)
-        if attachment.retiring or not connected:
+        self.due_s = at_s + (_CONTEND_S if upstream_link.welcomed else self._pause_s)
+        if upstream_link.retiring or not connected:
             self._contend()
         return None if connected or self.has_host_lock or self.is_starting else self._connect()
 
     def _contend(self) -> None:
         with suppress(OSError):
-            self.has_host_lock = self._lock.take(self._connection.attachment.identity.name)
+            self.has_host_lock = self._lock.take(self._connection.upstream_link.identity.name)
 
     def _connect(self) -> FramedSocket | None:
         connection = None

@@ -13,7 +13,7 @@ from crdtcache.followers.protocol.barrier import Barriers
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import LISTEN, USED
 from crdtcache.followers.protocol.served_followers import FollowerState, KeyTracker
-from crdtcache.followers.protocol.stream_and_lease import Attachment
+from crdtcache.followers.protocol.stream_and_lease import UpstreamLink
 from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.followers.protocol.write_queue import Queue
 from sim.bugs import Patch, bug
@@ -146,14 +146,14 @@ def origins_are_lent_while_in_use() -> list[Patch]:
 @bug("followers")
 def second_stream_is_not_attached() -> list[Patch]:
     """I15: a follower introduces itself only to its first upstream."""
-    connected = Attachment.connected
+    connected = UpstreamLink.connected
 
-    def broken(self: Attachment, reading: Any) -> None:
+    def broken(self: UpstreamLink, reading: Any) -> None:
         connected(self, reading)
         if self.peers:
             self._requests = [(LISTEN, False)]
 
-    return [Patch(Attachment, "connected", broken)]
+    return [Patch(UpstreamLink, "connected", broken)]
 
 
 @bug("read-by-followers")

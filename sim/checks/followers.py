@@ -243,7 +243,7 @@ class Shown(FollowerCheck):
         if there is not None and order_of(there) < order:
             return
         for process in self._processes():
-            waits = caller is not None and caller.identity == process.attachment.identity
+            waits = caller is not None and caller.identity == process.upstream_link.identity
             here = process.shows(key) if process.server is server and process.trusted and not waits else None
             if here is None or order_of(here) >= order or here[STATE] == COUNT or self._is_set_back(process):
                 continue

@@ -147,7 +147,7 @@ class Level(FollowerCheck):
         limits = _LIMITS | dict.fromkeys(_OF_MEMBERS, len(replica.members.known) + 2)
         if _END_SHARE * self.world.plan.calm_ms < tuning.fold_ms:  # the first days are too short for K5
             limits[".registers[]"] = len(rows)
-        workers = [each.attachment for each in self._processes() if each.node is node]
+        workers = [each.upstream_link for each in self._processes() if each.node is node]
         roots = {"replica": replica, "upstream": self.crowd.servers[node.index].upstream, "workers": workers}
         sizes = _census(roots, rows)
         for path in [path for path in sizes if path.endswith(tuple(limits))]:

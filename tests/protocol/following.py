@@ -11,7 +11,7 @@ from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table import new_table
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import Broken, Identity
-from crdtcache.followers.protocol.stream_and_lease import Attachment
+from crdtcache.followers.protocol.stream_and_lease import UpstreamLink
 from crdtcache.followers.protocol.upstream import Upstream
 from sim.engine.manual import MS, WALL_MS, World
 
@@ -28,7 +28,7 @@ class Process:
         self.refusals = []
         correction = Correction(world.tuning.max_drift_ms, self._plain())
         self.follower = Follower(new_table(maxsize, None), queue_bytes, correction, random.Random(number), world.tuning)
-        self.attachment = Attachment(self.follower, Identity(number, f"f{number}", "default", "", 0))
+        self.upstream_link = UpstreamLink(self.follower, Identity(number, f"f{number}", "default", "", 0))
 
     def _plain(self):
         return Reading(WALL_MS + self.world.now_ms + self.offset_ms, (self.world.now_ms + 5_000) * MS)
@@ -41,7 +41,7 @@ class Process:
         self.detach()
         self.at, self.link = name, self.world.next_link()
         self.world.upstream(name).connected(self.link, self.world.reading(name), same_host=False)
-        self.attachment.connected(self.now)
+        self.upstream_link.connected(self.now)
         self.exchange()
 
     def detach(self):
@@ -49,19 +49,19 @@ class Process:
         if self.at is not None:
             if self.at in self.world.nodes:
                 self.world.upstream(self.at).lost(self.link, self.world.reading(self.at))
-            self.attachment.lost(self.now)
+            self.upstream_link.lost(self.now)
         self.at = None
         self.up.clear()
         self.down.clear()
 
     def leave(self):
-        self.attachment.leave()
+        self.upstream_link.leave()
         self.send()
         self.detach()
 
     def send(self):
         """Carry all that it has to say to the upstream. Returns whether there was anything."""
-        while not self.frozen and (frame := self.attachment.poll(self.now)) is not None:
+        while not self.frozen and (frame := self.upstream_link.poll(self.now)) is not None:
             self.up.append(frame)
         busy, upstream = bool(self.up), self.world.upstream(self.at)
         while self.up and self.link in upstream.followers:
@@ -80,7 +80,7 @@ class Process:
         """Returns whether a frame had come."""
         busy = bool(self.down) and not self.frozen
         while self.down and not self.frozen:
-            self.attachment.receive(self.down.popleft(), self.now)
+            self.upstream_link.receive(self.down.popleft(), self.now)
         return busy
 
     def exchange(self):

@@ -37,7 +37,7 @@ def test_a_follower_that_becomes_a_replica_stamps_beyond_its_former_writes(world
 def test_it_hands_its_queue_to_its_own_replica(world, process):
     process.detach()
     process.put("k", 1)
-    world.upstream("b").inherit(process.attachment, process.now)
+    world.upstream("b").inherit(process.upstream_link, process.now)
     assert world.get("b", "k") == 1
 
 
@@ -127,15 +127,15 @@ def test_a_follower_that_is_nearly_full_makes_room_while_it_waits(world, process
 
 def test_a_peer_of_the_upstream_is_no_sibling(world, process):
     world.run(2 * FAST.keepalive_ms)
-    [member] = [peer for peer in process.attachment.peers if peer.name == "b"]
-    process.attachment.peers = [member._replace(indirect=True)]  # as in a cluster without a full mesh
-    assert process.attachment.siblings() == []
+    [member] = [peer for peer in process.upstream_link.peers if peer.name == "b"]
+    process.upstream_link.peers = [member._replace(indirect=True)]  # as in a cluster without a full mesh
+    assert process.upstream_link.siblings() == []
 
 
 def test_it_keeps_what_the_upstream_says_about_the_host(world, process):
     world.upstream("a").notify(served(process), (messages.HOST, [("deputy", True)], []))
     process.exchange()
-    assert process.attachment.host == {"deputy": True}
+    assert process.upstream_link.host == {"deputy": True}
 
 
 def test_it_hears_of_links_that_end_and_begin(world, process):
@@ -185,7 +185,7 @@ def test_a_lookup_skips_the_queue_only_within_the_lease_and_behind_all_writes(ob
         process.delete("k")
     elif obstacle:
         process.follower.lease_ms = process.now.wall_ms
-    assert (process.attachment.ask_at_once("k", process.now) is None) is bool(obstacle)
+    assert (process.upstream_link.ask_at_once("k", process.now) is None) is bool(obstacle)
 
 
 def test_local_hits_keep_a_value_in_the_upstream():
@@ -204,7 +204,7 @@ def test_entries_with_too_many_fields_are_refused_by_both_sides():
     with pytest.raises(Broken):
         checked_entry(dead_entry(64, 5, (1, 2, 3)))
     with pytest.raises(Broken):
-        process.attachment._cache("k", (*live_entry(64, 5, 0, 1), "v"), process.now, used=True)
+        process.upstream_link._cache("k", (*live_entry(64, 5, 0, 1), "v"), process.now, used=True)
 
 
 def test_a_follower_on_another_host_is_no_sibling():

@@ -34,7 +34,7 @@ class Job:
         self.process = process = self.world.follower()
         clock = SimpleNamespace(reading=lambda: process.now)
         self.connection = Connection(
-            process.follower, process.attachment.identity, threading.RLock(), clock, lambda: None
+            process.follower, process.upstream_link.identity, threading.RLock(), clock, lambda: None
         )
         self.far, self.link, self.written = None, 0, []
 

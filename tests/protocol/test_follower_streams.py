@@ -24,16 +24,16 @@ def process(world):
 
 
 def test_a_follower_is_idle_until_it_writes(process):
-    assert process.attachment.is_idle(process.now)
+    assert process.upstream_link.is_idle(process.now)
     process.put("k", "new")
-    assert not process.attachment.is_idle(process.now)
+    assert not process.upstream_link.is_idle(process.now)
 
 
 def test_its_values_seed_a_replica_only_within_the_lease(world, process):
-    process.attachment.lost(process.now)
-    assert [key for key, _ in process.attachment.handoff_state(process.now)] == ["k"]
+    process.upstream_link.lost(process.now)
+    assert [key for key, _ in process.upstream_link.handoff_state(process.now)] == ["k"]
     world.step(FAST.silent_ms)
-    assert process.attachment.handoff_state(process.now) == []
+    assert process.upstream_link.handoff_state(process.now) == []
 
 
 def test_a_change_that_is_read_after_the_lease_leaves_no_own_write_behind(world, process):
@@ -98,7 +98,7 @@ def test_the_load_of_another_process_is_not_waited_for_beyond_its_time(world, pr
 
 
 def test_the_writer_of_a_confirmed_add_is_its_follower(world, process):
-    upstream, identity = world.upstream("a"), process.attachment.identity
+    upstream, identity = world.upstream("a"), process.upstream_link.identity
     upstream.adds.append((5, identity))
     writer = upstream.writer_of(5, world["a"].origin)
     assert (writer.name, writer.standing) == (identity.name, "left")

@@ -30,14 +30,14 @@ def is_skipped(world, contest=None):
 def old_follower(world, monkeypatch):
     """Its ATTACH is that of release 0.8.0."""
     process = world.follower()
-    attachment = process.attachment
-    connected = attachment.connected
+    upstream_link = process.upstream_link
+    connected = upstream_link.connected
 
     def connected_as_before(reading):
         connected(reading)
-        attachment._requests[0] = attachment._requests[0][:9]
+        upstream_link._requests[0] = upstream_link._requests[0][:9]
 
-    monkeypatch.setattr(attachment, "connected", connected_as_before)
+    monkeypatch.setattr(upstream_link, "connected", connected_as_before)
     process.attach("c")
     return process
 
@@ -60,17 +60,17 @@ def test_a_replica_is_skipped_only_when_all_its_followers_know(world):
     process.frozen = False
     run_slowly(world, 400)
     assert is_skipped(world)
-    assert process.attachment.is_out
-    assert world.follower("c").attachment.is_out
+    assert process.upstream_link.is_out
+    assert world.follower("c").upstream_link.is_out
 
 
 def test_a_follower_of_an_earlier_release_is_served_only_inside_the_set(world, monkeypatch):
     run_slowly(world, 5_000)
     assert is_skipped(world)
     process = old_follower(world, monkeypatch)
-    assert not process.attachment.welcomed
+    assert not process.upstream_link.welcomed
     run_slowly(world, 400)
-    assert process.attachment.welcomed
+    assert process.upstream_link.welcomed
     assert not is_skipped(world)
 
 

@@ -179,14 +179,14 @@ def test_a_mark_brings_a_value_that_all_members_have_just_denied(region, value):
 
 def test_a_closing_worker_gives_back_what_it_has_just_read():
     world, worker = only_in_a_worker()
-    assert worker.attachment.report_last_uses()
+    assert worker.upstream_link.report_last_uses()
     worker.exchange()
     assert world.get("a", "session") == SESSION
 
 
 def test_a_copy_that_is_given_back_does_not_fill_a_later_version():
     world, worker = only_in_a_worker()
-    worker.attachment.report_last_uses()
+    worker.upstream_link.report_last_uses()
     worker.send()
     worker.report()
     worker.read()
@@ -202,7 +202,7 @@ def test_the_early_writes_of_a_burst_do_not_return_to_displace_the_later_ones():
     for number in range(60):
         job.put(number, "x")
         world.carry()
-    job.attachment.report_last_uses()
+    job.upstream_link.report_last_uses()
     world.run(2 * world.tuning.keepalive_ms, 50)
     assert all(world["a"].table.shown(number) for number in range(50, 60))
 

@@ -54,7 +54,7 @@ class FollowerView:
         #: Whether the upstream is the replica process of this host.
         self.follows_process = False
         self.connection, self.lock, self.clock = connection, connection.lock, connection.clock
-        self.in_sync: InSyncSet = connection.attachment
+        self.in_sync: InSyncSet = connection.upstream_link
         self._run = run
         self._wall_ms = wall_ms
         tuning = connection.follower.tuning
@@ -63,21 +63,21 @@ class FollowerView:
 
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. This node connects only to the upstream."""
-        attachment = self.connection.attachment
-        reply = self.connection.rpc("peers") if fresh and attachment.welcomed else None
-        peers = [*map(peer_of, reply)] if reply else attachment.peers
-        others = [peer for peer in peers if peer.origin != attachment.identity.number]
-        if attachment.welcomed:
+        upstream_link = self.connection.upstream_link
+        reply = self.connection.rpc("peers") if fresh and upstream_link.welcomed else None
+        peers = [*map(peer_of, reply)] if reply else upstream_link.peers
+        others = [peer for peer in peers if peer.origin != upstream_link.identity.number]
+        if upstream_link.welcomed:
             return others
         return [peer._replace(connected=False, lag_ms=None) for peer in others]
 
     def cuts(self) -> Cuts:
         """The partitions as the upstream has last reported them. Without a lease, this node is cut off itself."""
-        attachment = self.connection.attachment
-        has_lease = attachment.welcomed and self.clock.reading().wall_ms < self.connection.follower.lease_ms
+        upstream_link = self.connection.upstream_link
+        has_lease = upstream_link.welcomed and self.clock.reading().wall_ms < self.connection.follower.lease_ms
         if self.connection.running and not has_lease:
-            return attachment.cuts._replace(unreachable=("the replica of this node",))
-        return attachment.cuts
+            return upstream_link.cuts._replace(unreachable=("the replica of this node",))
+        return upstream_link.cuts
 
     def forget(self, name: str) -> list[str]:
         """Let the upstream declare the members with this name or address gone."""
@@ -95,10 +95,12 @@ class FollowerView:
         it has no upstream, or if it is the deputy: the worker that runs handlers on behalf of its host's replica
         process.
         """
-        attachment = self.connection.attachment
-        if attachment.host.get("deputy"):
-            return [peer.origin for peer in attachment.peers if peer.connected and (peer.address or not peer.indirect)]
-        return [] if attachment.welcomed else [self.connection.follower.origin]
+        upstream_link = self.connection.upstream_link
+        if upstream_link.host.get("deputy"):
+            return [
+                peer.origin for peer in upstream_link.peers if peer.connected and (peer.address or not peer.indirect)
+            ]
+        return [] if upstream_link.welcomed else [self.connection.follower.origin]
 
     def digest(self) -> int:
         """The upstream's digest, after the writes of this process; 0 without an upstream."""
@@ -164,7 +166,7 @@ class FollowerView:
         return self._wall_ms() + self._fresh_lease_ms < self.connection.follower.lease_ms < NEVER
 
     def _is_ready(self) -> bool:
-        ready = self.connection.running and self._is_fresh() and self.connection.attachment.ready
+        ready = self.connection.running and self._is_fresh() and self.connection.upstream_link.ready
         if ready:
             self.was_ready = True
             self._unsure_s = None
@@ -192,7 +194,7 @@ class FollowerView:
             if self.successor is not None:
                 return False
             enough = sum(peer.connected for peer in self.peers(fresh=False)) >= (min_peers or 0)
-            return enough and (self._is_ready() or (min_peers == 0 and not self.connection.attachment.welcomed))
+            return enough and (self._is_ready() or (min_peers == 0 and not self.connection.upstream_link.welcomed))
 
         def ends() -> bool:
             return bool(self._run.refusal) if self.successor is None else moved().step()
@@ -216,9 +218,9 @@ class FollowerView:
     def readiness(self) -> Readiness:
         """How far this follower's lookups can be trusted, by whether its upstream answers and is ready."""
         connection = self.connection
-        attachment = connection.attachment
+        upstream_link = connection.upstream_link
         is_calm = self.was_ready and self._unsure_s is None and connection.follower.calls.since_ns == NEVER
-        if is_calm and connection.running and self._is_fresh() and attachment.ready:
+        if is_calm and connection.running and self._is_fresh() and upstream_link.ready:
             return _READY  # each lookup of an adapter comes here
         if not self._is_ready():
             # A follower that becomes a replica first clears `running` and later sets `successor`. Read both under the
@@ -231,13 +233,17 @@ class FollowerView:
                 return Readiness.ALONE
             if not self._is_fresh():
                 return Readiness.RECONNECTING if self._unsure_for() < _TAKEOVER_S else Readiness.SILENT
-            if attachment.was_ready and not attachment.authoritative and self._unsure_for() < TIMEOUTS.bootstrap_s:
+            if (
+                upstream_link.was_ready
+                and not upstream_link.authoritative
+                and self._unsure_for() < TIMEOUTS.bootstrap_s
+            ):
                 return Readiness.RECONNECTING
         if connection.is_stalled():
             return Readiness.SILENT
-        if attachment.ready:
+        if upstream_link.ready:
             return _READY
-        return Readiness.ALONE if attachment.authoritative else Readiness.BOOTSTRAPPING
+        return Readiness.ALONE if upstream_link.authoritative else Readiness.BOOTSTRAPPING
 
     def knows(self, key: Key) -> bool:
         """Whether this follower has cached the entry of `key`, or the fact that the key has none.
@@ -267,7 +273,7 @@ class FollowerView:
         reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
         def result(reply: Any) -> Replicated:
-            peers = self.connection.attachment.peers
+            peers = self.connection.upstream_link.peers
             upstream = [peers[0].name] if peers else []
             if reply is not None:
                 ok, acked, missing, _, why = reply[:5]

@@ -195,7 +195,7 @@ def _is_idle(node: Assembly) -> bool:
     connection = node.roles.connection
     if connection is None:
         return node.lifecycle.running
-    return connection.attachment.welcomed and not connection.follower.queue.waiting
+    return connection.upstream_link.welcomed and not connection.follower.queue.waiting
 
 
 def _agrees_with(one: Replica, other: Replica) -> bool:

@@ -136,7 +136,7 @@ class Crowd:
             if not found:
                 self.roles.review_alone(process)
             found = [each for each in found if each.upstream.ready or each.replica.joining.ready] or found
-            found = [each for each in found if each.replica.origin not in process.attachment.retired] or found
+            found = [each for each in found if each.replica.origin not in process.upstream_link.retired] or found
             found = [each for each in found if each is not process.server] or found
             server = (
                 found[self.luck.number(9, here.index, process.slot, self.world.now) % len(found)] if found else None
@@ -170,21 +170,21 @@ class Crowd:
 
     def _take_over(self, successor: Process, server: UpstreamProcess) -> None:
         """As `Roles._take_over`."""
-        replica, attachment, reading = server.replica, successor.attachment, server.node.reading()
-        peers = attachment.peers[successor.same_host :]  # the upstream of a worker was killed
+        replica, upstream_link, reading = server.replica, successor.upstream_link, server.node.reading()
+        peers = upstream_link.peers[successor.same_host :]  # the upstream of a worker was killed
         members = [p for p in peers if not p.indirect and p.standing in ("alive", "suspect")]
         replica.map.clock.accept(successor.follower.clock.last)
         replica.links.meet(
             [MemberRow(p.origin, p.generation, p.name, p.region, p.zone, p.address, 0) for p in members], reading
         )
         listening, replica.operations.listening = replica.operations.listening, False
-        replica.relay.take(attachment.handoff_state(reading), reading)
-        siblings = attachment.siblings() if successor.same_host else []
-        server.inherit(attachment)
+        replica.relay.take(upstream_link.handoff_state(reading), reading)
+        siblings = upstream_link.siblings() if successor.same_host else []
+        server.inherit(upstream_link)
         replica.operations.listening = listening
         server.upstream.barriers.expect(siblings, reading)
         for process in self.processes.values():
-            if process.server is successor.server and process.attachment.identity in siblings:
+            if process.server is successor.server and process.upstream_link.identity in siblings:
                 process.server = server
         server.wake()
 

@@ -12,7 +12,7 @@ from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
-from crdtcache.followers.protocol.stream_and_lease import Attachment
+from crdtcache.followers.protocol.stream_and_lease import UpstreamLink
 from crdtcache.followers.protocol.write_queue import QueuedWrite
 from crdtcache.testing.engine.rand import CoreRandom, Luck
 from crdtcache.testing.engine.timeline import MS, Code, Rank
@@ -82,7 +82,7 @@ class Process:
         self.written_bytes = 0  # an upper bound for all that it has ever queued
         self.follower = Follower(table, machine.queue_bytes, correction, self._rng, node.tuning)
         self.follower.listening = machine.listening and slot % 2 == 0
-        self.attachment = Attachment(
+        self.upstream_link = UpstreamLink(
             self.follower,
             Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", plain.wall_ms),
         )
@@ -105,7 +105,7 @@ class Process:
 
     def is_at_rest(self) -> bool:
         """Whether it is attached, and waits for nothing."""
-        busy = self._asking or self.follower.queue.waiting or self.frozen or not self.attachment.welcomed
+        busy = self._asking or self.follower.queue.waiting or self.frozen or not self.upstream_link.welcomed
         return not busy and self.server is not None and self.server.runs and self.trusted
 
     # ---- the connection -------------------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class Process:
             return
         now = self.node.engine.now
         self._read()
-        if self.attachment.retiring and self.stream is not None:
+        if self.upstream_link.retiring and self.stream is not None:
             self.crowd.move_on(self)
         if not self.role.is_changing and self.stream is None and now >= self._dial_at:
             self._dial_at = now + _REDIAL
@@ -144,14 +144,14 @@ class Process:
                     self._asking.append((call, until, op))
         self.send()
         self.follower.take_events()
-        due = self.node.clock.true_ns(self.attachment.deadline()) - now if self.stream is not None else _REDIAL
+        due = self.node.clock.true_ns(self.upstream_link.deadline()) - now if self.stream is not None else _REDIAL
         longest = _PATIENCE if self._asking else max(_PATIENCE, self.node.tuning.keepalive_ms * MS // 4)
         self.wake(max(_TURN, min(due, longest)))
 
     def attach(self, stream: Stream, server: UpstreamProcess) -> None:
         """Go on with a new connection."""
         self.stream, self.server, self.trusted = stream, server, True
-        self.attachment.connected(self.reading())
+        self.upstream_link.connected(self.reading())
         self.review()
 
     def review(self, *, has_host_lock: bool = False, orphaned: bool = False) -> bool:
@@ -173,13 +173,13 @@ class Process:
                 self.detach()
                 return
             self.crowd.heard(self, frame)
-        if not self.same_host and self.attachment.is_silent(self.reading()):
+        if not self.same_host and self.upstream_link.is_silent(self.reading()):
             self.detach()
 
     def _receive(self, frame: bytes) -> bool:
         self._receiving = True
         try:
-            self.attachment.receive(frame, self.reading())
+            self.upstream_link.receive(frame, self.reading())
         except Broken as error:
             self.crowd.broken(self.node, error)
             return False
@@ -196,7 +196,7 @@ class Process:
     def send(self) -> None:
         """Send all that it has to say."""
         lost = self.follower.queue.lost
-        while self.stream is not None and (frame := self.attachment.poll(self.reading())) is not None:
+        while self.stream is not None and (frame := self.upstream_link.poll(self.reading())) is not None:
             self.stream.send(UP, frame)
         if self.follower.queue.lost != lost:
             self._note_losses()
@@ -207,7 +207,7 @@ class Process:
             self.stream.send(UP, None)
             self.stream = None
             self.review()
-            self.attachment.lost(self.reading())
+            self.upstream_link.lost(self.reading())
             self.crowd.heard(self, None)
 
     def freeze(self, ms: int) -> None:
@@ -228,7 +228,7 @@ class Process:
     def end(self, *, power: bool = False, leave: bool = False) -> None:
         """The process ends. `leave`: in order."""
         if leave and not self.frozen:
-            self.attachment.leave()
+            self.upstream_link.leave()
             self.send()
         if self.stream is not None:
             self.stream.swallowed = self.stream.swallowed or power

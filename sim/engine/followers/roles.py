@@ -138,7 +138,7 @@ class RoleChanges:
         self._crowd.world.count("replica follows")
         self._crowd.start(server.node, 0)
         process, now = self._crowd.processes[server.node.index, 0], self._engine.now
-        follower, process.attachment.may_succeed = process.follower, True
+        follower, process.upstream_link.may_succeed = process.follower, True
         follower.clock.accept(server.replica.map.clock.last)
         writes = unsent_writes(server.replica, confirmed)
         for write in writes:  # the oracle knows them already
@@ -150,10 +150,10 @@ class RoleChanges:
 
     def move_on(self, process: Process) -> None:
         """Its upstream is about to leave. It goes to another one, or becomes a replica if it was one (F10)."""
-        attachment = process.attachment
+        upstream_link = process.upstream_link
         process.send()
-        others = [each for each in self._crowd.reachable(process) if each.replica.origin not in attachment.retired]
-        if any(each.replica.joining.ready for each in others) or attachment.dismissed:
+        others = [each for each in self._crowd.reachable(process) if each.replica.origin not in upstream_link.retired]
+        if any(each.replica.joining.ready for each in others) or upstream_link.dismissed:
             process.detach()
         elif process.review(orphaned=True):
             process.detach()
@@ -161,7 +161,7 @@ class RoleChanges:
 
     def review_alone(self, process: Process) -> None:
         """F10: it has found no upstream."""
-        if process.review(orphaned=process.attachment.retiring):
+        if process.review(orphaned=process.upstream_link.retiring):
             self._build(process)
 
     def _build(self, process: Process) -> None:

@@ -28,7 +28,7 @@ def test_a_lookup_that_reads_a_notice_for_the_loop_wakes_it(monkeypatch):
             eventually(is_held.is_set)
             with replica._state.lock:
                 assembly_of(replica).roles.upstream.retire()
-            eventually(lambda: connection.exchange() or connection.attachment.retiring)
+            eventually(lambda: connection.exchange() or connection.upstream_link.retiring)
         finally:
             released.set()
         assert woken
