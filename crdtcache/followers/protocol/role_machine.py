@@ -27,7 +27,7 @@ from crdtcache.tuning import Tuning
 # leave or restart.
 _SETTLE_LEASES: Final = 10
 _SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
-_DISMISS_NS: Final = 3_500 * MS  # the longest wait for followers to hang up; a stalled one's lease is over by then
+_DISCONNECT_NS: Final = 3_500 * MS  # the longest wait for followers to hang up; a stalled one's lease is over by then
 
 
 class Role(Enum):
@@ -98,7 +98,7 @@ class RoleMachine:
 class _Phase(Enum):
     AWAITING_SUCCESSOR = 0
     FILLING_SUCCESSOR = 1
-    DISMISSING = 2
+    DISCONNECTING = 2
     DONE = 3
 
 
@@ -116,7 +116,7 @@ class Retirement:
         self._limits_ns = [
             min(budget_ns // 5, _SUCCESSOR_NS),
             budget_ns * 3 // 10,
-            min(budget_ns * 2 // 5, _DISMISS_NS),
+            min(budget_ns * 2 // 5, _DISCONNECT_NS),
         ]
         self._phase, self._since_ns = _Phase.AWAITING_SUCCESSOR, now_ns
         upstream.retire()
@@ -127,12 +127,12 @@ class Retirement:
             if self._waits(successor) and now_ns - self._since_ns < self._limits_ns[self._phase.value]:
                 return False
             self._phase, self._since_ns = _Phase(self._phase.value + 1), now_ns
-            if self._phase is _Phase.DISMISSING:
-                self._upstream.retire(dismiss=True)
+            if self._phase is _Phase.DISCONNECTING:
+                self._upstream.retire(disconnect_followers=True)
         return True
 
     def _waits(self, successor: str) -> bool:
-        if self._phase is _Phase.DISMISSING:
+        if self._phase is _Phase.DISCONNECTING:
             return bool(self._upstream.followers)
         awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "bootstrapping"
         return self._upstream.succession(successor) == awaited

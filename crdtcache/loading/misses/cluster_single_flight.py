@@ -5,11 +5,11 @@ announced (rule A4). If two nodes do that at once, the earlier one loads. So a n
 others, for a short time at most. A load inside another one waits for no other load: that might wait for this one.
 
 An announcement is a lease, which `keep_announced` extends while the function runs. If the run fails or its result is
-refused, the next one would probably end alike. So its process dismisses the waiting ones, which all run the function at
+refused, the next one would probably end alike. So its process releases the waiting ones, which all run the function at
 once. If the announcement ends without that, as after a kill or an invalidation, one of them takes the load over.
 
-Decision: a dismissal is the tombstone of a key of its own. In the announcement, the next caller would overwrite it
-before the waiting processes have seen it.
+Decision: waiters are released by the tombstone of a key of its own. In the announcement, the next caller would
+overwrite it before the waiting processes have seen it.
 
 Another region is asked, for an ack or for a value, only if it can answer within `SourceStats.far_s` (L7). So two
 regions that miss a quick function together both run it. A load that another region has already announced is awaited as
@@ -236,31 +236,31 @@ def _may_be_stored(cache: LoaderApi, load: Load) -> bool:
     return all(starmap(cache.reader.accepts, flight.marks or ()))
 
 
-def watch_dismissals(cache: LoaderApi, loads: list[Load]) -> Steps:
-    """Begin to notice the dismissals of `loads`, which other processes run."""
-    keys = {load: cache.dismissal_key(load.key) for load in loads if load.dismissal is None}
+def watch_waiter_releases(cache: LoaderApi, loads: list[Load]) -> Steps:
+    """Begin to notice when the processes that run `loads` release their waiters."""
+    keys = {load: cache.waiter_release_key(load.key) for load in loads if load.waiter_release is None}
     with cache.prefetch(keys.values()) as prefetch:
         yield prefetch
         for load, key in keys.items():
-            load.dismissal = (key, cache.stamp_of(key))
+            load.waiter_release = (key, cache.stamp_of(key))
 
 
-def is_dismissed(cache: LoaderApi, load: Load) -> bool:
+def are_waiters_released(cache: LoaderApi, load: Load) -> bool:
     """Whether a run for the key of `load` has stored nothing, since the caller began to wait."""
-    if load.dismissal is None:
+    if load.waiter_release is None:
         return False
-    key, stamp = load.dismissal
+    key, stamp = load.waiter_release
     return cache.stamp_of(key) > stamp
 
 
-def dismiss_waiters(cache: LoaderApi, load: Load) -> None:
+def release_waiters(cache: LoaderApi, load: Load) -> None:
     """Tell the processes that wait for `load` that its run has stored nothing. Call it before `withdraw`.
 
     After an invalidation, the next run will probably serve them all. So they get one takeover, but no second one.
     """
-    has_waited = load.dismissal is not None
+    has_waited = load.waiter_release is not None
     if cache.is_member and (has_waited or _may_be_stored(cache, load)):
-        cache.dismiss(load.key)
+        cache.release_waiters(load.key)
 
 
 def await_loads(cache: LoaderApi, name: str, loads: list[Load], took_s: float, until_s: float) -> Steps:
@@ -272,7 +272,7 @@ def await_loads(cache: LoaderApi, name: str, loads: list[Load], took_s: float, u
     until = partial(Until, name, cache.waiters)
 
     def is_awaited(load: Load) -> bool:
-        return is_loaded_elsewhere(cache, load) and not is_dismissed(cache, load)
+        return is_loaded_elsewhere(cache, load) and not are_waiters_released(cache, load)
 
     def have_ended() -> bool:
         return not any(map(is_awaited, loads))

@@ -328,7 +328,7 @@ class Miss(Execution):
             theirs = {load for load in loads if cluster_single_flight.is_loaded_elsewhere(self._cache, load)}
             loads = self._still_needed(loads)
         if awaited := [load for load in loads if load in theirs and not load.is_stale]:
-            yield from cluster_single_flight.watch_dismissals(self._cache, awaited)
+            yield from cluster_single_flight.watch_waiter_releases(self._cache, awaited)
         if own := [load for load in loads if load not in theirs]:
             # Load this node's keys before waiting for those of other nodes, which may in turn be waiting for these.
             yield from self._run(own)
@@ -372,7 +372,7 @@ class Miss(Execution):
     def _is_abandoned(self, load: Load) -> bool:
         """Whether the awaited run has had no outcome, as after a kill. Then one waiting process takes it over."""
         cache = self._cache
-        if cluster_single_flight.is_dismissed(cache, load):
+        if cluster_single_flight.are_waiters_released(cache, load):
             return False
         if cache.loads_far(load.announced):
             return False  # the wait for another region is over

@@ -275,7 +275,7 @@ class Execution:
         try:
             if load.announced is not None:
                 if has_run_in_vain:
-                    cluster_single_flight.dismiss_waiters(self._cache, load)
+                    cluster_single_flight.release_waiters(self._cache, load)
                 cluster_single_flight.withdraw(self._cache, load)
         finally:
             flight, load.flight = load.flight, None

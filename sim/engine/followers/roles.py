@@ -153,7 +153,7 @@ class RoleChanges:
         upstream_link = process.upstream_link
         process.send()
         others = [each for each in self._crowd.reachable(process) if each.replica.origin not in upstream_link.retired]
-        if any(each.replica.joining.ready for each in others) or upstream_link.dismissed:
+        if any(each.replica.joining.ready for each in others) or upstream_link.must_disconnect:
             process.detach()
         elif process.review(orphaned=True):
             process.detach()
