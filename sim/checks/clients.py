@@ -1,4 +1,4 @@
-"""Lets the judge see a simulated run: a client that keeps reading on each replica, and what the plan excuses.
+"""Lets the judge see a simulated run: a client that keeps reading on each replica, and the plan's exemptions.
 
 Writers hand their versions to these clients, which ask `wait_seen` before they read, as a request with a token does.
 """
@@ -14,7 +14,7 @@ from crdtcache.core.events import Change
 from crdtcache.core.members.clock_correction import offset_of
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Violation, Watched, misdated_share
-from sim.checks.excuses import circumstances_of
+from sim.checks.exemptions import circumstances_of
 from sim.checks.history import Call, Span
 from sim.checks.judge import Judge
 from sim.checks.oracle import Write
@@ -100,8 +100,8 @@ class Clients(Check):
         given = replace(circumstances_of(world.plan, lifetimes), misled=misled, started_ms=self._started_ms)
         judge = Judge(calls, given)
         findings = judge.findings()
-        for guarantee, reason in judge.excused:
-            world.count(f"excused {guarantee}: {reason}")
+        for guarantee, reason in judge.exempted:
+            world.count(f"exempted {guarantee}: {reason}")
         for guarantee, call, text in findings[:1]:
             assert isinstance(call.process, tuple)
             raise Violation(guarantee, text, now=round(call.end_ms * MS), node=call.process[0], key=call.key)

@@ -13,7 +13,7 @@ from sim.checks.base import Check, Violation, Watched, latest_ms, outlives, text
 from sim.checks.clients import Clients
 from sim.checks.confirmed import LoggedOut, OneHolder
 from sim.checks.counters import Counted, KeptExpiry
-from sim.checks.excuses import ENDS
+from sim.checks.exemptions import ENDS
 from sim.checks.followers import FOLLOWERS
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write

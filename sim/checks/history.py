@@ -48,7 +48,7 @@ class Call(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Circumstances:
-    """All that may excuse a result. Each field stands for an exception that `docs/guarantees.md` names."""
+    """All that may exempt a result. Each field stands for an exception that `docs/guarantees.md` names."""
 
     tuning: Tuning
     #: No correct clock is further from true time.

@@ -11,8 +11,8 @@ J8  A wait for all members succeeds, also soon after one of them has crashed.
 J9  A value is in memory if all values fit, or if the process keeps using it.
 J10 While all are connected, no process reads a replaced value after a wait for all, or after two seconds and its lease.
 
-Decision: only `Circumstances` excuse a result, and only for the calls that they touch. Refused: to ask the core whether
-it had to give something up. A fault of the core would then excuse itself.
+Decision: only `Circumstances` exempt a result, and only for the calls that they touch. Refused: to ask the core whether
+it had to give something up. A fault of the core would then exempt itself.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ class Finding(NamedTuple):
 
 
 class Judge:
-    """Judges one history. `excused` counts, by guarantee and reason, the results that only an exception allows."""
+    """Judges one history. `exempted` counts, by guarantee and reason, the results that only an exception allows."""
 
     def __init__(self, calls: Iterable[Call], circumstances: Circumstances) -> None:
         self._given, self._tuning, self._skew_ms = circumstances, circumstances.tuning, circumstances.skew_ms
         self._by_key: dict[str, list[Call]] = defaultdict(list)
         self._clears: list[Call] = []
-        self.excused: Counter[tuple[str, str]] = Counter()
+        self.exempted: Counter[tuple[str, str]] = Counter()
         self._last_write_ms = 0.0
         self._has_read: set[tuple[Call, Call]] = set()  # a write, and one whose value its process had read before
         for call in calls:
@@ -64,9 +64,9 @@ class Judge:
             clears = [clear for clear in self._clears if clear.kind == "clear" or key.startswith(f"{clear.key}:")]
             calls = sorted([*own, *clears], key=lambda call: call.end_ms)
             counts = any(call.kind == "incr" for call in calls)
-            for guarantee, call, text, excuse in self._counter(calls) if counts else self._register(calls):
-                if excuse:
-                    self.excused[guarantee, excuse] += 1
+            for guarantee, call, text, exemption in self._counter(calls) if counts else self._register(calls):
+                if exemption:
+                    self.exempted[guarantee, exemption] += 1
                 else:
                     found.append(Finding(guarantee, call, text))
         return sorted(found, key=lambda finding: finding.call.end_ms)
@@ -166,7 +166,7 @@ class Judge:
             return "a follower has lost its upstream"
         return ""
 
-    # ---- the guarantees: each yields (guarantee, call, text, excuse) ------------------------------------------------
+    # ---- the guarantees: each yields (guarantee, call, text, exemption) ---------------------------------------------
 
     def _register(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
         written: dict[object, list[Call]] = defaultdict(list)
@@ -313,8 +313,8 @@ class Judge:
                 yield "J7", final, text, self._may_miss(added[0], final, calls)
             elif total > most:
                 is_full = given.full_ms <= final.end_ms  # F5 refuses no register
-                excuse = self._may_return(added[0], final, calls) or "full index" * is_full
-                yield "J7", final, text, excuse if total <= len(added) else ""
+                exemption = self._may_return(added[0], final, calls) or "full index" * is_full
+                yield "J7", final, text, exemption if total <= len(added) else ""
 
     def _counts_soon(self, calls: list[Call]) -> Iterator[tuple[str, Call, str, str]]:
         """J10 for a counter that never ends."""

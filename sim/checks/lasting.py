@@ -1,6 +1,6 @@
 """The checks of a long life (`sim.scenarios.week`). Their `sample` is called only when no write is on its way.
 
-They judge what applications see, and allow no exception: the plan has no fault that excuses a loss.
+They judge what applications see, and allow no exception: the plan has no fault that justifies a loss.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from dataclasses import replace
 from crdtcache.core.entry import DEAD, STATE, cleared
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, is_misdated, misdated_share, outlives, text_of
-from sim.checks.excuses import correct_skew_ms
+from sim.checks.exemptions import correct_skew_ms
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode

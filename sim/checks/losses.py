@@ -1,6 +1,6 @@
 """Tells the checks what a full replica gives up on purpose: entries forgotten early, late writes, counters (F3 to F7).
 
-The checks of safety excuse exactly these versions. `checks.useful` judges whether they were the right ones.
+The checks of safety exempt exactly these versions. `checks.useful` judges whether they were the right ones.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Notes the writes that pruning may lose: those of processes that are long gone or long away, if no node had heard
 them.
 
-Decision: a write is excused only if neither the pruning replica nor the peers linked to it knew the write. The state of
+Decision: a write is exempt only if neither the pruning replica nor the peers linked to it knew the write. The state of
 the replica just before is used, and that of its peers a second before. Otherwise pruning must wait, and the other
 checks find the loss.
 

@@ -25,7 +25,7 @@ from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
-from sim.checks.excuses import is_isolated
+from sim.checks.exemptions import is_isolated
 from sim.checks.history import overlaps
 from sim.checks.loads import FreshLoads
 from sim.checks.losses import is_unrecorded
@@ -38,9 +38,9 @@ from sim.engine.released import hidden
 
 __all__ = [
     "SAFETY",
+    "Acknowledged",
     "Corrected",
     "Covered",
-    "Acknowledged",
     "Expiry",
     "Monotonic",
     "NoResurrection",
@@ -388,11 +388,11 @@ class Monotonic(Check):
     def _check_entry(self, node: SimNode, key: Key, entry: Entry) -> None:
         place = (node.index, node.replica.origin if node.replica is not None else 0, key)
         before, order = self._newest.get(place, (0, 0, 0)), order_of(entry)
-        if order < before and not self._excused(key, order, before):
+        if order < before and not self._is_exempt(key, order, before):
             raise self.fail(f"shows {text_of(entry[:2])} after {text_of(before[1:])}", node=node.index, key=key)
         self._newest[place] = max(before, order)
 
-    def _excused(self, key: Key, order: Order, before: Order) -> bool:
+    def _is_exempt(self, key: Key, order: Order, before: Order) -> bool:
         world = self.world
         newer = world.oracle.by_version.get(before[1:])
         if before[1:] in world.oracle.waived:

@@ -22,7 +22,7 @@ class Touched(Check):
     """D3: in the end, an entry is there if a process that still runs has touched it in time.
 
     Exceptions: its toucher had a wrong clock. Or an expiry that was replaced has passed on two fast clocks, or while a
-    member was away for too long. Crashes alone excuse nothing.
+    member was away for too long. Crashes alone exempt nothing.
     """
 
     name = "D3"
@@ -44,16 +44,16 @@ class Touched(Check):
                 continue
             for node, replica in full:
                 if replica.operations.entry(key, node.reading()) is None and not self._is_cleared(write, replica):
-                    if not (excuse := self._excuse(write, origins)):
+                    if not (exemption := self._exemption(write, origins)):
                         raise self.fail("lacks an entry that was touched in time", node=node.index, key=key)
-                    world.count(f"excused D3: {excuse}")
+                    world.count(f"exempted D3: {exemption}")
 
     def _is_cleared(self, write: Write, replica: Replica) -> bool:
         """Whether a clear that was really made has removed it there. Its clock may have been wrong."""
         mark = replica.map.context.clear_mark
         return write.cleared_by(mark) and any(version == mark for version, _, _ in self.world.oracle.clears)
 
-    def _excuse(self, write: Write, origins: list[int]) -> str:
+    def _exemption(self, write: Write, origins: list[int]) -> str:
         """The reason why a replica may have let `write` die at an expiry that a touch has replaced; "" if none."""
         world = self.world
         first_ms = min((expires for _, _, expires in write.expiries if expires), default=inf)

@@ -1,8 +1,8 @@
 """When the time of a process may be wrong, by the plan alone.
 
-A wrong clock may mislead any replica that corrects its own, or none. So the checks excuse only the replicas that did
-have a wrong time, which they read from the core. A fault of the correction would then excuse itself. Therefore no such
-excuse exceeds the spans of this module (`ClockErrors`), and a wrong time outside of them is a violation of I7.
+A wrong clock may mislead any replica that corrects its own, or none. So the checks exempt only the replicas that did
+have a wrong time, which they read from the core. A fault of the correction would then exempt itself. Therefore no such
+exemption exceeds the spans of this module (`ClockErrors`), and a wrong time outside of them is a violation of I7.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from crdtcache.testing.engine.clocks import CLOCK_FAULTS, MachineClock
 from crdtcache.testing.engine.timeline import MS
-from sim.checks.excuses import correct_skew_ms, settling_ms
+from sim.checks.exemptions import correct_skew_ms, settling_ms
 from sim.checks.history import Span, merged
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan

@@ -1,4 +1,4 @@
-"""The record of wrong times, which the checks need to excuse what a wrong clock explains."""
+"""The record of wrong times, which the checks need to allow what a wrong clock explains."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class ClockErrors:
     """When the processes of one machine have used a time that was further than `tolerated_ms` from true time.
 
     The plan says when they may (`allowed`), and these spans only narrow that to when they did. A wrong time at any
-    other moment excuses nothing: it is noted as `unexplained`.
+    other moment exempts nothing: it is noted as `unexplained`.
     """
 
     def __init__(self, tolerated_ms: float = inf, allowed: Sequence[tuple[float, float]] = ()) -> None:

@@ -1,4 +1,4 @@
-"""Short plans with one fault each, and keys that no later write repairs. Little is excused, so clients see a loss."""
+"""Short plans with one fault each, and keys that no later write repairs. Little is exempt, so clients see a loss."""
 
 from __future__ import annotations
 

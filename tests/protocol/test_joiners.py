@@ -140,7 +140,7 @@ def test_the_region_does_not_wait_for_a_long_bootstrap(world, monkeypatch, after
 def test_a_joiner_that_has_readers_is_awaited(world, monkeypatch):
     joining = join_slowly(world, monkeypatch)
     world.run(300)
-    joining.excuse.bar()
+    joining.out_of_sync.bar()
     world.run(200)
     world.delete("a", "session")
     assert not is_confirmed_by_b(world)
@@ -188,7 +188,7 @@ def test_a_joiner_that_loses_a_link_waits_until_that_member_cannot_skip_it(world
 
 
 @pytest.mark.parametrize("release", ["0.2.0", "0.4.0"])
-def test_an_excused_joiner_becomes_ready_beside_a_release(monkeypatch, release):
+def test_an_out_of_sync_joiner_becomes_ready_beside_a_release(monkeypatch, release):
     world = World("b", tuning=TUNING)
     world.add("a", released=release)
     world.link_all()

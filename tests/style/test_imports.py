@@ -1,4 +1,4 @@
-"""`lint-imports` excuses some imports between the folders of the core. No cycle of modules may hide behind them."""
+"""`lint-imports` allows some imports between the folders of the core. No cycle of modules may hide behind them."""
 
 from graphlib import TopologicalSorter
 

@@ -30,7 +30,7 @@ class Report(NamedTuple):
     cpu_s: float
     failure: str
     checks: Counter[str]  # by rule
-    excused: Counter[str]
+    exempted: Counter[str]
 
 
 def main() -> int:
@@ -90,7 +90,7 @@ def _sweep(coming: Iterator[Report], *, stops: bool) -> int:
             print(f"--seed {report.seed} breaks: {report.failure}", flush=True)
             if stops:
                 break
-    _print_excuses(reports)
+    _print_exemptions(reports)
     failed = sum(bool(report.failure) for report in reports)
     calls = sum(report.calls for report in reports)
     cpu_s = sum(report.cpu_s for report in reports) / len(reports)
@@ -99,13 +99,13 @@ def _sweep(coming: Iterator[Report], *, stops: bool) -> int:
     return int(failed > 0)
 
 
-def _print_excuses(reports: list[Report]) -> None:
+def _print_exemptions(reports: list[Report]) -> None:
     checks = sum((report.checks for report in reports), Counter())
-    excused = sum((report.excused for report in reports), Counter())
-    print(" checks  excused")
+    exempted = sum((report.exempted for report in reports), Counter())
+    print(" checks   exempt")
     for rule, count in checks.most_common():
-        print(f"{count:7} {excused[rule] / count:8.0%}  {rule}")
-    print(f"{checks.total():7} {excused.total() / max(1, checks.total()):8.0%}  in all")
+        print(f"{count:7} {exempted[rule] / count:8.0%}  {rule}")
+    print(f"{checks.total():7} {exempted.total() / max(1, checks.total()):8.0%}  in all")
 
 
 def _reports(report_of: Callable[[int], Report], seeds: Iterable[int], jobs: int) -> Iterator[Report]:
@@ -122,11 +122,11 @@ def _report(bug: str | None, kept: int | None, seed: int) -> Report:
         try:
             outcome = run(_plan(kept, seed))
             failure = str(outcome.violation or "")
-            checks, excused = outcome.tally()
+            checks, exempted = outcome.tally()
         except Exception:  # noqa: BLE001 - it is reported with its seed
             failure = f"the run itself\n{traceback.format_exc()}"
             return Report(seed, 0, time.process_time() - began, failure, Counter(), Counter())
-    return Report(seed, len(outcome.calls), time.process_time() - began, failure, checks, excused)
+    return Report(seed, len(outcome.calls), time.process_time() - began, failure, checks, exempted)
 
 
 if __name__ == "__main__":

@@ -87,7 +87,7 @@ BUGS = {
         suited.restarts_behind_a_cut,
     ),
     "slow-host-does-not-catch-up": Bug(
-        "crdtcache.core.members.excuse.CatchUp.is_done",
+        "crdtcache.core.members.out_of_sync.CatchUp.is_done",
         True,
         ("a user stays logged in", "a log-out is final", "the next request sees a save", "the later write wins"),
         suited.has_a_late_host,

@@ -120,7 +120,7 @@ def _faults(random: Random, set_up: SetUp) -> Iterator[Fault]:
     host = random.choice(set_up.hosts)
     if random.random() < (0.7 if set_up.max_bytes else 0.25):
         return _long_partition(random, set_up, host)
-    if set_up.fills and not set_up.disk and random.random() < 0.35:  # here nearly any fault excuses a loss
+    if set_up.fills and not set_up.disk and random.random() < 0.35:  # here nearly any fault justifies a loss
         return iter(())
     if not (set_up.fills or set_up.disk) and random.random() < 0.2:  # only its close can save what this host wrote
         cut = Fault(round(random.uniform(0, 2), 3), "cut", host, 6)

@@ -26,10 +26,10 @@ _RESENT = ("put", "delete", "change", "revoke", "clear", "log_out")
 
 
 class Promises:
-    """Sorts the faults by what they excuse.
+    """Sorts the faults by the exemptions that they grant.
 
-    - A *hiccup* is alone, and too brief for any timeout. It makes a write late, and excuses nothing else.
-    - The fault of a worker beside a replica process excuses only the calls of that worker.
+    - A *hiccup* is alone, and too brief for any timeout. It makes a write late, and exempts nothing else.
+    - The fault of a worker beside a replica process exempts only the calls of that worker.
     - Any other fault separates hosts, until they have recovered.
     """
 

@@ -39,7 +39,7 @@ class Outcome:
         return next((check for check in self.checks if not check.holds), None)
 
     def tally(self) -> tuple[Counter[str], Counter[str]]:
-        """By rule: the checks of these calls in a cache without faults and with room for all, and the excused ones."""
+        """By rule: the checks of these calls in a cache without faults and with room for all, and the exempted ones."""
         ideal = Promises(replace(self.plan.set_up, maxsize=None, max_bytes=None), [])
         possible = Counter(check.rule for check in _checks(self.calls, ideal))
         return possible, possible - Counter(check.rule for check in self.checks)

@@ -11,7 +11,7 @@ from tests.swarm.plan import Fault, Request, SetUp
 
 SHARE = 0.15  # of the plans without the production set-up, whose regions are too small to have a minority
 
-# The first two are hiccups, which excuse no wrong answer.
+# The first two are hiccups, which justify no wrong answer.
 _AMOUNTS = {"delay": [0.05, 0.15], "stutter": [0.2, 0.45], "loss": [0.1]}
 
 

@@ -1,4 +1,4 @@
-"""The excuse for Django's `get_or_set` of a forgotten key hides no bug beside it."""
+"""The exemption for Django's `get_or_set` of a forgotten key hides no bug beside it."""
 
 from __future__ import annotations
 
@@ -38,6 +38,6 @@ def test_a_get_or_set_that_stores_nothing_is_found(monkeypatch):
     assert broken() == {("a result is reused", "new")}
 
 
-def test_an_invalidated_value_of_the_excused_key_is_found(monkeypatch):
+def test_an_invalidated_value_of_the_exempted_key_is_found(monkeypatch):
     monkeypatch.setattr("crdtcache.contrib._shared.internals.Internals.has_changed", lambda *_: False)
     assert broken() == {("an invalidation beats an older load", "old")}

@@ -61,7 +61,7 @@ ALWAYS = {
 
 
 @pytest.mark.parametrize("rule", [*UNLESS_CUT_OFF, *ALWAYS])
-def test_only_a_cut_of_the_host_itself_can_be_an_excuse(rule):
+def test_only_a_cut_of_the_host_itself_can_be_an_exemption(rule):
     calls = (UNLESS_CUT_OFF | ALWAYS)[rule]
     assert broken(calls) == [rule]
     assert broken(calls, Trouble("cut", "eu-3", 0, 10)) == [rule]
@@ -110,7 +110,7 @@ def test_a_paused_call_may_not_free_a_code(rival_at):
 
 
 @pytest.mark.parametrize(
-    ("sharing", "paused", "total", "is_excused"),
+    ("sharing", "paused", "total", "is_exempt"),
     [
         ("process", "eu-2", 16, True),
         ("process", "eu-2", 80, False),
@@ -118,9 +118,9 @@ def test_a_paused_call_may_not_free_a_code(rival_at):
         (False, "eu-2", 16, False),
     ],
 )
-def test_only_a_follower_in_an_outage_may_count_on_its_own(sharing, paused, total, is_excused):
+def test_only_a_follower_in_an_outage_may_count_on_its_own(sharing, paused, total, is_exempt):
     calls = [INCR, call(2, 1, "incr", 64), call(19, 2, "incr", 16), call(20, 2, "count", result=total)]
-    assert bool(broken(calls, Trouble("pause", paused, 10, 19), one_copy_per_host=sharing)) != is_excused
+    assert bool(broken(calls, Trouble("pause", paused, 10, 19), one_copy_per_host=sharing)) != is_exempt
 
 
 @pytest.mark.parametrize("rule", UNLESS_CUT_OFF)
@@ -135,11 +135,11 @@ def test_only_a_follower_in_an_outage_may_count_on_its_own(sharing, paused, tota
     ],
     ids=lambda trouble: trouble.kind,
 )
-def test_a_hiccup_or_the_fault_of_another_worker_or_link_is_no_excuse(rule, trouble):
+def test_a_hiccup_or_the_fault_of_another_worker_or_link_is_no_exemption(rule, trouble):
     assert broken(UNLESS_CUT_OFF[rule], trouble, workers=2, one_copy_per_host="process") == [rule]
 
 
-def test_a_holder_in_another_region_is_no_excuse():
+def test_a_holder_in_another_region_is_no_exemption():
     calls = [hold(1, 1, takes=4), replace(hold(1.01, 1, takes=0.1), host="us-1"), hold(2, 2)]
     assert not broken(calls[:2], regions=("eu", "us"))
     assert broken(calls, regions=("eu", "us")) == ["a lock has one holder"]
@@ -147,13 +147,13 @@ def test_a_holder_in_another_region_is_no_excuse():
 
 @pytest.mark.parametrize("troubles", [[], [Trouble("crash", "eu-1", 9, 10)]], ids=["calm", "crashed"])
 @pytest.mark.parametrize("limit", [{"maxsize": 200}, {"max_bytes": 160_000}], ids=str)
-def test_a_full_cache_is_no_excuse_for_the_loss_of_an_idle_session(troubles, limit):
+def test_a_full_cache_does_not_justify_the_loss_of_an_idle_session(troubles, limit):
     crawls = [call(6, host, "crawl", 500) for host in (1, 2, 3)]
     assert broken([LOG_IN, *crawls, call(600, 2, "visit")], *troubles, **limit) == ["a user stays logged in"]
 
 
 @pytest.mark.parametrize(
-    ("idle_pages", "limit", "sharing", "is_excused"),
+    ("idle_pages", "limit", "sharing", "is_exempt"),
     [
         (81, {"max_bytes": 160_000}, "process", True),
         (80, {"max_bytes": 160_000}, "process", False),
@@ -161,28 +161,28 @@ def test_a_full_cache_is_no_excuse_for_the_loss_of_an_idle_session(troubles, lim
         (81, {"maxsize": 200}, "process", False),
     ],
 )
-def test_a_hit_counts_unless_key_gc_may_have_outrun_a_followers_report(idle_pages, limit, sharing, is_excused):
+def test_a_hit_counts_unless_key_gc_may_have_outrun_a_followers_report(idle_pages, limit, sharing, is_exempt):
     hit = call(5, 1, "get", "one", result="old")
     calls = [PUT, call(2, 1, "crawl", idle_pages), hit, call(8, 1, "crawl", 30), call(20, 2, "get", "one")]
-    assert broken(calls, one_copy_per_host=sharing, **limit) == ([] if is_excused else ["a value in use stays"])
+    assert broken(calls, one_copy_per_host=sharing, **limit) == ([] if is_exempt else ["a value in use stays"])
 
 
-@pytest.mark.parametrize(("evicted_at", "is_excused"), [(6, True), (6.5, False)])
-def test_key_gc_may_not_forget_a_value_once_a_follower_has_reported_its_hit(evicted_at, is_excused):
+@pytest.mark.parametrize(("evicted_at", "is_exempt"), [(6, True), (6.5, False)])
+def test_key_gc_may_not_forget_a_value_once_a_follower_has_reported_its_hit(evicted_at, is_exempt):
     hit = call(5, 2, "get", "one", result="old")
     calls = [PUT, hit, call(evicted_at, 1, "crawl", 100), call(20, 3, "get", "one")]
-    assert bool(broken(calls, max_bytes=160_000, one_copy_per_host="process")) != is_excused
+    assert bool(broken(calls, max_bytes=160_000, one_copy_per_host="process")) != is_exempt
 
 
-@pytest.mark.parametrize(("user", "used_at", "is_excused"), [(1, 3, True), (1, 9, False), (2, 3, False)])
-def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(user, used_at, is_excused):
+@pytest.mark.parametrize(("user", "used_at", "is_exempt"), [(1, 3, True), (1, 9, False), (2, 3, False)])
+def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(user, used_at, is_exempt):
     hit = call(used_at, user, "get", "one", result="old")
     calls = [PUT, hit, call(5, 1, "crawl", 100), call(5, 2, "crawl", 30), call(20, 1, "get", "one")]
-    assert broken(calls, max_bytes=160_000) == ([] if is_excused else ["a value in use stays"])
+    assert broken(calls, max_bytes=160_000) == ([] if is_exempt else ["a value in use stays"])
 
 
 @pytest.mark.parametrize(
-    ("pages_before", "pages_beyond", "healed_at", "limit", "is_excused"),
+    ("pages_before", "pages_beyond", "healed_at", "limit", "is_exempt"),
     [
         (21, 381, 12, {"max_bytes": 160_000}, True),
         (20, 381, 12, {"max_bytes": 160_000}, False),
@@ -193,12 +193,12 @@ def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(
     ],
 )
 def test_the_keys_of_a_heal_may_evict_a_value_by_its_previous_use(
-    pages_before, pages_beyond, healed_at, limit, is_excused
+    pages_before, pages_beyond, healed_at, limit, is_exempt
 ):
     crawls = [call(4, 1, "crawl", pages_before), call(4, 2, "crawl", pages_beyond), call(8, 1, "crawl", 60)]
     calls = [PUT, *crawls, call(6, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
     cut = Trouble("cut", "eu-2", 3, healed_at)
-    assert broken(calls, cut, **limit) == ([] if is_excused else ["a value in use stays"])
+    assert broken(calls, cut, **limit) == ([] if is_exempt else ["a value in use stays"])
 
 
 @pytest.mark.parametrize("loses_disk", [False, True])
@@ -209,7 +209,7 @@ def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
 
 
 @pytest.mark.parametrize(
-    ("pages", "kind", "limit", "is_excused"),
+    ("pages", "kind", "limit", "is_exempt"),
     [
         (81, "power", {"max_bytes": 160_000}, True),
         (80, "power", {"max_bytes": 160_000}, False),
@@ -217,10 +217,10 @@ def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
         (81, "power", {"maxsize": 200}, False),
     ],
 )
-def test_after_a_kill_key_gc_may_forget_an_old_value_although_it_was_read_lately(pages, kind, limit, is_excused):
+def test_after_a_kill_key_gc_may_forget_an_old_value_although_it_was_read_lately(pages, kind, limit, is_exempt):
     crawls = [call(2, 1, "crawl", pages), call(2, 2, "crawl", 200)]
     calls = [PUT, *crawls, call(5, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
-    assert bool(broken(calls, Trouble(kind, "all", 9, 10), disk=True, **limit)) != is_excused
+    assert bool(broken(calls, Trouble(kind, "all", 9, 10), disk=True, **limit)) != is_exempt
 
 
 def test_a_cancelled_delete_takes_effect():
@@ -228,10 +228,10 @@ def test_a_cancelled_delete_takes_effect():
     assert broken([PUT, delete, call(3, 2, "get", "one", result="old")]) == ["the later write wins"]
 
 
-@pytest.mark.parametrize(("until", "is_excused"), [(4.5, True), (6, False)])
-def test_a_stalled_follower_trusts_its_entries_only_for_its_lease(until, is_excused):
+@pytest.mark.parametrize(("until", "is_exempt"), [(4.5, True), (6, False)])
+def test_a_stalled_follower_trusts_its_entries_only_for_its_lease(until, is_exempt):
     calls = [PUT, call(2.5, 1, "delete"), call(until, 2, "get", "plain", result="old")]
-    assert bool(broken(calls, Trouble("stall", "eu-2", 2, until, process=0), one_copy_per_host="process")) != is_excused
+    assert bool(broken(calls, Trouble("stall", "eu-2", 2, until, process=0), one_copy_per_host="process")) != is_exempt
 
 
 @pytest.mark.parametrize(("second", "rules"), [("old", []), ("rival", ["nodes converge"])])
@@ -303,14 +303,12 @@ def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica
     assert not broken(calls, stall, power, **alone_in_its_region)
 
 
-@pytest.mark.parametrize(
-    ("is_cut_off", "at", "is_excused"), [(True, 12, True), (True, 12.6, False), (False, 12, False)]
-)
-def test_a_paused_replica_may_ignore_its_followers_only_while_it_waits_for_a_peer(is_cut_off, at, is_excused):
+@pytest.mark.parametrize(("is_cut_off", "at", "is_exempt"), [(True, 12, True), (True, 12.6, False), (False, 12, False)])
+def test_a_paused_replica_may_ignore_its_followers_only_while_it_waits_for_a_peer(is_cut_off, at, is_exempt):
     change = replace(call(at, 1, "change", result=1), worker=1)
     troubles = [Trouble("stall", "eu-1", 4, 8, process=0), *[Trouble("cut", "eu-2", 5, 20)] * is_cut_off]
     found = broken([change, call(at + 0.02, 1, "load", result=(0, 0))], *troubles, one_copy_per_host=True, workers=2)
-    assert found == ([] if is_excused else ["an invalidation beats an older load"])
+    assert found == ([] if is_exempt else ["an invalidation beats an older load"])
 
 
 @pytest.mark.parametrize(("rival_at", "must_wait"), [(1.02, False), (1.6, True)])
@@ -320,8 +318,8 @@ def test_a_deploy_during_a_call_does_not_make_a_claim_cross_regions_sooner(rival
     assert found == (["a lock has one holder"] if must_wait else [])
 
 
-@pytest.mark.parametrize(("clear_at", "is_excused"), [(1, False), (4, True)])
-def test_only_a_clear_that_a_winner_has_not_seen_may_free_its_code(clear_at, is_excused):
+@pytest.mark.parametrize(("clear_at", "is_exempt"), [(1, False), (4, True)])
+def test_only_a_clear_that_a_winner_has_not_seen_may_free_its_code(clear_at, is_exempt):
     tries = [call(6, 1, "redeem", result=False), call(6, 2, "redeem", result=True), call(30, 1, "redeem", result=True)]
     found = broken([call(clear_at, 1, "clear", result=1), *tries], Trouble("cut", "eu-1", 3, 10))
-    assert found == ([] if is_excused else ["a code is redeemed once"])
+    assert found == ([] if is_exempt else ["a code is redeemed once"])

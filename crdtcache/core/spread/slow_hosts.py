@@ -1,8 +1,8 @@
-"""W9 and W10: a replica that is much slower than most of its region leaves the in-sync set (`members.excuse`).
+"""W9 and W10: a replica that is much slower than most of its region leaves the in-sync set (`members.out_of_sync`).
 
     writer -> replica    LATE            a wait has lacked only the acks of a minority
     replica -> members   PROBE ...       it measures its delay, until that is normal
-    replica -> members   LAG             its delay, its excuse, and the keys for which it wants to bid
+    replica -> members   LAG             its delay, whether it is out of sync, and the keys for which it wants to bid
 
 Nothing runs until a wait is late.
 
@@ -20,7 +20,7 @@ from zlib import crc32
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.link_state import Link
-from crdtcache.core.members.excuse import CatchUp, Excuse
+from crdtcache.core.members.out_of_sync import CatchUp, OutOfSyncNotice
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.delay_meter import DelayMeter, reached_by_most
@@ -76,7 +76,7 @@ class SlowHosts:
         self.readers: Readers | None = None
         self._state = state
         self._send_rows = send_rows
-        self._excuse = Excuse(state.members, state.links, state.region, self._tell, awaited.missing_nearby)
+        self._notice = OutOfSyncNotice(state.members, state.links, state.region, self._tell, awaited.missing_nearby)
         self.reset()
 
     def reset(self) -> None:
@@ -85,7 +85,7 @@ class SlowHosts:
         self.is_out = False
         self.due_ns = NEVER  # when the next probes are due; NEVER while nothing is measured
         self._stage = _Stage.IN
-        self._excuse.reset()
+        self._notice.reset()
         self._meter = DelayMeter()
         self._judge_ns = NEVER
         self._delay_ms = 0
@@ -99,7 +99,7 @@ class SlowHosts:
         """Tell the `awaited` members of this region that they are late, if most others were much quicker."""
         if waited_ms < self._state.tuning.slow_ms:
             return
-        near = self._excuse.near()
+        near = self._notice.near()
         origins = {member.origin for member in awaited}
         late = [self._state.links[link.number] for link in near if link.hello.origin in origins]
         usual_ms = reached_by_most([self._state.members.known[link.hello.origin].round_trip_ms for link in near])
@@ -114,7 +114,7 @@ class SlowHosts:
     def may_skip(self, contest: Contest | None, member: int) -> bool:
         """Whether `member` is out. For a `contest`, it must also be unable to win or to hold that key (W10)."""
         link = self._state.link_to(member)
-        if link is None or not link.peer.lag.is_excused:
+        if link is None or not link.peer.lag.is_out_of_sync:
             return False
         if contest is None:
             return True
@@ -124,7 +124,7 @@ class SlowHosts:
 
     def names(self) -> list[str]:
         """The replicas of this region that are out, which may include this one."""
-        others = [link.hello.name for link in self._excuse.near() if link.peer.lag.is_excused]
+        others = [link.hello.name for link in self._notice.near() if link.peer.lag.is_out_of_sync]
         return [self._state.members.name, *others] if self.is_out else others
 
     def take(self, link: Link, message: Late | Lag, reading: Reading) -> None:
@@ -143,12 +143,12 @@ class SlowHosts:
 
     def catch_up(self, reading: Reading, bid: Key | None = None) -> CatchUp:
         """Begin to fetch the writes that were confirmed so far. Afterwards this replica `may_bid` for the key `bid`."""
-        catch_up = self._excuse.catch_up()
+        catch_up = self._notice.catch_up()
         if bid is not None and len(self._bids) < _MOST_BIDS:
             name = _hash(bid)
             earlier = self._bids.get(name)
             self._bids[name] = _Bid(earlier.first if earlier else catch_up, catch_up)
-        self._excuse.advance(reading)
+        self._notice.advance(reading)
         return catch_up
 
     def may_bid(self, key: Key) -> bool:
@@ -171,13 +171,13 @@ class SlowHosts:
             self._probe(now_ns)
             self._offer(reading)
         if self._stage is not _Stage.RETURNING:
-            self._excuse.advance(reading, overlaps=is_due)
-        elif self._excuse.withdraw(reading):
+            self._notice.advance(reading, overlaps=is_due)
+        elif self._notice.withdraw(reading):
             self.reset()
             self._tell_all()
 
     def _probe(self, now_ns: int) -> None:
-        near = self._excuse.near()
+        near = self._notice.near()
         self._meter.probe(near, self.due_ns)
         self._state.ready.update((link.number, None) for link in near)
         interval_ns = _PROBE_NS * max(1, len(near) / _PROBED_LINKS)
@@ -190,7 +190,7 @@ class SlowHosts:
         if self._stage is _Stage.LEAVING and (self.readers is None or self.readers.know_it_is_out(reading)):
             self._stage = _Stage.OUT
         if self._stage is _Stage.OUT:
-            self._excuse.offer(reading)
+            self._notice.offer(reading)
 
     def _can_readers_catch_up(self) -> bool:
         return self.readers is None or self.readers.can_catch_up()
@@ -217,7 +217,7 @@ class SlowHosts:
             if self.readers is not None:
                 self.readers.announce_out(reading)
         elif 2 * self._delay_ms < self._limit_ms(self._usual_ms):
-            self._stage = _Stage.RETURNING  # there is no excuse to withdraw, so this just ends the measuring
+            self._stage = _Stage.RETURNING  # there is no notice to withdraw, so this just ends the measuring
 
     def _consider_returning(self) -> None:
         self._streak = 0 if self._is_slow(2 * self._delay_ms) else self._streak + 1
@@ -226,7 +226,7 @@ class SlowHosts:
 
     def _is_slow(self, delay_ms: int) -> bool:
         """Whether most of the region is much quicker than that. So only a minority can be slow."""
-        delays_ms = sorted([delay_ms, *(link.peer.lag.delay_ms for link in self._excuse.near())])
+        delays_ms = sorted([delay_ms, *(link.peer.lag.delay_ms for link in self._notice.near())])
         of_majority_ms = delays_ms[len(delays_ms) // 2]
         return delay_ms >= self._limit_ms(max(of_majority_ms, self._usual_ms))
 
@@ -234,16 +234,18 @@ class SlowHosts:
         return max(self._state.tuning.slow_ms, _MUCH_SLOWER * usual_ms)
 
     def _tell_all(self) -> None:
-        for link in self._excuse.near():
-            is_excused = self._excuse.is_known_on(link.number)
-            self._state.send(self._state.links[link.number], self._lag(is_excused=is_excused, wants_rows=False))
+        for link in self._notice.near():
+            is_out_of_sync = self._notice.is_known_on(link.number)
+            self._state.send(self._state.links[link.number], self._lag(is_out_of_sync=is_out_of_sync, wants_rows=False))
 
     def _tell(self, link: int, _reading: Reading) -> None:
-        self._state.send(self._state.links[link], self._lag(is_excused=self._excuse.stands, wants_rows=True))
+        self._state.send(self._state.links[link], self._lag(is_out_of_sync=self._notice.stands, wants_rows=True))
 
-    def _lag(self, *, is_excused: bool, wants_rows: bool) -> Lag:
+    def _lag(self, *, is_out_of_sync: bool, wants_rows: bool) -> Lag:
         lwwmap = self._state.map
-        return Lag(self._delay_ms, is_excused, wants_rows, lwwmap.context.last.get(lwwmap.origin, 0), tuple(self._bids))
+        return Lag(
+            self._delay_ms, is_out_of_sync, wants_rows, lwwmap.context.last.get(lwwmap.origin, 0), tuple(self._bids)
+        )
 
 
 def _hash(key: Key) -> int:

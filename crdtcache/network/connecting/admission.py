@@ -201,10 +201,10 @@ class Admission:
         try:
             self._check_use(address)
             with self._lock:
-                excuses = FOREIGN if self._replica.links.directory.book.may_be_reused(address) else []
+                expected_refusals = FOREIGN if self._replica.links.directory.book.may_be_reused(address) else []
             there = ends(stream)[1]
             with trio.move_on_after(limit_s):
-                link, own, hello = await self._knock(stream, address, introduce, excuses)
+                link, own, hello = await self._knock(stream, address, introduce, expected_refusals)
                 # If the peer reports the IP address and port that this connection reached, replace them with the
                 # address as it was dialled. The core compares addresses as text, and would take two spellings for two
                 # addresses.
@@ -284,14 +284,14 @@ class Admission:
         stream: trio.abc.Stream,
         address: str,
         introduce: Callable[[trio.abc.Stream], Hello],
-        excuses: Collection[bytes],
+        expected_refusals: Collection[bytes],
     ) -> tuple[FrameStream, Hello, Hello]:
         def note(connection: trio.abc.Stream) -> Hello:
             self.streams.add(connection)
             return introduce(connection)
 
         self.streams.add(stream)
-        return await knock(stream, self._own(), note, self._connect, address, excuses)
+        return await knock(stream, self._own(), note, self._connect, address, expected_refusals)
 
     async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Admitted | None:
         """Run the handshake on an accepted connection. None if the caller is no member; it is then disconnected."""
@@ -306,7 +306,7 @@ class Admission:
                     stranger.scope.deadline = trio.current_time() + _PATIENCE * self._tuning.silent_ms / 1_000
                     admitted = await self._welcome(stream, stranger.source, credentials)
                 except Refused as refused:
-                    failure = "" if refused.excused else refused.reason
+                    failure = "" if refused.is_expected else refused.reason
                 except NotAPeer as error:
                     failure = str(error)
                 except LinkLost as lost:
@@ -367,7 +367,7 @@ async def knock(
     introduce: Callable[[trio.abc.Stream], Hello],
     connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
     address: str,
-    excuses: Collection[bytes] = (),
+    expected_refusals: Collection[bytes] = (),
 ) -> tuple[FrameStream, Hello, Hello]:
     """Run the caller's handshake with each secret in turn. After an exception, no connection is left open."""
     untried = list(credentials.choices or (credentials,))
@@ -375,8 +375,10 @@ async def knock(
         choice = untried.pop(0)
         try:
             tune(stream)
-            expected = [*excuses, WRONG_SECRET] if untried else excuses
-            return await shake_hands(stream, partial(introduce, stream), choice, caller=True, excuses=expected)
+            expected = [*expected_refusals, WRONG_SECRET] if untried else expected_refusals
+            return await shake_hands(
+                stream, partial(introduce, stream), choice, caller=True, expected_refusals=expected
+            )
         except BaseException as error:
             await _close(stream)
             if not (untried and isinstance(error, Refused) and error.code == WRONG_SECRET):

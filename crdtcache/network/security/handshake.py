@@ -69,15 +69,15 @@ class Refused(JoinRefused):
 
     Both sides know the reason. The caller closes the link and logs it. It contains no text from the other side.
 
-    `code`: the four letters, if any were sent. `excused`: the caller has said that it expected this refusal.
+    `code`: the four letters, if any were sent. `is_expected`: the caller has said that it expected this refusal.
     """
 
-    def __init__(self, reason: str, *, here: bool, code: bytes = b"", excused: bool = False) -> None:
+    def __init__(self, reason: str, *, here: bool, code: bytes = b"", is_expected: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.here = here
         self.code = code
-        self.excused = excused
+        self.is_expected = is_expected
 
 
 def check_hello(own: Hello) -> None:
@@ -96,12 +96,13 @@ async def shake_hands(
     credentials: Credentials,
     *,
     caller: bool,
-    excuses: Collection[bytes] = (),
+    expected_refusals: Collection[bytes] = (),
 ) -> tuple[FrameStream, Hello, Hello]:
     """Open a link on a new connection; returns it, the HELLO that was sent, and that of the other side.
 
-    `introduce` makes this node's HELLO just before it is sent, because the message carries the time. `excuses` has the
-    refusal codes that the dialling side expects. It answers these with SORRY, so that the other side logs no warning.
+    `introduce` makes this node's HELLO just before it is sent, because the message carries the time.
+    `expected_refusals` has the refusal codes that the dialling side expects. It answers these with SORRY, so that the
+    other side logs no warning.
 
     Raises `Refused` (configurations differ), `NotAPeer` (not this protocol) and `LinkLost`. The caller limits the time,
     closes the stream after an exception, and raises the link's limit afterwards.
@@ -109,7 +110,7 @@ async def shake_hands(
     try:
         return await (_call if caller else _answer)(stream, introduce, credentials)
     except FrameTooLong as error:
-        if error.start in excuses:
+        if error.start in expected_refusals:
             with suppress(LinkLost):
                 await _send(stream, _SORRY)
         _explain(error, credentials)
@@ -221,7 +222,7 @@ async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoR
             if not data:
                 break
             last = bytes(data)
-    raise Refused(reason or _REFUSALS[code], here=True, code=code, excused=last.endswith(_SORRY))
+    raise Refused(reason or _REFUSALS[code], here=True, code=code, is_expected=last.endswith(_SORRY))
 
 
 async def _send(stream: trio.abc.Stream, data: bytes) -> None:

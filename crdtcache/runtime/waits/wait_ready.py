@@ -62,7 +62,7 @@ class ReplicaReadiness:
             else:
                 self._replica.joining.begin(seeded=self._has_seeds)
             if has_readers:
-                self._replica.joining.excuse.bar()
+                self._replica.joining.out_of_sync.bar()
             self._crashed, self._begun = None, True
 
     def take_over(self, crashed: str, *, was_ready: bool) -> None:
@@ -75,7 +75,7 @@ class ReplicaReadiness:
         self._crashed = crashed if was_ready else None
         self._takes_over = was_ready
         if was_ready:
-            self._replica.joining.excuse.bar()
+            self._replica.joining.out_of_sync.bar()
 
     @property
     def alone(self) -> bool:
@@ -99,7 +99,7 @@ class ReplicaReadiness:
             if not self._has_peers_and_entries(min_peers, coverage):
                 return False
             if not has_joined:
-                self._replica.joining.excuse.bar()  # the caller now serves, without a whole bootstrap
+                self._replica.joining.out_of_sync.bar()  # the caller now serves, without a whole bootstrap
             return True
 
     def _has_joined(self) -> bool:

@@ -334,7 +334,9 @@ class AckWait:
         if self._to != "region":
             return True
         # A joiner learns from this replica's rows what it has missed, and these name only writes that are here.
-        return member.row.region == self._region and not (self._asks_for and self._replica.report.is_excused(member))
+        return member.row.region == self._region and not (
+            self._asks_for and self._replica.report.is_out_of_sync(member)
+        )
 
     def _is_futile(self) -> bool:
         """Whether waiting longer is useless, because this node does not run or all awaited nodes are stalled."""

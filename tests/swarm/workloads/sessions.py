@@ -1,6 +1,6 @@
 """A user stays logged in, the next request sees a save, and a log-out is final (docs/sessions.md).
 
-The sessions of a run fit their share, so a full cache is no excuse for the loss of one.
+The sessions of a run fit their share, so a full cache does not justify the loss of one.
 """
 
 from __future__ import annotations

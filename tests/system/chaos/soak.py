@@ -319,7 +319,7 @@ class Soak:
         )
         judge = Judge(calls, given)
         self._wrong += [f"{name}: {call.process} {text}, key {call.key}" for name, call, text in judge.findings()[:5]]
-        self._say(f"the judge has seen {len(calls):,} calls, and excused {dict(judge.excused)}")
+        self._say(f"the judge has seen {len(calls):,} calls, and exempted {dict(judge.exempted)}")
 
     def compare(self, finals: dict[str, dict[str, Any]]) -> list[str]:
         """Compare what the nodes show with what they have written and seen. Returns what is wrong."""

@@ -54,17 +54,17 @@ def test_a_log_in_waits_for_a_joiner_only_if_that_serves_already(site, monkeypat
     writer = site.node(old, tuning=replace(QUICK, silent_ms=120_000))
     replica = writer._assembly.roles.replica
 
-    def excused():
+    def is_skipped():
         with writer._assembly.state.lock:
-            return any(map(replica.report.is_excused, replica.members.up()))
+            return any(map(replica.report.is_out_of_sync, replica.members.up()))
 
     is_over = False
     monkeypatch.setattr(AwaitedWrites, "has_all", lambda *_: is_over)
     joiner = site.node(new, [old])
-    eventually(excused)
+    eventually(is_skipped)
     if serves_early:
         assert joiner.wait_ready(20, min_peers=0)
-        eventually(lambda: not excused())
+        eventually(lambda: not is_skipped())
     with joiner._assembly.state.lock:
         writer["session"] = "Ada"
         assert writer.wait_replicated(to="region", timeout=0.2 if serves_early else 20).ok != serves_early

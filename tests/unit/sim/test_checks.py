@@ -208,7 +208,7 @@ def test_a_slow_process_gets_no_more_time_to_read_a_refutation(world):
     expect("I12", stalled.judged, node, 1, "silent", limit + MS)
 
 
-def test_an_entry_that_expires_when_all_agree_excuses_one_session(world):
+def test_an_entry_that_expires_when_all_agree_exempts_one_session(world):
     quiet, counts = check(world, Quiet), world.nodes[0].replica._state.counts
     quiet.converged()
     forge(world, 0, "brief", (*world.nodes[0].replica.table.entries["brief"][:STATE], DEAD, None))
@@ -278,7 +278,7 @@ def test_an_old_write_that_was_reported_as_dead_is_not_kept(world):
     check(world, Covered).sample()
 
 
-def test_an_uncovered_origin_excuses_only_what_its_own_delete_has_removed(world):
+def test_an_uncovered_origin_exempts_only_what_its_own_delete_has_removed(world):
     put, context = world.oracle.winner("k"), world.nodes[1].replica.map.context
     world.oracle.wrote(replace(put, version=(put.version[0] + 1, 77), kind="delete"))
     forge(world, 1, "k", None)
@@ -326,15 +326,15 @@ def test_only_a_writer_that_is_cut_off_may_end_its_entry_by_a_wrong_clock(world,
 
 
 @pytest.mark.parametrize(
-    ("kind", "at_ms", "is_excused"), [("leave", 2_800, 1), ("leave", 3_050, 0), ("crash", 2_800, 0)]
+    ("kind", "at_ms", "is_exempt"), [("leave", 2_800, 1), ("leave", 3_050, 0), ("crash", 2_800, 0)]
 )
-def test_only_the_last_replica_may_end_the_entry_of_another_by_a_wrong_clock(world, kind, at_ms, is_excused):
+def test_only_the_last_replica_may_end_the_entry_of_another_by_a_wrong_clock(world, kind, at_ms, is_exempt):
     node = world.nodes[1]
     forge(world, 1, "brief", (*node.replica.table.entries["brief"][:STATE], DEAD, None))
     forge(world, 0, "brief", None)
     node.clock_errors.spans, node.most_ms = [(2_900, 3_000)], node.most_ms + 5_000
     world.plan = world.plan.but(faults=(Fault(kind, at_ms, 3_500, nodes=(0,)),))
-    with nullcontext() if is_excused else pytest.raises(Violation, match="I10"):
+    with nullcontext() if is_exempt else pytest.raises(Violation, match="I10"):
         check(world, Expiry).sample()
 
 

@@ -9,7 +9,7 @@ import pytest
 from sim.bugs import planted
 from sim.checks.clients import Clients
 from sim.checks.ending import Bounded, NothingLost, Quiet
-from sim.checks.excuses import long_absences, settling_ms
+from sim.checks.exemptions import long_absences, settling_ms
 from sim.checks.followers import Safe
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes

@@ -1,4 +1,4 @@
-"""The judge finds each broken guarantee in a short history, and an exception excuses only the calls that it touches."""
+"""The judge finds each broken guarantee in a short history, and an exception exempts only the calls that it touches."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from crdtcache.tuning import Tuning
 from sim import bugs
 from sim.checks.clients import Clients
-from sim.checks.excuses import circumstances_of, long_absences
+from sim.checks.exemptions import circumstances_of, long_absences
 from sim.checks.history import EVICTED, Call, Circumstances
 from sim.checks.judge import Judge
 from sim.engine.faults import between, cut
@@ -67,7 +67,7 @@ def test_each_guarantee(guarantees, calls):
 
 
 @pytest.mark.parametrize(
-    ("excuses", "does_not"),
+    ("exempts", "does_not"),
     [
         ({"safe_until": {"a": inf, "b": 15_000}}, {"safe_until": {"b": 25_000}}),
         ({"wrong_clocks": [(19_000, 21_000)]}, {"wrong_clocks": [(12_000, 18_000), (22_000, 99_000)]}),
@@ -76,12 +76,12 @@ def test_each_guarantee(guarantees, calls):
         ({"skew_ms": 5_000}, {"skew_ms": 4_000, "full_ms": 0, "faults": [(0, inf)]}),
     ],
 )
-def test_an_exception_holds_for_its_time_only(excuses, does_not):
-    assert broken(UNDONE, **excuses) == []
+def test_an_exception_holds_for_its_time_only(exempts, does_not):
+    assert broken(UNDONE, **exempts) == []
     assert broken(UNDONE, **does_not) == ["J4"]
 
 
-def test_one_wrong_clock_excuses_no_early_expiry_on_another_machine():
+def test_one_wrong_clock_justifies_no_early_expiry_on_another_machine():
     missed, wrong = [*SESSION, call(40, "b", "final")], [(25_000, 26_000)]
     assert broken(missed, misled={"a": [], "b": [], "c": wrong}) == ["J6"]
     assert broken(missed, misled={"a": [], "b": wrong}) == []
@@ -94,17 +94,17 @@ def test_an_exception_holds_for_its_key_only():
     assert broken([*UNDONE, expired._replace(key="other")]) == ["J4"]
 
 
-def test_a_long_absence_excuses_no_lost_set_unless_the_index_is_full():
+def test_a_long_absence_justifies_no_lost_set_unless_the_index_is_full():
     lost = [UNDONE[0], call(20, "b", "put", "new"), UNDONE[2]]
     assert broken(lost, long_absences=[(0, 80_000)]) == ["J4"]
     assert broken(lost, long_absences=[(0, 80_000)], full_ms=0) == []
 
 
-def test_a_long_absence_excuses_no_value_that_the_deleting_process_had_read():
+def test_a_long_absence_justifies_no_value_that_the_deleting_process_had_read():
     assert broken([*UNDONE, call(15, "b", "get", "stale")], long_absences=[(0, 80_000)]) == ["J4"]
 
 
-def test_a_full_index_excuses_a_miss_from_then_on_and_only_of_a_key_that_is_not_in_use():
+def test_a_full_index_justifies_a_miss_from_then_on_and_only_of_a_key_that_is_not_in_use():
     put, miss = call(1, "a", "put", 1), call(9, "a", "get")
     assert broken([put, miss], full_ms=8_000) == []
     assert broken([put, miss], full_ms=10_000) == ["J6"]
@@ -144,7 +144,7 @@ def test_the_judge_alone_finds_what_a_partition_used_to_break(bug, seed, guarant
 @pytest.mark.parametrize(
     ("followers", "fault_ends_ms", "guarantees"), [("a", 25_000, []), ("a", 15_000, ["J5"]), ("", 25_000, ["J5"])]
 )
-def test_a_later_wrong_clock_excuses_only_a_write_that_may_still_be_queued(followers, fault_ends_ms, guarantees):
+def test_a_later_wrong_clock_exempts_only_a_write_that_may_still_be_queued(followers, fault_ends_ms, guarantees):
     calls = [call(10, "a", "put", "v", 5), call(40, "b", "get", "v")]
     given = {"followers": frozenset(followers), "faults": [(5_000, fault_ends_ms)], "wrong_clocks": [(20_000, 30_000)]}
     assert broken(calls, **given) == guarantees

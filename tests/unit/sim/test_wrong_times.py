@@ -1,4 +1,4 @@
-"""The plan alone says when a time may be wrong, so a fault of the clock correction cannot excuse itself."""
+"""The plan alone says when a time may be wrong, so a fault of the clock correction cannot exempt itself."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_replica_narrows_the_spans_of_the_plan_and_never_widens_them():
     assert errors.unexplained == (250, 60)
 
 
-def test_a_fault_of_the_correction_does_not_excuse_itself(monkeypatch):
+def test_a_fault_of_the_correction_does_not_exempt_itself(monkeypatch):
     plan = find("rogue-clock").draw(5, None)
     with bugs.planted("t3-slowest-clock-followed"):
         assert run(plan, [Corrected]).violation.invariant == "I7"

@@ -1,13 +1,13 @@
 """W8: a replica leaves the in-sync set of its region, whose waits then skip it, and catches up before it serves.
 
-    replica -> member   "excused"               waits for the region may skip the replica
-    replica -> member   "excused" PROBE         a catch-up, as Raft's read index
+    replica -> member   "out of sync"           waits for the region may skip the replica
+    replica -> member   "out of sync" PROBE     a catch-up, as Raft's read index
     member -> replica   CONTEXT HEARD           the rows name every write that was confirmed without it
-    replica -> member   "not excused" PROBE     the last catch-up; the members await it again
+    replica -> member   "in sync" PROBE         the last catch-up; the members await it again
 
 A joiner says so by PROGRESS (R5), and a slow host by LAG (`spread.slow_hosts`).
 
-Decision: the replica excuses itself, so it knows that it is out before anybody skips it, whatever the clocks say.
+Decision: the replica itself gives notice, so it knows that it is out before anybody skips it, whatever the clocks say.
 Refused: a lease that writers let run out. Each replica would renew it constantly, and stop serving when it is cut off.
 """
 
@@ -40,10 +40,10 @@ class CatchUp:
         return self.done_ns != NEVER
 
 
-class Excuse:
-    """The excuse of one replica in `region`.
+class OutOfSyncNotice:
+    """Tracks whether this replica has told its `region` not to wait for its acks, and runs its catch-ups.
 
-    `tell` sends the member on a link whether the excuse `stands`, which an excused replica gets answered with rows.
+    `tell` sends the member on a link whether the notice `stands`. If so, the member answers with its rows.
     `missing` notes the writes that are missing now, and returns a function that says whether they have come.
     """
 
@@ -63,12 +63,12 @@ class Excuse:
         self.reset()
 
     def reset(self) -> None:
-        """Begin anew, when no member has the excuse any more."""
+        """Begin anew, when no member has the notice any more."""
         self.stands = False
-        self._told: dict[int, int] = {}  # the links on which the excuse was sent, each with its member's origin
+        self._told: dict[int, int] = {}  # the links on which the notice was sent, each with its member's origin
         self._unaware: dict[int, int] = {}  # by member, until when it may not have noticed the loss of such a link
         self._catch_ups: list[CatchUp] = []  # the unfinished ones, the oldest first
-        self._last: CatchUp | None = None  # the one that began when the excuse was withdrawn
+        self._last: CatchUp | None = None  # the one that began when the notice was withdrawn
         self._give_up_ns = NEVER  # from then on, the withdrawal waits for no more answers
 
     def near(self) -> list[ControlLink]:
@@ -77,11 +77,11 @@ class Excuse:
         return [link for link in near if link.is_ready and not link.hello.partial]
 
     def is_known_on(self, link: int) -> bool:
-        """Whether the excuse stands, and was sent on this link."""
+        """Whether the notice stands, and was sent on this link."""
         return self.stands and link in self._told
 
     def offer(self, reading: Reading) -> None:
-        """Send the excuse to the members that do not have it."""
+        """Send the notice to the members that do not have it."""
         for link in self.near():
             if link.number not in self._told:
                 self.stands = True
@@ -89,7 +89,7 @@ class Excuse:
                 self._tell(link.number, reading)
 
     def withdraw(self, reading: Reading) -> bool:
-        """End the excuse until `reset`. Returns whether all writes that were confirmed meanwhile are here."""
+        """End the notice until `reset`. Returns whether all writes that were confirmed meanwhile are here."""
         if self.stands:
             self.stands = False
             self._last = self.catch_up()
@@ -147,8 +147,11 @@ class Excuse:
                 del self._unaware[origin]
 
 
-class JoinerExcuse:
-    """R5: excuses a replica during a long bootstrap. The two functions are those of `ReadinessState`."""
+class JoinerNotice:
+    """R5: takes a replica out of the in-sync set during a long bootstrap.
+
+    The two functions are those of `ReadinessState`.
+    """
 
     def __init__(
         self,
@@ -158,15 +161,15 @@ class JoinerExcuse:
         send_after_rows: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
-        self._excuse = Excuse(members, links, region, self._tell, missing)
+        self._notice = OutOfSyncNotice(members, links, region, self._tell, missing)
         self._tuning = members.tuning
         self._send_after_rows = send_after_rows
         self.reset()
 
     def reset(self) -> None:
         """Begin anew, for another bootstrap."""
-        self._excuse.reset()
-        self._offer_ns = NEVER  # when the bootstrap has lasted long enough for an excuse
+        self._notice.reset()
+        self._offer_ns = NEVER  # when the bootstrap has lasted long enough for a notice
         self._is_barred = False
 
     def bar(self) -> None:
@@ -174,17 +177,17 @@ class JoinerExcuse:
         self._is_barred = True
 
     def advance(self, reading: Reading, *, is_bootstrapped: bool) -> bool:
-        """Send or withdraw the excuse. Returns whether the replica has all writes that were confirmed without it."""
+        """Send or withdraw the notice. Returns whether the replica has all writes that were confirmed without it."""
         self._is_barred |= is_bootstrapped
         if self._is_barred:
-            return self._excuse.withdraw(reading)
-        # Most bootstraps end within a moment. They need no excuse, and so no further round trip.
+            return self._notice.withdraw(reading)
+        # Most bootstraps end within a moment. They need no notice, and so no further round trip.
         self._offer_ns = min(self._offer_ns, reading.mono_ns + self._tuning.graft_delay_ms * MS)
         if reading.mono_ns >= self._offer_ns:
-            self._excuse.offer(reading)
-        self._excuse.advance(reading)
+            self._notice.offer(reading)
+        self._notice.advance(reading)
         return False
 
     def _tell(self, link: int, reading: Reading) -> None:
-        stage = JoinStage.EXCUSED if self._excuse.stands else JoinStage.SEARCHING
+        stage = JoinStage.OUT_OF_SYNC if self._notice.stands else JoinStage.SEARCHING
         self._send_after_rows(link, encode(Progress(stage)), reading)

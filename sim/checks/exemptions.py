@@ -1,4 +1,4 @@
-"""What a plan excuses, and when: killed processes, wrong clocks, long absences and a full index.
+"""The exemptions that a plan grants, and when: killed processes, wrong clocks, long absences and a full index.
 
 All of it follows from the plan alone. No function here looks at a replica.
 """
@@ -39,7 +39,7 @@ class _Life(NamedTuple):
 
 
 def circumstances_of(plan: Plan, lifetimes: dict[Hashable, Span]) -> Circumstances:
-    """What `plan` excuses. `lifetimes` has the first and last call of each process: (machine, number)."""
+    """The exemptions that `plan` grants. `lifetimes` has the first and last call of each process: (machine, number)."""
     tuning, lives = plan.tuned(), _lives(plan)
     mishaps = [(op.at_us / 1_000, op.at_us / 1_000 + op.ttl_ms) for op in plan.ops if op.kind in _MISHAPS]
     faults = _widened(plan, [*mishaps, *((fault.start_ms, fault.end_ms) for fault in plan.faults)])
