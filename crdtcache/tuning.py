@@ -90,7 +90,7 @@ class Tuning:
     session_bytes: int = 1_048_576
     # The time without progress that ends a session. Raising it tolerates slower peers, but retries later.
     session_idle_ms: int = 10_000
-    # The mean of the random wait after a peer answers BUSY. Raising it spares that peer, but delays the repair.
+    # The mean of the random wait after a peer answers BUSY. Raising it relieves that peer, but delays the repair.
     busy_ms: int = 1_000
 
     # Data

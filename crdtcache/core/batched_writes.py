@@ -109,7 +109,7 @@ class Batches:
             evictions=_MOST_EVICTIONS if evicts and not needs_python else 0,
             # Only a value that no other process has may be forgotten (`eviction.only_here`).
             oldest_victim=lwwmap.shared + 1 if alone else 0,
-            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is spared
+            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is skipped
             largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
             # Once ghosts fill their share, writes take the slow path, where each advances a key GC round.
             most_ghost_bytes=most_for_ghosts(budget, most),

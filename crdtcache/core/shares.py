@@ -49,13 +49,13 @@ GHOSTS: Final = 1 / 2
 GHOSTS_ON_DISK: Final = 3 / 4
 """The same if a disk has their values. Such a key gives a hit for far less memory than a value."""
 
-SPARED: Final = 5 / 4
+RETAINED: Final = 5 / 4
 """The keys that are kept for absent members may take this much of the room for ghosts: all of a full index (F4)."""
 
-SPARED_BESIDE_DISKS: Final = 1 / 4
+RETAINED_BESIDE_DISKS: Final = 1 / 4
 """The same if a member has a disk or a store. There, each of these keys keeps a new value out."""
 
-SPARED_SESSIONS: Final = 1 / 2
+RETAINED_SESSIONS: Final = 1 / 2
 """The keys of evicted sessions and of their tags may take this much more of that room while a member is absent."""
 
 SQUEEZING_GHOSTS: Final = 2 / 3

@@ -7,7 +7,7 @@
 #include "parts.h"
 
 #define AGING 64       /* after so many new values, four times as many young ones may become old */
-#define MOST_SPARED 64 /* by the hand, in a row */
+#define MOST_SKIPPED 64 /* by the hand, in a row */
 
 #define EVICTED_IN(record) ((record)->links[BY_HAND].earlier)
 
@@ -68,8 +68,8 @@ static void age(Table *table)
         return;
     int64_t fit = table->maxsize, young = table->group_size[YOUNG];
     if (table->max_bytes != NO_LIMIT) { /* values of today's size, in the memory that the index leaves */
-        int64_t values = budget_value_bytes(table), spare = table->max_bytes - table->bytes;
-        double growth = (double)(values + Py_MAX(spare, 0)) / (double)Py_MAX(values, 1);
+        int64_t values = budget_value_bytes(table), slack = table->max_bytes - table->bytes;
+        double growth = (double)(values + Py_MAX(slack, 0)) / (double)Py_MAX(values, 1);
         double fitting = (double)budget_live(table) * growth;
         fit = fitting < (double)fit ? (int64_t)fitting : fit;
     }
@@ -249,11 +249,11 @@ bool order_is_used(const Table *table, const Record *record)
 
 static Record *oldest_by_hand(Table *table)
 {
-    for (int spared = 0;; spared++) {
+    for (int skipped = 0;; skipped++) {
         if (table->queue_size[table->ahead] < 2) /* the newest key has just come, and is not to go at once */
             turn_hand(table);
         Record *record = first_of(table, table->queues[table->ahead]);
-        if (record->group != YOUNG || spared == MOST_SPARED) {
+        if (record->group != YOUNG || skipped == MOST_SKIPPED) {
             if (table->queue_size[table->ahead] == 2)
                 turn_hand(table);
             return record;

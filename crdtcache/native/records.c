@@ -266,7 +266,7 @@ void records_remove(Table *table, Record *record)
         move_record(table, record_at(table, table->count), record);
     table->count--;
     table->changes++;
-    if (table->chunk_count > (table->count >> CHUNK_BITS) + 2) /* one is spare, for a table at its limit */
+    if (table->chunk_count > (table->count >> CHUNK_BITS) + 2) /* one is in reserve, for a table at its limit */
         PyMem_Free(table->chunks[--table->chunk_count]);
     shrink_index(table);
 }

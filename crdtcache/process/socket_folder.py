@@ -36,7 +36,7 @@ def own_directory() -> Path:
 def listen_at(path: Path) -> socket.socket:
     """A socket that listens at `path` for this user alone, replacing any earlier one. Raises OSError.
 
-    It is never renamed: systemd-tmpfiles spares a socket in use only under the name that it was bound to.
+    It is never renamed: systemd-tmpfiles keeps a socket in use only under the name that it was bound to.
     """
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

@@ -34,7 +34,7 @@ def d2_clocks_extrapolated() -> list[Patch]:
 
 @bug("deploy-in-a-cut")
 def g1_tombstones_forced_out() -> list[Patch]:
-    """G1: with memory to spare, tombstones do not wait for a member that is cut off."""
+    """G1: with ample memory, tombstones do not wait for a member that is cut off."""
 
     def broken(state: ReplicaState, now_ns: int) -> int:  # noqa: ARG001
         return NEVER

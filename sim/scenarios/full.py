@@ -25,7 +25,7 @@ def full_cache(seed: int, nodes: int | None) -> Plan:
         ops += [Op(1_500_000 + node, node, "put", key, "on") for key in (hot if not node else hot[-1:])]
         ops += [Op(at * 1_000, node, "use", key) for at in range(1_800, calm_ms, 100) for key in hot]
     for early, late in (pairs[0], pairs[0][::-1]):  # one side keeps using a price, the other forgets the next one (F5)
-        key, at_ms = f"price{early}", cut_ms + 1_000  # the links have timed out, so no round spares these writes
+        key, at_ms = f"price{early}", cut_ms + 1_000  # the links have timed out, so no round retains these writes
         ops += [Op(at_ms * 1_000, early, "put", key, "old"), Op((at_ms + 200) * 1_000, late, "put", key, "new")]
         ops += [Op(at * 1_000, early, "use", key) for at in range(at_ms + 50, healed_ms, 100)]
         ops += [Op((at_ms + 250 + 8 * n) * 1_000, late, "fill", f"page:{late}:{n}", "x") for n in range(100)]

@@ -85,7 +85,7 @@ class _Story:
         self._away = range(cut, cut + span.away_ms // span.tick_ms)
         self._deploys = {self._tick_of(number * day + self._rng.randrange(3, day - 4)) for number in range(span.days)}
         self._deploys |= {self._rng.choice(self._away[1:-3])} if seed % 4 == 1 and len(self._away) > 4 else set()
-        # A host that joins during a long split spares no keys for the other side (F4). Their users load them again.
+        # A host that joins during a long split retains no keys for the other side (F4). Their users load them again.
         joins = any(tick + region in self._away for tick in self._deploys for region in self._replaced)
         self._reload = self._away.stop if joins else -1
 

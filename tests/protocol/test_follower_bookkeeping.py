@@ -120,9 +120,9 @@ def test_a_follower_that_is_nearly_full_makes_room_while_it_waits(world, process
     world.carry()
     budget = process.follower.table.budget
     budget.max_bytes = budget.bytes + 10_000
-    assert process.follower.near.spare() == []
+    assert process.follower.near.evict_ahead() == []
     budget.max_bytes = budget.bytes + 100
-    assert process.follower.near.spare() == [0]
+    assert process.follower.near.evict_ahead() == [0]
 
 
 def test_a_peer_of_the_upstream_is_no_sibling(world, process):

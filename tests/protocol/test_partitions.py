@@ -60,7 +60,7 @@ def flood(world, name="a"):
 
 
 @pytest.mark.parametrize("deploy", [False, True])
-def test_with_memory_to_spare_every_tombstone_waits_for_an_absent_member(deploy):
+def test_with_ample_memory_every_tombstone_waits_for_an_absent_member(deploy):
     world = stale_beyond_a_cut()
     delete_all(world)
     if deploy:

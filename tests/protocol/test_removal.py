@@ -353,7 +353,7 @@ def test_a_local_clear_makes_ghosts_only_here() -> None:
 
 @pytest.mark.parametrize("policy", POLICIES)
 def test_e2_what_nobody_else_is_known_to_hold_is_evicted_last(policy: str) -> None:
-    """Each policy must spare a key after `promote`."""
+    """Each policy must skip a key after `promote`."""
     world = World("ab", maxsize=10, policy=policy)
     world.link("a", "b")
     world.put("a", "only here", 1)

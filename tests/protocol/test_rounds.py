@@ -121,7 +121,7 @@ def test_a_round_does_not_undo_a_touch():
     assert world.held("b", "session")[STATE] == LIVE
 
 
-def test_a_writer_that_is_cut_off_spares_the_keys_of_the_others():
+def test_a_writer_that_is_cut_off_retains_the_keys_of_the_others():
     world = Cluster()
     world.write("a", FLAGS, "ab")
     world.cut_off("c")
@@ -165,7 +165,7 @@ def test_rounds_end_although_members_have_lost_another_one_at_different_times():
     assert 0 < counts[0] == counts[1]
 
 
-def test_a_member_that_does_not_answer_is_spared_and_holds_up_no_round(monkeypatch):
+def test_a_member_that_does_not_answer_keeps_its_keys_and_holds_up_no_round(monkeypatch):
     world = Cluster()
     world.write("c", FLAGS, "c")
     monkeypatch.setattr(world["c"]._components.rounds, "due_ns", lambda: 1 << 63)

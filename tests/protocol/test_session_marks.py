@@ -116,7 +116,7 @@ def test_a_joiner_keeps_an_idle_session_and_no_read_writes():
 
 @pytest.mark.parametrize("region", ["eu", "us"])
 @pytest.mark.parametrize("by_worker", [False, True])
-def test_a_flood_of_sessions_spares_one_that_is_only_read_elsewhere(region, by_worker):
+def test_a_flood_of_sessions_keeps_one_that_is_only_read_elsewhere(region, by_worker):
     world = full_pair(region)
     log_in(world, "a", ["session"])
     worker = world.follower("a")

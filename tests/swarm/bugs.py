@@ -24,8 +24,8 @@ def _delete_the_lock(entry, grant):
     return True
 
 
-def _delete_known_keys(node, spared, own_key):
-    prefixes = tuple(f"{name}:" for name in spared)
+def _delete_known_keys(node, excluded, own_key):
+    prefixes = tuple(f"{name}:" for name in excluded)
     node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
 
 

@@ -12,7 +12,7 @@ from tests.swarm.promises import SAVED_S, SPREAD_S, Promises
 
 _REPORT_S = 1.2  # a worker reports its hits once a second
 _DENIAL_S = 1.5  # beside followers, a replica and its worker each remember a failed search for half a second
-_SPARE_PAGES = 80  # so many fit beside all keys of the workloads
+_SLACK_PAGES = 80  # so many fit beside all keys of the workloads
 _INDEXED_PAGES = 380  # the keys of so many take half of `max_bytes`
 
 
@@ -26,14 +26,14 @@ class Keeping:
 
     def is_full(self, read: Call) -> bool:
         pages = sum(call.args[1] for call in self._traffic if call.began <= read.ended)
-        return self._set_up.fills and pages > _SPARE_PAGES
+        return self._set_up.fills and pages > _SLACK_PAGES
 
     def may_forget(self, write: Call, read: Call) -> bool:
         """Whether keys fill the memory, and so many have followed that of `write` that it may be gone by `read`."""
         pages = sum(call.args[1] for call in named(self._traffic, "crawl") if call.began <= read.ended)
         if not self._set_up.max_bytes or pages <= _INDEXED_PAGES:
             return False
-        return sum(self._pages(write, read).values()) > _SPARE_PAGES
+        return sum(self._pages(write, read).values()) > _SLACK_PAGES
 
     def keeps(self, write: Call, hits: list[Call], read: Call) -> bool:
         """Whether `read` must find the value of `write`, which `hits` have returned."""
@@ -64,7 +64,7 @@ class Keeping:
         if not earlier:
             return False
         previous = max(earlier, key=lambda use: use.began)
-        return self._pages(previous, hit)[hit.host] <= _SPARE_PAGES < self._pages(previous, read)[hit.host]
+        return self._pages(previous, hit)[hit.host] <= _SLACK_PAGES < self._pages(previous, read)[hit.host]
 
     def _brings_many_keys(self, trouble: Trouble, hit: Call, read: Call) -> bool:
         """Whether a cut ends before `read`, beyond which others have written enough pages to fill the index."""
@@ -88,7 +88,7 @@ class Keeping:
         """Whether the host of `use` still has the value at `hit`, or at its report if it is on another host."""
         if hit.host != use.host:
             hit = replace(hit, ended=hit.ended + _REPORT_S)
-        return self._pages(use, hit)[use.host] <= _SPARE_PAGES
+        return self._pages(use, hit)[use.host] <= _SLACK_PAGES
 
     def _asked_by(self, read: Call) -> list[str]:
         """The hosts from which `read` gets an evicted value (docs/regions.md)."""
@@ -132,10 +132,10 @@ class Keeping:
         if any(each.kind == "deploy" for each in restarts) and pages:  # the heirs get those pages too
             return False
         is_killed = any(each.kind in KILLS and each.strikes(host) for each in restarts)
-        if is_killed and self._set_up.max_bytes and self._pages(write, read)[host] > _SPARE_PAGES:
+        if is_killed and self._set_up.max_bytes and self._pages(write, read)[host] > _SLACK_PAGES:
             return False  # only the latest writes return to memory, and key GC forgets the others (docs/guarantees.md)
         if all(self._is_restored(each, use, read) for each in restarts if each.strikes(host)):
-            return pages[host] <= _SPARE_PAGES
+            return pages[host] <= _SLACK_PAGES
         if any(each.kind in KILLS for each in restarts) or self._promises.of_hosts(read.began, read.ended):
             return False
         return all(region_of(each.place) in map(region_of, self._promises.heirs(each)) for each in restarts)

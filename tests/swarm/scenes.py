@@ -80,16 +80,16 @@ def _cues(clients: Clients, fault: Fault) -> tuple[Cue, Cue]:
     random = clients.random
     hosts = clients.set_up.hosts
     struck = [host for host in hosts if is_in(host, fault.place)]
-    spared = [host for host in hosts if host not in struck] or hosts
+    unharmed = [host for host in hosts if host not in struck] or hosts
     lasts = min(fault.lasts, 8)
     inside = fault.at + random.uniform(0, lasts)
     if fault.kind in OF_LINKS and random.random() < 0.5:  # the change comes from a side that has never seen the key
-        one, other = random.sample([struck, spared], 2)
+        one, other = random.sample([struck, unharmed], 2)
         return Cue(fault.at + random.uniform(0, 0.2), one), Cue(inside + 0.25, other)
     just_before = fault.at - random.choice([0.001, 0.05, 0.7, 2])
     just_after = fault.at + lasts + random.choice([0.001, 0.3])
     [changing] = random.choices(
-        [Cue(just_before, struck), Cue(inside, struck), Cue(inside, spared), Cue(just_after, hosts)], [4, 2, 2, 1]
+        [Cue(just_before, struck), Cue(inside, struck), Cue(inside, unharmed), Cue(just_after, hosts)], [4, 2, 2, 1]
     )
     making_at = min(changing.at, fault.at) - random.choice([0.1, 1, 4])
     return Cue(making_at, random.choice([struck, hosts])), changing

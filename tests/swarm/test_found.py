@@ -151,7 +151,7 @@ def test_a_doubted_value_is_not_served_because_a_new_one_arrives_during_the_look
 
 @pytest.mark.parametrize("hosts", [1, 2])
 @pytest.mark.parametrize("sharing", [False, "process"])
-def test_a_session_in_use_returns_to_memory_after_a_crash_where_key_gc_spares_it(hosts, sharing):
+def test_a_session_in_use_returns_to_memory_after_a_crash_where_key_gc_retains_it(hosts, sharing):
     def write_pages(node, turn):
         node.set_many({f"page:{turn}:{number}": "<html>" * 20 for number in range(40)})
 

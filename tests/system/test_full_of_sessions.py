@@ -63,7 +63,7 @@ def test_each_write_of_a_sliding_namespace_is_kept(store):
 
 
 @LIMITS
-def test_a_flood_spares_pages_and_the_sessions_in_use_and_is_reported(limit):
+def test_a_flood_keeps_pages_and_the_sessions_in_use_and_is_reported(limit):
     site = Site(Node(**limit))
     regulars = site.log_in(20)
     assert site.found(regulars) == 20
@@ -119,7 +119,7 @@ def test_idle_sessions_survive_pages_a_crash_and_a_deploy(sharing, size):
 
 
 @pytest.mark.slow
-def test_idle_sessions_return_to_memory_after_a_power_cut_so_that_key_gc_spares_them():
+def test_idle_sessions_return_to_memory_after_a_power_cut_so_that_key_gc_retains_them():
     def crawl():
         for _ in range(30):
             sim.call(Site.crawl, 60)

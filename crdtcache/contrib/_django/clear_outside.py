@@ -1,8 +1,8 @@
 """Clears all of a cache except some namespaces, as Django's default alias does beside the alias of the sessions.
 
 The protocol can clear everything, or one prefix. So each prefix that is in use is cleared with one write, and keys
-without a prefix are deleted. A clear of `FENCE` stops the running loads, whatever their keys are (`LoaderApi.spared`).
-The replicas end the entries that were still on their way (`core.map.sparing_clears`).
+without a prefix are deleted. A clear of `FENCE` stops the running loads, whatever their keys are
+(`LoaderApi.excluded`). The replicas end the entries that were still on their way (`core.map.excluding_clears`).
 
 Decision: no new kind of clear. Nodes of earlier releases would ignore it, and keep serving the values.
 """
@@ -17,32 +17,32 @@ from crdtcache import Node
 from crdtcache.cache.special_marks import SHARED
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.entry import key_bytes
+from crdtcache.core.map.excluding_clears import excluding_name
 from crdtcache.core.map.internal_keys import TAG, named, space_key, space_of
-from crdtcache.core.map.sparing_clears import sparing_name
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.loading.loader_api import FENCE
 from crdtcache.tuning import LONGEST_KEY
 
 __all__: list[str] = []
 
-#: The entries of tags stay, because values in the spared namespaces depend on them.
+#: The entries of tags stay, because values in the excluded namespaces depend on them.
 _OF_TAGS: Final = (TAG.removesuffix(":"), SHARED)
 #: A clear costs more than a delete. So of keys such as "42:cart", which have a prefix each, the rest is deleted.
 _MOST_CLEARS: Final = 1_000
 _LONGEST_NAME: Final = 64  # characters, as for the option NAMESPACE
 
 
-def clear_outside(node: Node[Any, Any], spared: Collection[str], own_key: str) -> None:
-    """Remove all keys outside the namespaces `spared`, on every node. `own_key` is any key that the caller would make.
+def clear_outside(node: Node[Any, Any], excluded: Collection[str], own_key: str) -> None:
+    """Remove all keys outside the `excluded` namespaces, on every node. `own_key` is any key that the caller makes.
 
     The prefixes of that key and of the cached functions are cleared even if this node has none of their keys, because
     some may be on their way.
     """
     internals = Internals(node)
-    internals.clear_below(*_for_late_entries(spared), FENCE)
-    kept = {*spared, *_OF_TAGS, FENCE}
+    internals.clear_below(*_for_late_entries(excluded), FENCE)
+    kept = {*excluded, *_OF_TAGS, FENCE}
     counts = _counted_prefixes(internals.entry_keys())
-    kept.update(name for name in counts if name.partition(":")[0] in spared)  # as of the key ("sessions:eu", 42)
+    kept.update(name for name in counts if name.partition(":")[0] in excluded)  # as of the key ("sessions:eu", 42)
     expected = map(_prefix_of, [own_key, *internals.declared_prefixes()])
     common = (name for name, _ in counts.most_common(_MOST_CLEARS))
     cleared = [name for name in dict.fromkeys([*expected, *common]) if name and name not in kept]
@@ -52,9 +52,9 @@ def clear_outside(node: Node[Any, Any], spared: Collection[str], own_key: str) -
         node.delete_many([key for key in internals.known_keys("") if _prefix_of(key) not in done])
 
 
-def _for_late_entries(spared: Collection[str]) -> list[str]:
+def _for_late_entries(excluded: Collection[str]) -> list[str]:
     """The name whose clear ends the entries that are on their way, unless it is too long for a key."""
-    name = sparing_name({*spared, *_OF_TAGS})
+    name = excluding_name({*excluded, *_OF_TAGS})
     return [name] if len(key_bytes(space_key(name))) <= LONGEST_KEY else []
 
 

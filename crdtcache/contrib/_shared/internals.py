@@ -166,9 +166,9 @@ class Internals:
         """As `Node.invalidate_tags`, but it is not repeated when the caller's transaction ends."""
         self._loads.invalidate_tags([tag])
 
-    def spare(self, namespaces: Iterable[str]) -> None:
+    def exclude_from_clears(self, namespaces: Iterable[str]) -> None:
         """Say which namespaces `clear_outside` leaves alone in this application. It stops the loads of other keys."""
-        self._loads.spared = tuple(f"{name}:" for name in sorted(namespaces))
+        self._loads.excluded = tuple(f"{name}:" for name in sorted(namespaces))
 
     def last_write(self) -> int:
         """The stamp of the node's last write, not counting the touches that extend sliding entries."""

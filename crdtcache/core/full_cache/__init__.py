@@ -4,7 +4,7 @@
 
 - A limit is reached: `memory_limits` evicts values.
 - Their keys fill the memory: `evicted_keys` forgets them, with `early_rounds` and `needed_tags`.
-- A member is absent meanwhile: `spared_keys` chooses the keys that stay for it.
+- A member is absent meanwhile: `retained_keys` chooses the keys that stay for it.
 - There is room again: `refetch` gets values back.
 - A session is stored: `session_marks` has all replicas keep it. `older_sessions` finds those of earlier releases.
 - A replica leaves: `handover` waits for a successor, and `drain_sender` gives away values, by their `last_use`.

@@ -31,7 +31,7 @@ from crdtcache.core.compat import full_members
 from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.full_cache.early_rounds import EarlyRounds
 from crdtcache.core.full_cache.needed_tags import evicted_tags
-from crdtcache.core.full_cache.spared_keys import SparedKeys, SparedSessions
+from crdtcache.core.full_cache.retained_keys import RetainedKeys, RetainedSessions
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
@@ -122,7 +122,7 @@ class _Round:
     speak_ns: int = 0
     blocked: bool = False  # whether the round must not be carried out, because an absent member may use its keys
     waiting: Iterator[Key] = field(default_factory=lambda: iter(()))  # the keys that `_forget` has yet to check
-    sessions: SparedSessions | None = None  # None if no member is absent
+    sessions: RetainedSessions | None = None  # None if no member is absent
     passed: int = 0  # how many keys `_forget` has checked
     listed: int = 0  # how many keys the table had when the forgetting began
     shed: int = 0  # the count of forgotten keys before this round, to tell whether the round freed any
@@ -145,7 +145,7 @@ class Rounds:
         # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
         # After `_patience_ms` it counts as absent.
         self._unanswered: dict[int, tuple[int, int]] = {}
-        self._spared = SparedKeys()
+        self._retained = RetainedKeys()
         # The stamp up to which the last round kept keys for absent members, and the bytes of ghosts that it could not
         # free. They predict whether another round with the same lower bound would free enough.
         self._kept = (0, 0)
@@ -190,7 +190,7 @@ class Rounds:
         """Abandon the current round, because the replica has a new origin and perhaps another time."""
         self._round, self._map.horizon.forgetting = None, False
         self._unanswered.clear()
-        self._spared = SparedKeys()
+        self._retained = RetainedKeys()
         self._check_ns = 0
 
     def step(self, reading: Reading) -> None:
@@ -241,14 +241,14 @@ class Rounds:
         room, ghosts = room_of(table.budget), table.budget.sizes[GHOST]
         low = self._low(reading)
         if low != self._own_low:
-            self._spared = SparedKeys()
+            self._retained = RetainedKeys()
         self._own_low = low
         older = bisect_right(stamps, low)
         kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
         has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
-        trim = self._spared.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._spared_share(reading))
+        trim = self._retained.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._retained_share(reading))
         # While members come and go, no key is new. Otherwise a brief absence ends before the first trim.
-        is_piling_up = bool(self._state.members.known) and ghosts > shares.SPARED * room
+        is_piling_up = bool(self._state.members.known) and ghosts > shares.RETAINED * room
         if trim and (has_new_keys or is_piling_up):
             self._write(_ROUND, _SPAN.pack(*trim), reading)
             return
@@ -289,11 +289,11 @@ class Rounds:
             return self._own_low
         return latest
 
-    def _spared_share(self, reading: Reading) -> float:
+    def _retained_share(self, reading: Reading) -> float:
         """How much of the room for ghosts the keys of absent members may take."""
         if not self._state.spills() or any(member.is_of_earlier_release for member in self._members(reading)):
-            return shares.SPARED
-        return shares.SPARED_BESIDE_DISKS
+            return shares.RETAINED
+        return shares.RETAINED_BESIDE_DISKS
 
     def _may_have_unknown_members(self, reading: Reading) -> bool:
         """Whether no member is known yet, although some may use the entries that came from a disk."""
@@ -500,7 +500,7 @@ class Rounds:
         """
         most = self._most_names()
         if current.low:
-            most -= int(shares.SPARED_BESIDE_DISKS * most)
+            most -= int(shares.RETAINED_BESIDE_DISKS * most)
         share = min(most // (len(self._members(reading)) + 1), most - current.named.count)
         some = dict.fromkeys(islice(keys, max(0, min(share - len(current.new), self._map.tuning.step_entries))))
         entries = self._map.table.entries
@@ -546,17 +546,17 @@ class Rounds:
         if not waits and not current.blocked:
             current.waiting, lwwmap.horizon.forgetting = lwwmap.table.snapshot(), True
             current.listed, current.shed = len(lwwmap.table.entries), lwwmap.journal.shed
-            current.sessions = self._spared_sessions(reading)
+            current.sessions = self._retained_sessions(reading)
 
-    def _spared_sessions(self, reading: Reading) -> SparedSessions | None:
+    def _retained_sessions(self, reading: Reading) -> RetainedSessions | None:
         """F4: sessions also wait for a member that is judged to have ended, because that verdict may be wrong."""
         held = full_members(self._state.members.held(reading.mono_ns))
         departure = max([self._low(reading), *(self._absent_since(member, reading) for member in held)])
         if not departure:
             return None
         table = self._map.table
-        room = inf if table.budget.max_bytes is None else shares.SPARED_SESSIONS * room_of(table.budget)
-        return SparedSessions(table, departure, room)
+        room = inf if table.budget.max_bytes is None else shares.RETAINED_SESSIONS * room_of(table.budget)
+        return RetainedSessions(table, departure, room)
 
     def _forget(self, current: _Round, reading: Reading) -> None:
         """Forget the next batch of old keys that no member has listed as in use.
@@ -568,8 +568,8 @@ class Rounds:
         lwwmap, count = self._map, 2 * self._map.tuning.step_entries
         keys, span = list(islice(current.waiting, count)), (current.low, current.high)
         current.passed += count
-        spare = current.sessions.spare if current.sessions else None
-        current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading, spare)
+        retain = current.sessions.retain if current.sessions else None
+        current.kept += forget_unnamed(lwwmap, keys, span, current.named, current.version[0], reading, retain)
         if current.passed >= current.listed:
             end = min(current.group + 1 + 4 * count * GROUPS // (current.listed + 1), GROUPS)
             lwwmap.table.digest.tidy(range(current.group, end))
@@ -583,7 +583,7 @@ class Rounds:
             # Keep the estimate of what a round with our own bound cannot free. Otherwise two members with different
             # bounds would erase each other's estimates, and start useless rounds in turn for ever.
             self._kept = self._kept[0], min(self._kept[1], lwwmap.table.budget.sizes[GHOST])
-        self._spared.note_round(current.high, self._low(reading))
+        self._retained.note_round(current.high, self._low(reading))
         # A round frees nothing while the context is at its limit on dots. The next one must then not start at once.
         if lwwmap.journal.shed > current.shed:
             self._check_ns = 0

@@ -15,8 +15,8 @@ from itertools import islice
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.map.causal_context import Context
+from crdtcache.core.map.excluding_clears import EXCLUDING, is_late
 from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
-from crdtcache.core.map.sparing_clears import SPARING, is_late
 from crdtcache.core.table.table import Table
 
 _LISTED = 4_096  # the number of keys that move from the table's snapshot into `pending` at once
@@ -33,7 +33,7 @@ class Clears:
         self._table = table
         self._context = context
         self.marks: dict[str, tuple[int, int]] = {}
-        self.sparing: dict[str, None] = {}  # the names in `marks` that stand for all but some namespaces (D8)
+        self.excluding: dict[str, None] = {}  # the names in `marks` that stand for all but some namespaces (D8)
         self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `marks`
         self.fresh: dict[str, None] = {}  # the namespaces that were just cleared, and whose keys `hide` has yet to hide
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
@@ -62,7 +62,7 @@ class Clears:
 
     def has_missed(self, key: Key, entry: Entry, load_ms: int) -> bool:
         """D8: whether `entry` has arrived after a clear of all but some namespaces that should have removed it."""
-        return any(is_late(key, entry, name, self.marks[name][0], load_ms) for name in self.sparing)
+        return any(is_late(key, entry, name, self.marks[name][0], load_ms) for name in self.excluding)
 
     def clears_of(self, key: Key) -> list[Key]:
         """The keys under which the clears that concern `key` are stored."""
@@ -90,11 +90,11 @@ class Clears:
             return
         if entry is None or entry[STATE] != DEAD:
             self.marks.pop(name, None)
-            self.sparing.pop(name, None)
+            self.excluding.pop(name, None)
             return
         self.marks[name] = entry[:2]
-        if name.startswith(SPARING):
-            self.sparing[name] = None
+        if name.startswith(EXCLUDING):
+            self.excluding[name] = None
         self.latest = max(self.latest, entry[0])
         self.fresh[name] = None
         # Make `pending` non-empty, so that a timer runs `forgetting.clear_step`. That step hides the namespace's keys
@@ -160,7 +160,7 @@ class Clears:
         entries = self._table.entries
         dead = ((space_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
         self.marks = {name: entry[:2] for name, entry in dead if name is not None}
-        self.sparing = {name: None for name in self.marks if name.startswith(SPARING)}
+        self.excluding = {name: None for name in self.marks if name.startswith(EXCLUDING)}
         self.latest = max(self.marks.values(), default=(0, 0))[0]
         if self.marks or self._context.clear_mark > (0, 0):
             self.pending = list(entries)

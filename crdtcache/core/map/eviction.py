@@ -27,7 +27,7 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
     large values that no other node has fetched yet.
     """
     table, spill = lwwmap.table, lwwmap.journal.spill
-    spared = 0
+    skipped = 0
     while count and table.budget.evicts():
         count -= 1
         key = table.oldest()
@@ -37,8 +37,8 @@ def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone:
             lwwmap.journal.note_evicted_session(reading.wall_ms)
         # Skip a value that no other node has yet, by making it the most recently used one. Do so for only a few,
         # because many would push the hot values out of a small cache.
-        elif spared < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * spared <= table.budget.live:
-            spared += 1
+        elif skipped < 8 and (unsent or lwwmap.large.is_alone(key, entry)) and 10 * skipped <= table.budget.live:
+            skipped += 1
             table.promote(key)
             continue
         on_disk = spill is not None and not (alone and has_many_ghosts(lwwmap)) and spill(key, entry)

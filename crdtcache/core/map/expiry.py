@@ -64,7 +64,7 @@ def hide(lwwmap: LWWMap, due: list[Key], reading: Reading) -> list[Key]:
         reported = overdue.get(key)
         overdue[key] = entry[TOUCH]
         if is_session(entry):
-            expired_entries.spare_session(key, entry, table.budget)
+            expired_entries.keep_session(key, entry, table.budget)
         expired_entries.recent[key] = None
         expired_entries.recent.move_to_end(key)
         whole = named(key)

@@ -67,7 +67,7 @@ class ExpiredEntries:
         if not self._met:
             self._begun_ns, self._met = now_ns, met
 
-    def spare_session(self, key: Key, entry: Entry, budget: Budget) -> None:
+    def keep_session(self, key: Key, entry: Entry, budget: Budget) -> None:
         """Keep the value of a session that has just expired. Beyond their share, the earliest of these give way."""
         self.sessions.put(key, entry, budget.size_of(key, entry))
         while self.sessions and self.sessions.bytes > shares.EXPIRED_SESSIONS * (budget.max_bytes or 0):

@@ -18,7 +18,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
-_VERSION_NS = MS // 5  # the pause per overtaking version: at most 5,000 a second, to spare the receiver's CPU
+_VERSION_NS = MS // 5  # the pause per overtaking version: at most 5,000 a second, to save the receiver's CPU
 _MOST_CREDIT = 1_048_576
 _MOST_DELETE_CREDIT = 32_768
 _SCANNED = 8_192  # records of the log that are searched for deletes at a time
@@ -52,10 +52,10 @@ def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[byt
             continue
         gateway = feed.gateway.get(origin, False)
         if feed.credit >= 0 and feed.ahead_ns <= reading.mono_ns:
-            entries, upto, spared = _versions(lwwmap, origin, lo, room)
+            entries, upto, omitted_bytes = _versions(lwwmap, origin, lo, room)
             feed.ahead[origin] = upto
             data = encode(Ahead(origin, upto, entries, gateway))
-            feed.credit = min(_MOST_CREDIT, feed.credit + spared // 4 - len(data))
+            feed.credit = min(_MOST_CREDIT, feed.credit + omitted_bytes // 4 - len(data))
             feed.ahead_ns = max(feed.ahead_ns, reading.mono_ns - tuning.context_ms * MS) + len(entries) * _VERSION_NS
             yield data, len(entries)
         elif feed.delete_credit >= 0:
@@ -78,7 +78,7 @@ def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[t
     Returns the entries, the stamp of the last log record that was read, and the bytes of the omitted values.
     """
     found: dict[Key, Entry] = {}
-    spared = 0
+    omitted_bytes = 0
     for stamp, key, _, _ in lwwmap.log.after(origin, lo):
         if budget < 0:
             break
@@ -86,12 +86,12 @@ def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[t
         if key is None or entry is None or key in found or lwwmap.removes(key, entry):
             continue
         if is_bulky(entry):
-            spared, entry = spared + wire_size(entry[VALUE]), without_value(entry)
+            omitted_bytes, entry = omitted_bytes + wire_size(entry[VALUE]), without_value(entry)
         elif entry[STATE] == GHOST and entry[VALUE].__class__ is tuple:
             entry = without_value(entry)  # drop size and hash, or the receiver would fetch the value too early
         found[key] = entry
         budget -= ITEM_BYTES + wire_size(key) + wire_size(entry[VALUE])
-    return list(found.items()), lo, spared
+    return list(found.items()), lo, omitted_bytes
 
 
 def _deletes(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int]:

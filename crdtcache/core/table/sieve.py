@@ -1,6 +1,6 @@
 """SIEVE: a policy of eviction that one scan over many keys cannot spoil.
 
-The keys stand in the order in which they came. A hand goes over them from the oldest on. It spares each key that was
+The keys stand in the order in which they came. A hand goes over them from the oldest on. It skips each key that was
 used since the hand last came by, and evicts the first other one. So a key that is used once goes soon.
 
 One addition: if this process writes a key soon after evicting its value, the key was needed twice. That counts as a
@@ -22,7 +22,7 @@ from crdtcache.core.table.lru import Lru
 
 # One search for a key to evict skips at most this many used keys. Without a limit, the search could hold the lock while
 # it passes every key.
-_MOST_SPARED: Final = 64
+_MOST_SKIPPED: Final = 64
 
 
 class Sieve(Lru):
@@ -38,7 +38,7 @@ class Sieve(Lru):
     def __init__(self, budget: PythonBudget) -> None:
         super().__init__(budget, exact=False)  # SIEVE orders keys by arrival, not by use
         self._ahead: OrderedDict[Key, None] = OrderedDict()  # the keys that the hand has yet to visit, the oldest first
-        self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has spared
+        self._passed: OrderedDict[Key, None] = OrderedDict()  # older keys, which the hand has skipped
         # The keys of ghosts, each with the period (`_generation`) in which it was evicted. A period lasts as many
         # evictions as the cache has values. `enter` counts a key as used if this process writes it again in the same
         # period or the next.
@@ -106,7 +106,7 @@ class Sieve(Lru):
         """Do nothing: SIEVE orders keys by arrival, not by use."""
 
     def is_used(self, key: Key) -> bool:
-        """Whether `key` was used since the eviction scan last passed it, or was spared then for an earlier use."""
+        """Whether `key` was used since the eviction scan last passed it, or was skipped then for an earlier use."""
         return key in self.young or key in self._passed
 
     def _age(self) -> None:
@@ -117,13 +117,13 @@ class Sieve(Lru):
 
     def oldest(self) -> Key:
         """The key that is evicted next. There must be one."""
-        spared = 0
+        skipped = 0
         while True:
             # Restart the scan at the oldest key before it reaches the newest one, which has had no chance to be used.
             if len(self._ahead) < 2:
                 self._turn()
             key = next(iter(self._ahead))
-            if key not in self.young or spared == _MOST_SPARED:
+            if key not in self.young or skipped == _MOST_SKIPPED:
                 if len(self._ahead) == 2:
                     self._turn()
                 return key
@@ -131,7 +131,7 @@ class Sieve(Lru):
             del self.young[key]
             del self._ahead[key]
             self._passed[key] = None
-            spared += 1
+            skipped += 1
 
     def _turn(self) -> None:
         """Restart the eviction scan at the oldest key, after it has reached the newest one."""

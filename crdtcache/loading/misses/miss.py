@@ -383,7 +383,7 @@ class Miss(Execution):
         """How long to wait for the acks of an announcement: from this region, and from the others.
 
         This region usually gets a tenth of the function's run time. An early renewal in the background may use half of
-        the time that it can spare before the value turns stale. If no caller waits, other regions get as much.
+        the time that is left before the value turns stale. If no caller waits, other regions get as much.
         """
         pace, rule = self._pace, self._source.rule
         pause_s, is_early = pace.took_s / 10, self._is_detached and loads[0].is_early

@@ -30,7 +30,7 @@ from crdtcache.values.tag_envelope import Marks
 MOST_COPIED: Final = 32
 #: How much longer the entry with a batch's list of marks lives than the batch's results. They are stored a little
 #: later, and would become misses if the list expired first.
-_SPARE_MS: Final = 60_000
+_SLACK_MS: Final = 60_000
 
 Mark = tuple[Key, int, int]
 
@@ -69,7 +69,7 @@ class SharedMarks:
                 if verdict == (NO_LIST,):
                     cache.mapping.delete(list_key(each))
             # The lifetime is passed as `extra_ms`, because `ttl_jitter` would shorten a `ttl`.
-            ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SPARE_MS)
+            ttl, extra_ms = (None, 0) if lasting_ms is None else (1, lasting_ms + _SLACK_MS)
             return cache.put_loaded(key, stored, ttl, cache.began(key), extra_ms, marks=marks) is not None
         return False
 

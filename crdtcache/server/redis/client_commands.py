@@ -129,13 +129,13 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
     if len(args) % 2:
         raise CommandError(_SYNTAX)
     found = everyone
-    spares_caller = True
+    skips_caller = True
     for option, given in zip(args[2::2], args[3::2], strict=True):
         if option.lower() == b"skipme" and given.lower() in (b"yes", b"no"):
-            spares_caller = given.lower() == b"yes"
+            skips_caller = given.lower() == b"yes"
         else:
             found = _matching(found, option, given)
-    if spares_caller:
+    if skips_caller:
         found = [other for other in found if other is not client]
     _kill(client, found)
     return number(len(found))

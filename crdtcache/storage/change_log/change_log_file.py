@@ -32,7 +32,7 @@ from crdtcache.timeouts import TIMEOUTS
 ENTRIES, _ASIDE = "cache.db", "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
-_SPARE_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
+_SLACK_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
 _TRIM_BYTES = 2_000_000  # the least that one save deletes of the rows that a compaction has outdated
 # The head of row 0: the sum of the other rows' hashes, and the log's size after the last compaction.
 _head = struct.Struct(">QQ")
@@ -101,7 +101,7 @@ class ChangeLogFile(SqliteFile):
         """Whether the log should be compacted: half of it is out of date, or it has had deleted values for long."""
         added = self._bytes - self._compacted_bytes
         old = self._compacted_s is not None and abs(time.time() - self._compacted_s) > TIMEOUTS.erase_s
-        return added > self._compacted_bytes + _SPARE_BYTES or (old and added > 0)
+        return added > self._compacted_bytes + _SLACK_BYTES or (old and added > 0)
 
     # ---- reading --------------------------------------------------------------------------------------------------
 
@@ -180,7 +180,7 @@ class ChangeLogFile(SqliteFile):
         self._compacted_s = None
         self._run("BEGIN IMMEDIATE")
         self._commit(context)
-        if self._path.stat().st_size > 4 * (self._bytes + 2 * _SPARE_BYTES):  # as after its values have moved out
+        if self._path.stat().st_size > 4 * (self._bytes + 2 * _SLACK_BYTES):  # as after its values have moved out
             with suppress(sqlite3.OperationalError):  # without room for that, the file stays large
                 self._run("VACUUM")
         self._run("PRAGMA wal_checkpoint(TRUNCATE)")  # empty the journal, which still has deleted values

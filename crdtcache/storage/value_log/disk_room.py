@@ -7,7 +7,7 @@ from pathlib import Path
 
 from crdtcache.storage.change_log.change_log_file import ENTRIES
 
-_SPARE_BYTES = 256_000  # disk space kept free for the context and the first pages of a journal
+_SLACK_BYTES = 256_000  # disk space kept free for the context and the first pages of a journal
 
 
 class Room:
@@ -39,7 +39,7 @@ class Room:
         except OSError:  # such as a removed folder, which the save itself notices
             return 1 << 62
         # The extra tenth allows for pages that SQLite does not fill completely.
-        return free - (file_grows + journal_grows) * 11 // 10 - _SPARE_BYTES
+        return free - (file_grows + journal_grows) * 11 // 10 - _SLACK_BYTES
 
 
 def _size(path: Path) -> int:

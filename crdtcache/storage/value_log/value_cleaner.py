@@ -31,7 +31,7 @@ from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.segment_file import Segment, Stored, id_of, key_id, write_in
 from crdtcache.timeouts import TIMEOUTS
 
-_SPARE_BYTES: Final = 4_000_000  # this much garbage is tolerated even in a small log
+_SLACK_BYTES: Final = 4_000_000  # this much garbage is tolerated even in a small log
 _WORTH_COMPACTING: Final = 1 / 3  # the share of garbage for which a full log compacts a segment, and drops none
 _OVERFULL: Final = 9 / 8  # of its limit; a log of this size takes stock without a pause for saves
 _STOCK_KEYS: Final = 1_024  # the keys that one step looks up
@@ -148,7 +148,7 @@ class Cleaner:
             return iter(())
         worst = max(values.segments.values(), key=lambda segment: (segment.is_damaged, segment.garbage_share))
         is_full = values.size > values.most_bytes
-        is_wasteful = values.size > 2 * values.held_bytes + _SPARE_BYTES or not worst.held_bytes
+        is_wasteful = values.size > 2 * values.held_bytes + _SLACK_BYTES or not worst.held_bytes
         is_tight = is_full or len(values.segments) > values.most_open
         if worst.is_damaged or is_wasteful or (is_tight and worst.garbage_share >= _WORTH_COMPACTING):
             return self._free(worst, _KEEP_ALL)

@@ -40,11 +40,11 @@ class Fleet:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Run the simulation with a name server and a spare machine, which it does not offer by itself."""
+        """Run the simulation with a name server and an extra machine, which it does not offer by itself."""
         make_network = Tcp.__init__
         place = Placement._placed
 
-        def with_spare_machine(tcp: Tcp, scheduler: Any, machines: list[Any], folder: Any) -> None:
+        def with_extra_machine(tcp: Tcp, scheduler: Any, machines: list[Any], folder: Any) -> None:
             self._machines = [*machines, scheduler.test.process.machine]
             make_network(tcp, scheduler, self._machines, folder)
 
@@ -52,7 +52,7 @@ class Fleet:
             return {**place(placement, arguments), "peers": ["shop.invalid"]}
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Tcp, "__init__", with_spare_machine)
+            patch.setattr(Tcp, "__init__", with_extra_machine)
             patch.setattr(Placement, "_placed", with_name)
             patch.setattr(seed_lookup, "hosts_of", lambda _: [each.ip for each in self._machines[: self._listed]])
             with self.sim:

@@ -59,8 +59,8 @@ def checks(calls, promises):
 
 
 def _clears(call, log_in, promises):
-    is_spared = promises.set_up.session_alias and call.entry_point == log_in.entry_point == "django"
-    return call.name == "clear" and not is_spared
+    is_excluded = promises.set_up.session_alias and call.entry_point == log_in.entry_point == "django"
+    return call.name == "clear" and not is_excluded
 
 
 def _ttl(visit, promises):

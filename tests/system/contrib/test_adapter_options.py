@@ -23,7 +23,7 @@ def regions():
 
 
 @pytest.mark.parametrize("framework", ["django", "flask"])
-def test_partition_ttl_spares_sessions_locks_and_counters(regions, framework):
+def test_partition_ttl_skips_sessions_locks_and_counters(regions, framework):
     options = {"PARTITION_TTL": "50ms"}
     is_django = framework == "django"
     cache = django_cache(regions[0], options) if is_django else flask_cache(regions[0], options).cache

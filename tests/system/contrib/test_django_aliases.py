@@ -178,9 +178,9 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
             site({"default": at, "editor": elsewhere, "sessions": {"OPTIONS": {"NAMESPACE": "sessions"}}})
             + """
     node = cache.node
-    spared = node.namespace("sessions")
-    spared.set("tagged", 1, tags=["user"])
-    spared[42] = node["sessions:eu", 42] = 2
+    excluded = node.namespace("sessions")
+    excluded.set("tagged", 1, tags=["user"])
+    excluded[42] = node["sessions:eu", 42] = 2
     import time
     editor = caches["editor"].node
     editor.get("first use")
@@ -195,8 +195,8 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
         for key in f"new {alias}:1", f"bare {alias}", (alias, "a", "b"):
             assert [node.get_or_set(key, each) for each in (load, "new", "later")] == ["old", "new", "new"], key
         assert [cache.get_or_set(alias, each) for each in (load, "new", "later")] == ["old", "new", "new"]
-        spared.get_or_set(alias, load)
-    assert dict(spared) == {"tagged": 1, 42: 2, "default": "old", "editor": "old"}
+        excluded.get_or_set(alias, load)
+    assert dict(excluded) == {"tagged": 1, 42: 2, "default": "old", "editor": "old"}
     node.set_many({f"tenant{number % 3}:{number}": 0 for number in range(900)})
     cache.clear()
     assert (node.get("tenant0:0"), node["sessions:eu", 42]) == (None, 2)

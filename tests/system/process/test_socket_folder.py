@@ -28,7 +28,7 @@ def alone(monkeypatch):
 
 
 @pytest.mark.skipif(not IN_USE.exists(), reason="only Linux lists its sockets there")
-def test_the_kernel_lists_the_sockets_under_their_names_so_that_systemd_spares_them():
+def test_the_kernel_lists_the_sockets_under_their_names_so_that_systemd_keeps_them():
     with Node(listen="127.0.0.1:0", one_copy_per_host=True):
         sockets = [path for path in directory().iterdir() if path.is_socket()]
         assert sorted(path.suffix for path in sockets) == [".full", ".sock"]

@@ -93,8 +93,8 @@ def migrate(folder: str) -> None:
 def main() -> None:
     TIMEOUTS.log_save_s = 0.01
     TIMEOUTS.erase_s = 2
-    change_log_file._SPARE_BYTES = change_log_file._TRIM_BYTES = 1_000
-    value_cleaner._SPARE_BYTES = 0
+    change_log_file._SLACK_BYTES = change_log_file._TRIM_BYTES = 1_000
+    value_cleaner._SLACK_BYTES = 0
     old_values._PORTION_ROWS = 150
     for folder, seed, first, calls in map(json.loads, sys.stdin):
         log_compaction._PIECE_ENTRIES = 200 if seed is None else 10

@@ -21,7 +21,7 @@ def linked(node):
     return sorted(peer.name.partition("-worker")[0] for peer in node.peers if peer.connected)
 
 
-def test_a_cut_towards_one_host_spares_the_other_links():
+def test_a_cut_towards_one_host_leaves_the_other_links_up():
     with Simulation(itself) as sim:
         sim.fault("cut", "node-1", 20, towards="node-2")
         sleep(10)

@@ -44,7 +44,7 @@ def test_pins_outlast_a_flood_and_other_entries_do_not(limit, policy):
     flood(cache)
     found = storing(cache).get_many(["revoked", "revoked too", "code", "lock"])
     assert found == {"revoked": True, "revoked too": True, "code": "used", "lock": "mine"}
-    assert policy == "sieve" or not storing(cache).get_many(["plain", "released"])  # SIEVE spares early keys
+    assert policy == "sieve" or not storing(cache).get_many(["plain", "released"])  # SIEVE skips early keys
     assert not cache.add("code", "again", ttl=60, confirm="region")
     checked(cache)
 

@@ -1,4 +1,4 @@
-"""The memo of valid envelopes spares the parsing, shows no invalidated value, and stays within its bytes."""
+"""The memo of valid envelopes saves the parsing, shows no invalidated value, and stays within its bytes."""
 
 from __future__ import annotations
 

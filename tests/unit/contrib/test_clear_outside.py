@@ -1,4 +1,4 @@
-"""A clear that spares some namespaces also removes what its node had not heard of (D8)."""
+"""A clear that excludes some namespaces also removes what its node had not heard of (D8)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from crdtcache.contrib._django.clear_outside import clear_outside
 from tests.memory import MemoryCluster
 
 
-def test_older_entries_that_arrive_later_end_unless_they_are_spared():
+def test_older_entries_that_arrive_later_end_unless_they_are_excluded():
     with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         eu, us = cluster
         stock = {"bolt": 1, "nut": 1}

@@ -313,7 +313,7 @@ def test_a_tombstone_is_not_shown_once_it_may_be_outdated(outdate):
     assert host.follower.table.shared_version("n:k", NOW_MS) is None
 
 
-def test_a_full_queue_spares_the_latest_small_writes_although_they_are_not_cached():
+def test_a_full_queue_keeps_the_latest_small_writes_although_they_are_not_cached():
     host = Host()
     host.follower.queue.most_bytes = 50_000
     for number in range(500):

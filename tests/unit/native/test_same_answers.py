@@ -53,7 +53,7 @@ TestBothTables = BothTables.TestCase
 @pytest.mark.parametrize("policy", POLICIES_IN_C)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TABLE_SEEDS", "4"))))
 def test_a_long_life_with_thousands_of_keys(seed, policy):
-    """Sizes at which values become old, the hand spares 64 in a row, and the index grows and shrinks."""
+    """Sizes at which values become old, the hand skips 64 in a row, and the index grows and shrinks."""
     rng = random.Random(seed)
     maxsize, max_bytes, keys = [(1_001, None, 2_500), (None, 300_000, 2_500), (70, None, 100), (5, 9_000, 9)][seed % 4]
     tables = TablePair(maxsize, max_bytes, policy, keys=keys, index_bytes=rng.choice([110, 250]))

@@ -97,7 +97,7 @@ EXEMPTIONS = {
         "d2-an-old-disk-ends-touched-entries",
     ),
     "GONE raises no horizon": (kitchen_sink(8100154), Monotonic, "d4-ghost-read-as-an-older-value"),
-    "ghosts are spared for a member that left unheard": (
+    "ghosts are retained for a member that left unheard": (
         {"scenario": "full-cache", "faults": LEAVES_IN_A_CUT, "tuning": {"gc_hold_ms": 60_000}},
         Flat,
         "no-round-begins",

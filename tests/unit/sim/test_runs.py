@@ -105,7 +105,7 @@ def test_a_broken_rule_about_unequal_members_is_noticed(bug, scenario):
     ("bug", "invariant"),
     [
         ("values-in-use-are-not-named", "I20"),
-        ("absent-members-are-not-spared", "I20"),
+        ("no-keys-are-retained-for-absent-members", "I20"),
         ("reads-are-no-use", "I20"),
         ("late-writes-are-taken", "I22"),
         ("no-round-begins", "I21"),

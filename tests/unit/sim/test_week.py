@@ -34,7 +34,11 @@ def test_seven_short_days_with_the_default_tuning():
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "seed", "away_minutes", "invariant"),
-    [("o3-off", 1, 120, "I3"), ("absent-members-are-not-spared", 0, 120, "I20"), ("no-round-begins", 0, 0, "I21")],
+    [
+        ("o3-off", 1, 120, "I3"),
+        ("no-keys-are-retained-for-absent-members", 0, 120, "I20"),
+        ("no-round-begins", 0, 0, "I21"),
+    ],
 )
 def test_a_planted_bug_is_found(bug, seed, away_minutes, invariant):
     with planted(bug):

@@ -273,7 +273,7 @@ def test_a_folder_that_cannot_be_made_is_a_condition(tmp_path):
 
 
 def test_a_log_with_many_outdated_rows_is_written_anew(tmp_path, monkeypatch):
-    monkeypatch.setattr(change_log_file, "_SPARE_BYTES", 20_000)
+    monkeypatch.setattr(change_log_file, "_SLACK_BYTES", 20_000)
     monkeypatch.setattr(TIMEOUTS, "log_save_s", 0.001)
     with Process(tmp_path) as first:
         for i in range(100):

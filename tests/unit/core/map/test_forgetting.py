@@ -155,11 +155,11 @@ def test_a_refused_late_write_is_noted_for_the_conditions():
     assert (world.get("a", "k"), world["a"].map.journal.last_loss_ms) == (None, {"late writes": world.wall_ms("a")})
 
 
-@pytest.mark.parametrize(("age_ms", "spares"), [(10, True), (FAST.min_dead_age_ms, False)])
-def test_the_only_seed_spares_the_keys_of_its_disk_until_members_had_time_to_call(age_ms, spares):
+@pytest.mark.parametrize(("age_ms", "retains"), [(10, True), (FAST.min_dead_age_ms, False)])
+def test_the_only_seed_retains_the_keys_of_its_disk_until_members_had_time_to_call(age_ms, retains):
     world = World("a")
     world.now_ms += age_ms
-    assert world["a"]._components.rounds._low(world.reading("a")) == world["a"].map.horizon.born * spares
+    assert world["a"]._components.rounds._low(world.reading("a")) == world["a"].map.horizon.born * retains
 
 
 def test_a_load_loses_to_a_write_that_was_answered_gone_meanwhile():

@@ -3,8 +3,8 @@
 An absent member cannot name the keys that it uses. They are most likely among the newest before its departure, or among
 the oldest, which have outlived earlier rounds because somebody named them. So the keys between these two ends go first.
 
-    oldest                                         departure             now
-      | spared |  trimmed, from left to right  | spared |    new keys    |
+    oldest                                       departure             now
+      | retained | trimmed, left to right | retained |    new keys    |
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ _LEAST_TRIM: Final = 1 / 16  # a smaller part of the room is not worth a round
 _LEFT_BY_TRIM: Final = 7 / 8  # a trim frees no more than it takes to get down to this part of the room
 
 
-class SparedKeys:
-    """Chooses the spans of the rounds that trim the spared keys to their share."""
+class RetainedKeys:
+    """Chooses the spans of the rounds that trim the retained keys to their share."""
 
     def __init__(self) -> None:
         self._trimmed = 0  # the ghosts up to this stamp have just survived a trim, so present members use them
@@ -47,7 +47,7 @@ class SparedKeys:
             self._trimmed = 0
 
 
-class SparedSessions:
+class RetainedSessions:
     """The sessions from before a `departure` that one round keeps with their tags, in at most `room` bytes."""
 
     def __init__(self, table: Table, departure: int, room: float) -> None:
@@ -55,7 +55,7 @@ class SparedSessions:
         self._departure = departure
         self._room = room
 
-    def spare(self, key: Key) -> bool:
+    def retain(self, key: Key) -> bool:
         """Whether `key` stays although no member has named it. If so, it takes its part of the room."""
         entry = self._table.entries[key]
         if self._room <= 0 or entry[STAMP] > self._departure:

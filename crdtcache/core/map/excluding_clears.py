@@ -1,7 +1,7 @@
 """D8: a clear of everything except some namespaces also ends the older entries that arrive after it.
 
 Its caller removes the keys that it knows (`contrib._django.clear_outside`). It also clears a namespace without keys,
-whose name lists the spared ones. A replica with that tombstone lets each late entry expire, by a touch that every
+whose name lists the excluded ones. A replica with that tombstone lets each late entry expire, by a touch that every
 release applies.
 """
 
@@ -14,17 +14,17 @@ from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import AS_OF, GHOST, LIVE, STAMP, STATE, Entry, Key, is_pinned
 from crdtcache.core.map.internal_keys import text_of
 
-SPARING: Final = "__all_but__:"
+EXCLUDING: Final = "__all_but__:"
 """The beginning of the name of such a clear."""
 
 
-def sparing_name(spared: Iterable[str]) -> str:
-    """The namespace to clear, for spared names without a colon.
+def excluding_name(excluded: Iterable[str]) -> str:
+    """The namespace to clear, for excluded names without a colon.
 
-    >>> sparing_name(["sessions", "carts"])
+    >>> excluding_name(["sessions", "carts"])
     '__all_but__:carts:sessions'
     """
-    return SPARING + ":".join(sorted(spared))
+    return EXCLUDING + ":".join(sorted(excluded))
 
 
 def is_late(key: Key, entry: Entry, name: str, cleared_at: int, load_ms: int) -> bool:
