@@ -29,7 +29,7 @@ from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
 from crdtcache.values.tag_envelope import TAGGED
 
-PATIENCE = 32
+PYTHON_WRITES = 32
 """The number of writes that run in Python before a permit is requested.
 
 The count begins again when recent permits have served too few writes to pay for themselves.
@@ -88,7 +88,7 @@ class Shortcuts:
             jitter=converter.ttl_jitter,
             tagged=TAGGED,
             has_system_clock=has_system_clock,
-            patience=PATIENCE,
+            python_writes=PYTHON_WRITES,
         )
         state.use_fast_path(self._fast_path, self._flush)
 

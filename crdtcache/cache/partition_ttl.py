@@ -113,7 +113,7 @@ class PartitionTtl:
 
     def _is_counter(self, key: Any) -> bool:
         state = self._state
-        return state.decide(lambda _: state.remote.is_counter(key, state.table), (key,), patient=False)
+        return state.decide(lambda _: state.remote.is_counter(key, state.table), (key,), full_wait=False)
 
     def screened(self, key: Any, found: Any, limit_ms: int) -> Any:
         """The value that a lookup of `key` has `found`, or MISSING if it is too old."""

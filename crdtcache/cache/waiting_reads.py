@@ -46,7 +46,7 @@ UNTRUSTED: Final = object()
 """The result of `Lookups.look` if the caller has to wait before it may believe this process."""
 
 
-class Patience(NamedTuple):
+class WaitPolicy(NamedTuple):
     """How long a lookup waits, in seconds. The whole call takes at most the longer of `outage_s` and `value_s`."""
 
     #: How long to wait while the node cannot tell whether a key is missing, as when its replica is silent.
@@ -68,9 +68,9 @@ class _Search:
     """A lookup that has missed, and asks for the value of `key` until `end_s`."""
 
     key: Any
-    patience: Patience
+    wait_policy: WaitPolicy
     end_s: float
-    asked_s: float  # `Patience.value_s` counts from here
+    asked_s: float  # `WaitPolicy.value_s` counts from here
     refetches: int = 0
     pause_s: float = _PAUSE_S
 
@@ -115,7 +115,7 @@ class Lookups:
         return not (self.is_behind() or (state.remote.exists and must_ask(state, self._converter.as_key(key))))
 
     def look(self, key: Any, *, strict: bool = False) -> Any:
-        """The result of `get`, or MISSING, if it may be trusted; else UNTRUSTED. `strict`: as in `Patience`.
+        """The result of `get`, or MISSING, if it may be trusted; else UNTRUSTED. `strict`: as in `WaitPolicy`.
 
         Each lookup that may wait begins here, and goes on to `fetch` only without a value.
         """
@@ -158,54 +158,54 @@ class Lookups:
         state, own = self._state, self._converter.as_key(key)
         return self.is_sure(strict=strict) and state.is_absent(own) and own not in state.table.sums
 
-    def _gives_up(self, patience: Patience, end_s: float) -> bool:
-        is_over = not self.is_sure(strict=patience.strict) and now() - self._outage_s >= patience.outage_s
-        return now() >= end_s or (is_over and (patience.strict or self._state.cluster.readiness().is_settled))
+    def _gives_up(self, wait_policy: WaitPolicy, end_s: float) -> bool:
+        is_over = not self.is_sure(strict=wait_policy.strict) and now() - self._outage_s >= wait_policy.outage_s
+        return now() >= end_s or (is_over and (wait_policy.strict or self._state.cluster.readiness().is_settled))
 
-    def outlast(self, patience: Patience, end_s: float) -> StepsTo[bool]:
+    def outlast(self, wait_policy: WaitPolicy, end_s: float) -> StepsTo[bool]:
         """Wait until this node can tell whether a key is missing (`is_sure`). Returns False if the time runs out."""
-        is_sure = partial(self.is_sure, strict=patience.strict)
+        is_sure = partial(self.is_sure, strict=wait_policy.strict)
         while not is_sure():  # check again after each wait, since the replica may have gone silent again
-            if self._gives_up(patience, end_s):
+            if self._gives_up(wait_policy, end_s):
                 return False
             with span("wait_ready", nested=True):
-                yield self._until(lambda: is_sure() or self._gives_up(patience, end_s), end_s - now())
+                yield self._until(lambda: is_sure() or self._gives_up(wait_policy, end_s), end_s - now())
         return True
 
-    def catch_up(self, patience: Patience, end_s: float = inf, bid: Key | None = None) -> StepsTo[bool]:
+    def catch_up(self, wait_policy: WaitPolicy, end_s: float = inf, bid: Key | None = None) -> StepsTo[bool]:
         """On a slow host, wait for the writes that were confirmed without it. Returns False if the time runs out.
 
         `bid` is the key of an election that is to follow.
         """
-        if not (self.is_out() and patience.catches_up) or self._state.disabled or _in_batch.get() is self:
+        if not (self.is_out() and wait_policy.catches_up) or self._state.disabled or _in_batch.get() is self:
             return True
         self._state.use()
-        end_s = min(end_s, now() + patience.outage_s)
-        if self._gives_up(patience, end_s):
+        end_s = min(end_s, now() + wait_policy.outage_s)
+        if self._gives_up(wait_policy, end_s):
             return False
         wait = self._state.cluster.catch_up(bid, max(0.0, end_s - now()))
         try:
             with span("wait_ready", nested=True):
-                yield self._until(lambda: wait.step() or self._gives_up(patience, end_s), end_s - now())
+                yield self._until(lambda: wait.step() or self._gives_up(wait_policy, end_s), end_s - now())
             return wait.step() and wait.result()
         except ConfigError:  # the next upstream runs a release that lacks the call, and so is never out
             return True
         finally:
             cancel(wait)
 
-    def catch_up_here(self, patience: Patience) -> bool:
+    def catch_up_here(self, wait_policy: WaitPolicy) -> bool:
         """Block for a `catch_up`, if one is needed and this thread may wait. Returns whether one was made."""
-        return self.is_out() and self._state.can_wait() and block(self.catch_up(patience))
+        return self.is_out() and self._state.can_wait() and block(self.catch_up(wait_policy))
 
     def caught_up(self) -> AbstractContextManager[None]:
         """A block whose lookups share the catch-up that the caller has just made, as those of a `get_many` do."""
         return assigned(_in_batch, self)
 
-    def reach(self, keys: Iterable[Any], patience: Patience) -> StepsTo[None]:
+    def reach(self, keys: Iterable[Any], wait_policy: WaitPolicy) -> StepsTo[None]:
         """Wait until the replica answers for `keys`, before a call that depends on their entries."""
-        end_s, own = now() + patience.outage_s, [*map(self._converter.as_key, keys)]
-        while (yield from self.outlast(patience, end_s)):
-            if self.is_out() and not (yield from self.catch_up(patience, end_s)):
+        end_s, own = now() + wait_policy.outage_s, [*map(self._converter.as_key, keys)]
+        while (yield from self.outlast(wait_policy, end_s)):
+            if self.is_out() and not (yield from self.catch_up(wait_policy, end_s)):
                 break
             if not any(map(self._state.remote.lacks, own)):
                 return
@@ -213,16 +213,16 @@ class Lookups:
                 yield prefetch
                 for key in own:
                     self._state.fetch_entry(key)
-            if self.is_sure(strict=patience.strict):
+            if self.is_sure(strict=wait_policy.strict):
                 return
-        _unanswered(patience, None)
+        _unanswered(wait_policy, None)
 
     def reach_tags(self, keys: Collection[Any]) -> StepsTo[None]:
         """Before a write with tags, wait until the replica answers for `keys`, unless their entries are known here."""
         state = self._state
         state.use()
         if not state.is_settled() or any(map(state.remote.is_unanswered, map(self._converter.as_key, keys))):
-            yield from self.reach(keys, Patience(TIMEOUTS.tags_s, 0, catches_up=False))
+            yield from self.reach(keys, WaitPolicy(TIMEOUTS.tags_s, 0, catches_up=False))
 
     def wait_for_tags(self, keys: Collection[Any]) -> None:
         """`reach_tags` for a synchronous write, which is dropped without these entries.
@@ -236,33 +236,33 @@ class Lookups:
         else:
             self._until(lambda: not self._state.may_settle(), TIMEOUTS.settle_s).block()
 
-    def fetch(self, key: Any, default: object, patience: Patience, *, missed: bool = False) -> StepsTo[object]:
+    def fetch(self, key: Any, default: object, wait_policy: WaitPolicy, *, missed: bool = False) -> StepsTo[object]:
         """The value of `key`, or `default`. `missed`: the caller's own `get` has just found nothing."""
         state, own = self._state, self._converter.as_key(key)
-        if missed and self.is_missing(own, strict=patience.strict):
+        if missed and self.is_missing(own, strict=wait_policy.strict):
             return default
-        end_s = now() + max(patience.outage_s, patience.value_s)
+        end_s = now() + max(wait_policy.outage_s, wait_policy.value_s)
         with Prefetch(state, [own], to_read=True) as prefetch:
             if not missed:
-                if patience.strict and not (yield from self.outlast(patience, end_s)):
-                    return _unanswered(patience, default)
+                if wait_policy.strict and not (yield from self.outlast(wait_policy, end_s)):
+                    return _unanswered(wait_policy, default)
                 if self.is_behind():
                     with span("wait_ready", nested=True):
                         yield self._until(
-                            lambda: not self.is_behind() or self._gives_up(patience, end_s), end_s - now()
+                            lambda: not self.is_behind() or self._gives_up(wait_policy, end_s), end_s - now()
                         )
-                if not (yield from self.catch_up(patience, end_s)):
-                    return _unanswered(patience, default, "this host is slow, and has not caught up with its region")
+                if not (yield from self.catch_up(wait_policy, end_s)):
+                    return _unanswered(wait_policy, default, "this host is slow, and has not caught up with its region")
                 yield prefetch
                 if (value := self._mapping.get(key, MISSING)) is not MISSING and not self.is_behind():
                     return value
-            return (yield from self._after_miss(key, default, patience, end_s, prefetch))
+            return (yield from self._after_miss(key, default, wait_policy, end_s, prefetch))
 
     def from_disk(self, key: Any, far_s: float = inf) -> Any:
         """An evicted value that this thread can read from the disk at once, or MISSING.
 
         It is a short cut before `fetch`, for a caller outside an event loop whose own `get` has just missed.
-        A follower has it if `far_s` is 0, as in `Patience`, and uses the disk of its upstream.
+        A follower has it if `far_s` is 0, as in `WaitPolicy`, and uses the disk of its upstream.
         """
         state = self._state
         read_now = state.remote.fetch_nearby if state.remote.exists and not far_s else state.read_now
@@ -286,10 +286,10 @@ class Lookups:
         return replica.report.journal.evicted if replica is not None else 0
 
     def _after_miss(
-        self, key: Any, default: object, patience: Patience, end_s: float, prefetch: Prefetch
+        self, key: Any, default: object, wait_policy: WaitPolicy, end_s: float, prefetch: Prefetch
     ) -> StepsTo[object]:
-        """Ask for the value of `key` until it comes, is known not to exist, or the caller's patience is over."""
-        search = _Search(key, patience, end_s, asked_s=now())
+        """Ask for the value of `key` until it comes, is known not to exist, or the caller's time is over."""
+        search = _Search(key, wait_policy, end_s, asked_s=now())
         prefetch.hold()
         while (yield from self._may_ask(search)):
             answer = yield from self._ask(search, prefetch)
@@ -298,8 +298,10 @@ class Lookups:
                     self._state.usage.note_fetch(key)
                     return answer.value
             elif answer.silent_s is not None:
-                if answer.silent_s >= patience.outage_s or self._is_over(search):
-                    return _unanswered(patience, default, "the store, disk or node with this evicted value is silent")
+                if answer.silent_s >= wait_policy.outage_s or self._is_over(search):
+                    return _unanswered(
+                        wait_policy, default, "the store, disk or node with this evicted value is silent"
+                    )
                 yield self._sleep(search.next_pause_s())
                 continue
             elif answer.is_complete and self._is_known(search):
@@ -310,28 +312,28 @@ class Lookups:
             if self._is_over(search):
                 break
             yield self._sleep(_RETRY_S)
-        return _unanswered(patience, default)
+        return _unanswered(wait_policy, default)
 
     def _note_lost(self, search: _Search, answer: _Answer) -> None:
-        if search.patience.far_s == inf:  # a search with a limit asks only a few members
+        if search.wait_policy.far_s == inf:  # a search with a limit asks only a few members
             self._state.note_lost(self._converter.as_key(search.key), answer.entry)
 
     def _may_ask(self, search: _Search) -> StepsTo[bool]:
         """Wait for the end of an outage. If it lasts, only a lookup that is not strict goes on."""
-        patience = search.patience
-        if self.is_sure(strict=patience.strict):
+        wait_policy = search.wait_policy
+        if self.is_sure(strict=wait_policy.strict):
             return True
-        has_ended = yield from self.outlast(patience, search.end_s)
-        if has_ended and not (yield from self.catch_up(patience, search.end_s)):
+        has_ended = yield from self.outlast(wait_policy, search.end_s)
+        if has_ended and not (yield from self.catch_up(wait_policy, search.end_s)):
             return False
         search.asked_s = now()
-        return has_ended or not patience.strict
+        return has_ended or not wait_policy.strict
 
     def _ask(self, search: _Search, prefetch: Prefetch) -> StepsTo[_Answer]:
         """Ask the sources of an evicted value once, and wait for them."""
         state = self._state
         own = self._converter.as_key(search.key)
-        far_s = search.patience.far_s
+        far_s = search.wait_policy.far_s
 
         def has_ended() -> bool:
             return not state.is_fetching(own, far_s) or self._is_over(search)
@@ -353,20 +355,20 @@ class Lookups:
 
     def _is_known(self, search: _Search) -> bool:
         """Whether this node has the current entry of the key, or knows that there is none."""
-        if not self.is_sure(strict=search.patience.strict):
+        if not self.is_sure(strict=search.wait_policy.strict):
             return False
         state = self._state
         own = self._converter.as_key(search.key)
         return bool(state.disabled) or state.cluster.knows(own) or state.is_absent(own)
 
     def _is_over(self, search: _Search) -> bool:
-        if self._gives_up(search.patience, search.end_s):
+        if self._gives_up(search.wait_policy, search.end_s):
             return True
-        return now() - search.asked_s >= search.patience.value_s and self._is_known(search)
+        return now() - search.asked_s >= search.wait_policy.value_s and self._is_known(search)
 
     def _may_serve(self, search: _Search) -> bool:
         """Whether to return a value that was found. One that may be stale is a last resort."""
-        return not self.is_behind() or (self._is_over(search) and not search.patience.strict)
+        return not self.is_behind() or (self._is_over(search) and not search.wait_policy.strict)
 
     def _may_refetch(self, search: _Search, answer: _Answer) -> bool:
         # A value that has arrived is evicted last, so it can be gone only if most other values are, too.
@@ -378,8 +380,8 @@ class Lookups:
 
 
 def _unanswered(
-    patience: Patience, default: object, why: str = "the replica of this node is silent or still being filled"
+    wait_policy: WaitPolicy, default: object, why: str = "the replica of this node is silent or still being filled"
 ) -> object:
-    if patience.strict:
-        raise NoAnswer(f"{why}; waited up to {patience.outage_s:g} s")
+    if wait_policy.strict:
+        raise NoAnswer(f"{why}; waited up to {wait_policy.outage_s:g} s")
     return default

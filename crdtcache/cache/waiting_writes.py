@@ -15,7 +15,7 @@ from crdtcache.cache.prefetch import Prefetch
 from crdtcache.cache.presence import evicted_part, may_be_present, present
 from crdtcache.cache.state.lost_values import may_be_lost
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.cache.waiting_reads import Lookups, Patience
+from crdtcache.cache.waiting_reads import Lookups, WaitPolicy
 from crdtcache.config.times_and_sizes import Default, Seconds, seconds
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Value, Version, lacks_marks, version_of
@@ -150,7 +150,7 @@ class BlockingCalls:
             await (step := Blocking(change, undo)).await_()
             return step.result
 
-    async def aremove(self, remove: Callable[[], T], keys: Iterable[Any], catch_up: Patience | None = None) -> T:
+    async def aremove(self, remove: Callable[[], T], keys: Iterable[Any], catch_up: WaitPolicy | None = None) -> T:
         """Call `remove`, which deletes or invalidates `keys`, without blocking trio or asyncio.
 
         `remove` is called even if the task is cancelled, because the caller may be releasing a lock, or may have
@@ -182,7 +182,7 @@ class BlockingCalls:
         """Revert an unconfirmed `add` that has written `version`, because its caller will not learn of it."""
         state, own = self._state, self._converter.as_key(key)
         if version is not None:
-            state.change_now(lambda at: expire_version(state.backend, own, version, at), False, (own,), patient=False)
+            state.change_now(lambda at: expire_version(state.backend, own, version, at), False, (own,), full_wait=False)
 
     def acks(self, version: Version | str | None, to: Reach, timeout: Seconds | None, skips: Skips) -> Wait[Replicated]:
         """Begin the wait of `Node.wait_replicated`."""
@@ -199,21 +199,21 @@ class BlockingCalls:
         self._state.use()
         return self._state.cluster.repair(peer, seconds(timeout))
 
-    def wait_region(self, patience_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
+    def wait_region(self, timeout_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
         """Wait for the acks of the region, or of `to`, and return whether they came. It may block an event loop."""
         if not self._state.can_wait():
             return False
-        return self.wait(self.acks(None, to, patience_s, skips), patience_s, "wait_replicated").ok
+        return self.wait(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated").ok
 
-    async def await_region(self, patience_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
+    async def await_region(self, timeout_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
         """As `wait_region`, in trio or asyncio."""
-        return (await self.await_(self.acks(None, to, patience_s, skips), patience_s, "wait_replicated")).ok
+        return (await self.await_(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated")).ok
 
-    def write_confirmed(self, write: Callable[[], T], patience_s: float, to: Reach = "region") -> T:
+    def write_confirmed(self, write: Callable[[], T], timeout_s: float, to: Reach = "region") -> T:
         """Call `write`, and then `wait_region`. The changes and the request for acks travel in one frame."""
         try:
             result = self._waiters.defer(write)
-            self.wait_region(patience_s, to)
+            self.wait_region(timeout_s, to)
             return result
         finally:
             self._send_deferred()
@@ -231,36 +231,36 @@ class BlockingCalls:
         key: Any,
         value: object,
         ttl: Seconds | Default | None,
-        patience_s: float | None,
+        timeout_s: float | None,
         *,
         counter: bool,
         pin: bool = True,
     ) -> bool:
-        """Run an `add`, confirmed unless `patience_s` is None. It blocks an event loop, as a sync Redis client does."""
+        """Run an `add`, confirmed unless `timeout_s` is None. It blocks an event loop, as a sync Redis client does."""
         can_wait = self._state.can_wait()
-        if patience_s is not None and not can_wait:
+        if timeout_s is not None and not can_wait:
             if self._state.remote.exists or self.has_left() or not self._state.cluster.readiness().is_authoritative:
                 self._state.refuse_interrupt("add()")
                 return False
-            patience_s = None
-        with span("" if patience_s is None else "add"):
-            add = partial(self._add, key, value, ttl, patience_s, counter=counter, pin=pin, waits=can_wait)
-            return block(add() if patience_s is None else self._contend(self.as_key(key), add, patience_s))
+            timeout_s = None
+        with span("" if timeout_s is None else "add"):
+            add = partial(self._add, key, value, ttl, timeout_s, counter=counter, pin=pin, waits=can_wait)
+            return block(add() if timeout_s is None else self._contend(self.as_key(key), add, timeout_s))
 
     async def aelect(
         self,
         key: Any,
         value: object,
         ttl: Seconds | Default | None,
-        patience_s: float | None,
+        timeout_s: float | None,
         *,
         counter: bool,
         pin: bool = True,
     ) -> bool:
-        """Run an `add`, confirmed unless `patience_s` is None, in trio or asyncio."""
-        with span("" if patience_s is None else "add"):
-            add = partial(self._add, key, value, ttl, patience_s, counter=counter, pin=pin)
-            return await await_(add() if patience_s is None else self._contend(self.as_key(key), add, patience_s))
+        """Run an `add`, confirmed unless `timeout_s` is None, in trio or asyncio."""
+        with span("" if timeout_s is None else "add"):
+            add = partial(self._add, key, value, ttl, timeout_s, counter=counter, pin=pin)
+            return await await_(add() if timeout_s is None else self._contend(self.as_key(key), add, timeout_s))
 
     async def aelect_stored(self, key: Key, stored: Value, expires_at: int) -> bool:
         """Run a confirmed `add` of an encoded value, for the Redis port."""
@@ -274,14 +274,14 @@ class BlockingCalls:
 
         return await await_(self._contend(key, add, TIMEOUTS.election_s))
 
-    def _contend(self, key: Key, add: Callable[[], StepsTo[bool]], patience_s: float) -> StepsTo[bool]:
+    def _contend(self, key: Key, add: Callable[[], StepsTo[bool]], timeout_s: float) -> StepsTo[bool]:
         """W10: run a confirmed `add`. A slow host must announce it first, also if it has only just left the set."""
         lookups = self.lookups
         if not lookups.is_out():
             has_won = yield from add()
             if has_won or not lookups.is_out():
                 return has_won
-        is_announced = yield from lookups.catch_up(Patience(patience_s, 0), bid=key)
+        is_announced = yield from lookups.catch_up(WaitPolicy(timeout_s, 0), bid=key)
         return is_announced and (yield from add())
 
     def _join(self) -> StepsTo[None]:
@@ -302,7 +302,7 @@ class BlockingCalls:
         key: Any,
         value: object,
         ttl: Seconds | Default | None,
-        patience_s: float | None,
+        timeout_s: float | None,
         *,
         counter: bool,
         pin: bool,
@@ -317,7 +317,7 @@ class BlockingCalls:
             raise ArgumentTypeError(f"add({key!r}, {value!r}, counter=True): a whole number is needed")
         state.refuse_interrupt("add()")
         state.use()
-        if patience_s is not None and not (yield from self._may_elect(patience_s)):
+        if timeout_s is not None and not (yield from self._may_elect(timeout_s)):
             return False
         own = self._converter.as_key(key)
         stored = cast("int", value) if counter else self._converter.encoded(value, key=key)
@@ -326,16 +326,16 @@ class BlockingCalls:
             expires = self._converter.expiry(ttl, None, state.wall_ms())
             if state.disabled or self._is_taken(own):
                 return Done(False)
-            if patience_s is None:
+            if timeout_s is None:
                 add = partial(self._add_here, own, stored, expires, counter=counter, pin=pin and not counter)
             else:
-                add = partial(self._state.cluster.elect, own, stored, expires, patience_s, counter=counter, pin=pin)
+                add = partial(self._state.cluster.elect, own, stored, expires, timeout_s, counter=counter, pin=pin)
             return self._waiters.defer(add)
 
         # The upstream decides on a confirmed `add`; a lock or counter needs its entry afterwards.
-        needs_entry = patience_s is None or pin or counter or not state.is_absent(own)
+        needs_entry = timeout_s is None or pin or counter or not state.is_absent(own)
         # A caller that cannot wait may have asked for a confirmed `add`. A counter keeps its ghost's number.
-        is_plain = patience_s is None and not counter
+        is_plain = timeout_s is None and not counter
         try:
             if needs_entry:
                 with Prefetch(state, [own]) as prefetch:
@@ -345,18 +345,18 @@ class BlockingCalls:
                     wait = yield from self._begin_add(begin, pins=is_plain and pin)
             else:
                 wait = yield from self._begin_add(begin, pins=False)
-            won = yield from self._outcome(wait, patience_s or 0)
-            return won and (patience_s is None or not self.has_left())
+            won = yield from self._outcome(wait, timeout_s or 0)
+            return won and (timeout_s is None or not self.has_left())
         finally:
             self._send_deferred()
 
-    def _may_elect(self, patience_s: float) -> StepsTo[bool]:
+    def _may_elect(self, timeout_s: float) -> StepsTo[bool]:
         """Wait until this node has the entries of its region. Returns False if it has left."""
         yield from self._join()
         if self.has_left():
             return False
         if not self.lookups.is_sure(strict=True):
-            yield from self.lookups.outlast(Patience(patience_s, 0, strict=True), now() + patience_s)
+            yield from self.lookups.outlast(WaitPolicy(timeout_s, 0, strict=True), now() + timeout_s)
         return True
 
     def _begin_add(self, begin: Callable[[], Wait[bool]], *, pins: bool) -> StepsTo[Wait[bool]]:
@@ -365,12 +365,12 @@ class BlockingCalls:
         yield (step := Blocking(begin, cancel))
         return step.result
 
-    def _outcome(self, wait: Wait[bool], patience_s: float) -> StepsTo[bool]:
+    def _outcome(self, wait: Wait[bool], timeout_s: float) -> StepsTo[bool]:
         if isinstance(wait, Done):
             self._state.writes += wait.result()
             return bool(wait.result())
         self._state.writes += 1
-        return (yield from self._result(wait, patience_s))
+        return (yield from self._result(wait, timeout_s))
 
     def _fetch_for_add(self, key: Key, prefetch: Prefetch, *, waits: bool) -> StepsTo[None]:
         """Fetch the entries that tell whether `key` is present."""

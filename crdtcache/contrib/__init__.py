@@ -6,5 +6,5 @@ has fixtures. `responses` caches whole pages. Each adapter also registers the ty
 `limits` has rate limits, with `held_hits`.
 
 In a lookup, the adapter makes the key, and `first_use` starts the node and calls `Node.get`. A miss goes on in
-`cache.waiting_reads`, with the patience of `outages`. Adapters reach all that is not public through `internals`.
+`cache.waiting_reads`, with the wait policy of `outages`. Adapters reach all that is not public through `internals`.
 """

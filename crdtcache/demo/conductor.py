@@ -29,7 +29,7 @@ import trio
 from crdtcache.demo.board import Board, BoardData
 from crdtcache.demo.measurements import Latencies, ServiceFigures
 from crdtcache.demo.processes import Child, ChildGone, Crew
-from crdtcache.demo.scenario import Geography, patience, slots
+from crdtcache.demo.scenario import Geography, slots, step_timeout
 from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
 
@@ -62,7 +62,9 @@ class Conductor:
         self._crew: Crew
         self._ports: dict[str, int] = {}
         self._origin_side: dict[str, bool] = {}
-        self._patience = patience(0)  # the timeout of each step in seconds; each phase fits it to the machine's load
+        self._step_timeout = step_timeout(
+            0
+        )  # the timeout of each step in seconds; each phase fits it to the machine's load
 
     async def run(self) -> None:
         """Play the whole script. Raises `ChildGone` if a process ends or hangs."""
@@ -208,7 +210,7 @@ class Conductor:
         )
 
         async def watch(name: str) -> None:
-            answer = await self._ask(name, "arrivals", seconds=self._patience)
+            answer = await self._ask(name, "arrivals", seconds=self._step_timeout)
             logouts, images = (answer[at] and answer[at] - written for at in ("logouts_at", "images_at"))
             self.facts.arrivals[name] = Arrivals(logouts, images, answer["overtaken"])
 
@@ -226,7 +228,7 @@ class Conductor:
         await self._all("crawl", rate=PAGES / seconds / len(names))
         self._news(f"a crawler fills the cache past its {MAXSIZE} values; all keep reading {len(SESSIONS)} sessions")
         while not all(each.counts["forgotten"] for each in self._figures.values()):
-            if time.monotonic() > began + seconds + self._patience:
+            if time.monotonic() > began + seconds + self._step_timeout:
                 break
             await trio.sleep(_FRAME)
         await self._all("pause")
@@ -261,7 +263,7 @@ class Conductor:
 
     async def _agree(self, ask: str) -> tuple[bool, dict[str, dict[str, Any]]]:
         """Ask all services until their digests are equal. Returns whether they are, and the last answers."""
-        end = time.monotonic() + self._patience
+        end = time.monotonic() + self._step_timeout
         while True:
             answers = dict(zip(self.facts.nodes, await self._all(ask), strict=True))
             equal = len({each["digest"] for each in answers.values()}) == 1
@@ -327,7 +329,7 @@ class Conductor:
         return [(side, [name for name in self.facts.nodes if self._side[name] is side]) for side in (True, False)]
 
     async def _ask(self, name: str, do: str, **fields: Any) -> dict[str, Any]:
-        within = self._patience + fields.get("seconds", 0.0)
+        within = self._step_timeout + fields.get("seconds", 0.0)
         return await self._crew.children[name].ask(do, within=within, **fields)
 
     async def _relay(self, do: str, **fields: Any) -> dict[str, Any]:
@@ -391,7 +393,7 @@ class Conductor:
         self.view.phase = name
         began = time.monotonic()
         await trio.run_process([sys.executable, "-I", "-c", "pass"])
-        self._patience = patience(time.monotonic() - began)
+        self._step_timeout = step_timeout(time.monotonic() - began)
 
     def _news(self, text: str) -> None:
         self.view.news.append(f"{time.monotonic() - self.began:6.1f} s  {text}")

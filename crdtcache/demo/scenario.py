@@ -5,7 +5,7 @@ A phase that waits for an event (convergence, a process that returns) ends after
 whichever is later. On a busy machine the run takes longer.
 
 Decision: time never decides the verdict. The conductor stops waiting only when a healthy cluster would have
-finished long ago, and measures how slow the machine is at that moment: see `patience`.
+finished long ago, and measures how slow the machine is at that moment: see `step_timeout`.
 """
 
 from __future__ import annotations
@@ -119,13 +119,13 @@ def slots(left: float) -> Slots:
     return Slots(*(share * left for share in _SHARES))
 
 
-def patience(bare_start: float) -> float:
+def step_timeout(bare_start: float) -> float:
     """How many seconds to wait for anything, on a machine where a bare Python process takes `bare_start` seconds.
 
     An idle machine starts one in about 0.02 s. There the slowest step of the script, a service that starts and
     fetches all keys, takes about one second: 50 times as long. The factor leaves room for 20 times that.
 
-    >>> patience(0.02), patience(0.5)
+    >>> step_timeout(0.02), step_timeout(0.5)
     (30.0, 500.0)
     """
     return max(30.0, 1_000 * bare_start)

@@ -13,14 +13,14 @@ static bool has_permit(const FastPath *fast)
 }
 
 /* Ask Python for a permit. Each native write earns one credit, and each permit costs WORTH_PERMIT. Without enough
- * credit, the next `patience` writes run in Python. Saved credit carries a run of writes over a short permit, such as
+ * credit, the next `python_writes` writes run in Python. Saved credit carries a run of writes over a short permit, such as
  * one that ends because its first write sends a frame. */
 static bool request_permit(FastPath *fast)
 {
     if (has_permit(fast))
         return true;
     if (fast->credit < WORTH_PERMIT) {
-        fast->pause = fast->patience;
+        fast->pause = fast->python_writes;
         fast->credit = WORTH_PERMIT;
     }
     if (fast->pause > 0 && fast->pause--)

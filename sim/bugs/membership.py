@@ -51,7 +51,11 @@ def vouched_by_hearsay() -> list[Patch]:
 
     def broken(self: Detector, link: Any, probe: Probe, now_ns: int) -> None:
         member: Member | None = self._members.known.get(probe.origin)
-        if member is not None and not member.claim.gone and now_ns - member.vouched_ns < 4 * self._patience_ns(member):
+        if (
+            member is not None
+            and not member.claim.gone
+            and now_ns - member.vouched_ns < 4 * self._probe_timeout_ns(member)
+        ):
             link.send(encode(Heard(probe.origin, 0)))
         else:
             asked(self, link, probe, now_ns)

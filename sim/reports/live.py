@@ -25,7 +25,7 @@ from sim.reports.history import NOTHING, Held, History
 
 __all__ = ["LiveCluster", "Scene", "fetch_ms"]
 
-_LOOK_S, _PATIENCE_S = 0.002, 30
+_LOOK_S, _TIMEOUT_S = 0.002, 30
 _NEVER_MS = 1 << 40
 
 
@@ -66,7 +66,7 @@ class Scene:
 
     def expect(self, value: str, region: str | None = None) -> None:
         """Wait until all nodes, or those of a region, show the value. Raises TimeoutError after 30 seconds."""
-        end = self._now() + _PATIENCE_S * SECOND
+        end = self._now() + _TIMEOUT_S * SECOND
         while any(v != value for v, at in zip(self._look(), self._regions, strict=True) if region in (None, at)):
             if self._now() > end:
                 raise TimeoutError(f"{self._key!r} is not {value!r} on all nodes of {region or 'all regions'}")

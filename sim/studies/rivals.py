@@ -156,13 +156,13 @@ def rumor_mongering(spread: WriteSpread, *, peers: int = 3, round_ms: int = 200,
     return _Rumor(spread, "rumor mongering", peers, round_ms, times).run()
 
 
-def plumtree(spread: WriteSpread, *, links: int = 4, patience_ms: int = 400) -> WriteSpread:
+def plumtree(spread: WriteSpread, *, links: int = 4, timeout_ms: int = 400) -> WriteSpread:
     """The same write by Plumtree (Leitao et al., 2007), after it has learned its tree from the earlier writes.
 
     A node sends the write to its neighbours in the tree, and only its name to the others. It asks for a write that it
-    knows by name for `patience_ms`. A second copy removes a link from the tree.
+    knows by name for `timeout_ms`. A second copy removes a link from the tree.
     """
-    return _Plumtree(spread, "Plumtree", links, patience_ms).run()
+    return _Plumtree(spread, "Plumtree", links, timeout_ms).run()
 
 
 class _Broadcast:
@@ -257,9 +257,9 @@ class _Rumor(_Broadcast):
 
 
 class _Plumtree(_Broadcast):
-    def __init__(self, spread: WriteSpread, rule: str, links: int, patience_ms: int) -> None:
+    def __init__(self, spread: WriteSpread, rule: str, links: int, timeout_ms: int) -> None:
         super().__init__(spread, rule)
-        self._patience = patience_ms * MS
+        self._timeout = timeout_ms * MS
         self._near = self.neighbours(links)
         self._lazy: list[set[int]] = [set() for _ in range(self.nodes)]  # neighbours that are not in the tree
 
@@ -277,7 +277,7 @@ class _Plumtree(_Broadcast):
 
     def _named(self, node: int, source: int, key: str) -> None:
         if key not in self.heard[node]:
-            self.engine.at(self.engine.now + self._patience, Rank.TIMER, self._ask, node, source, key)
+            self.engine.at(self.engine.now + self._timeout, Rank.TIMER, self._ask, node, source, key)
 
     def _ask(self, node: int, source: int, key: str) -> None:
         if key not in self.heard[node]:

@@ -26,7 +26,7 @@ ENTRIES = 200_000
 WARM = 10_000
 FEW = 4  # workers; more of them are compared with these
 IDLE_S = 20
-PATIENCE_S = 60
+TIMEOUT_S = 60
 VALUE_BYTES = 100
 
 
@@ -98,7 +98,7 @@ def workers(count: int, *, forked: bool) -> dict[str, float]:
             started.append(subprocess.Popen(command))
             pid = started[-1].pid
         pids.append(pid)
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while len(linked := [node[key] for key in list(node) if key[0] == "linked"]) < count - 1:
         if time.monotonic() > end:
             break

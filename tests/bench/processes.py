@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from crdtcache import Node
 from tests.ports import free_port
 
-PATIENCE_S = 120
+TIMEOUT_S = 120
 PAUSE_S = 0.02  # between two single calls: each has a frame of its own, and finds the processor's caches cold
 
 Clock = Callable[[], float]
@@ -28,8 +28,8 @@ def new_cluster(**settings: Any) -> dict[str, Any]:
 
 def joined(settings: dict[str, Any], *, first: bool = False) -> Node:
     """A started node. Unless it is the `first`, it is ready."""
-    node = Node(listen=settings["peers"][0] if first else f"127.0.0.1:{free_port()}", **settings).start(PATIENCE_S)
-    assert first or node.wait_ready(PATIENCE_S)
+    node = Node(listen=settings["peers"][0] if first else f"127.0.0.1:{free_port()}", **settings).start(TIMEOUT_S)
+    assert first or node.wait_ready(TIMEOUT_S)
     return node
 
 
@@ -63,7 +63,7 @@ class Member:
 
     def __call__(self, function: Callable[..., Any], *arguments: object) -> Any:
         self._pipe.send((function, arguments))
-        if not self._pipe.poll(PATIENCE_S):
+        if not self._pipe.poll(TIMEOUT_S):
             raise TimeoutError(function.__name__)
         return self._pipe.recv()
 

@@ -21,7 +21,7 @@ from django.template.response import TemplateResponse
 from django.test import RequestFactory
 
 from crdtcache.contrib.limits import CrdtStorage
-from tests.bench.processes import PATIENCE_S
+from tests.bench.processes import TIMEOUT_S
 
 Recipes = dict[str, Callable[[int], object]]
 """Each serves the request with some number, and returns something true if it got the right answer."""
@@ -97,7 +97,7 @@ def _limits(storage: limits.storage.Storage) -> Recipes:
 
 def on_crdtcache(options: dict[str, Any]) -> Recipes:
     common = _django({"BACKEND": "crdtcache.contrib.django.CrdtCache", "OPTIONS": {**options, "SLIDING": True}})
-    node = caches["default"].node.start(PATIENCE_S)
+    node = caches["default"].node.start(TIMEOUT_S)
     common |= _limits(CrdtStorage(node=node, slack=0.25))
     sessions = node.namespace("session", ttl=SESSION_S, sliding=True)
 
@@ -105,7 +105,7 @@ def on_crdtcache(options: dict[str, Any]) -> Recipes:
         common[PREPARE](visitor)
         sessions.set(str(visitor), {"name": "Ada"})
         node.set(f"record:{visitor}", RECORD)
-        return bool(node.wait_replicated(timeout=PATIENCE_S))
+        return bool(node.wait_replicated(timeout=TIMEOUT_S))
 
     def cached(name: str, seconds: float) -> Callable[[int], object]:
         load = node.cached(ttl="1h", key=name + ":{_id}", tags=["catalog"])(lambda _id: _query(seconds))

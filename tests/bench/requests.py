@@ -25,7 +25,7 @@ from django.core.cache import caches
 
 from tests.bench import recipes
 from tests.bench.measure import Figure
-from tests.bench.processes import PATIENCE_S, new_cluster
+from tests.bench.processes import TIMEOUT_S, new_cluster
 from tests.bench.servers import redis_server
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -82,7 +82,7 @@ class Service:
     def in_each(self, function: Callable[..., Any], arguments: list[tuple[Any, ...]]) -> list[Any]:
         """Call `function` at once in as many workers as there are `arguments`."""
         calls = [worker.submit(function, *each) for worker, each in zip(self._workers, arguments, strict=False)]
-        return [call.result(PATIENCE_S) for call in calls]
+        return [call.result(TIMEOUT_S) for call in calls]
 
     def _cpu_s(self) -> float:
         return sum(time.clock_gettime(-8 * pid - 6) for pid in self.pids)  # the ids of clock_getcpuclockid(3)

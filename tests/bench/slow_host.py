@@ -18,7 +18,7 @@ from typing import Any
 
 from crdtcache import Node
 from crdtcache.contrib.sessions import Sessions
-from tests.bench.processes import PATIENCE_S, Member, new_cluster
+from tests.bench.processes import TIMEOUT_S, Member, new_cluster
 
 _HOSTS = 4
 _STOPPED_S = 0.45
@@ -36,7 +36,7 @@ def _timed(node: Node, method: str, argument: object) -> tuple[Any, float]:
 
 def _meet_all(node: Node) -> None:
     """A wait covers only the members that its node knows."""
-    assert node.wait_ready(PATIENCE_S, min_peers=_HOSTS - 1)
+    assert node.wait_ready(TIMEOUT_S, min_peers=_HOSTS - 1)
 
 
 class Host:

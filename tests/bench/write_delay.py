@@ -21,7 +21,7 @@ from typing import Any
 
 from crdtcache import Node
 from tests.bench.measure import Figure
-from tests.bench.processes import PATIENCE_S, new_cluster
+from tests.bench.processes import TIMEOUT_S, new_cluster
 from tests.bench.servers import client, redis_server
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -50,13 +50,13 @@ def _start(folder: str, options: dict[str, Any] | int) -> None:
     os.environ["TMPDIR"] = os.environ["XDG_RUNTIME_DIR"] = tempfile.tempdir = folder  # this makes a host
     os.setsid()  # as a replica process does; the scheduler then treats all alike
     logging.disable(logging.WARNING)
-    cache = client(options) if isinstance(options, int) else Node(**options).start(PATIENCE_S)
+    cache = client(options) if isinstance(options, int) else Node(**options).start(TIMEOUT_S)
 
 
 def meet() -> list[int]:
     """Wait for the other hosts. Returns the pids of this worker and of its replica."""
-    eventually(lambda: sum(peer.connected and bool(peer.address) for peer in cache.peers) >= 2, PATIENCE_S)
-    assert cache.wait_ready(PATIENCE_S)
+    eventually(lambda: sum(peer.connected and bool(peer.address) for peer in cache.peers) >= 2, TIMEOUT_S)
+    assert cache.wait_ready(TIMEOUT_S)
     name = (cache.status().get("host") or {}).get("full_node") or cache.name
     return [os.getpid(), int(name.rpartition("-")[2])]
 
@@ -83,7 +83,7 @@ def _write(numbers: range, busy: int, after_s: float) -> list[float]:
 
 def _read(numbers: range, busy: int) -> list[float]:
     """When each write, or a later one, was first read."""
-    seen, end = [], time.monotonic() + PATIENCE_S
+    seen, end = [], time.monotonic() + TIMEOUT_S
 
     def look() -> None:
         latest = numbers[0] - 1
@@ -110,7 +110,7 @@ def _hosts(stack: ExitStack, options: list[Any]) -> list[ProcessPoolExecutor]:
     for each in options:
         folder = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
         hosts.append(stack.enter_context(ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))))
-        hosts[-1].submit(_start, folder, each).result(PATIENCE_S)
+        hosts[-1].submit(_start, folder, each).result(TIMEOUT_S)
     return hosts
 
 
@@ -118,7 +118,7 @@ def _on_redis(stack: ExitStack) -> list[ProcessPoolExecutor]:
     servers = [stack.enter_context(redis_server("--bind", "127.0.0.1")) for _ in range(2)]
     ports = [int(server.info("server")["tcp_port"]) for server in servers]
     servers[1].replicaof("127.0.0.1", ports[0])
-    eventually(lambda: servers[1].info("replication")["master_link_status"] == "up", PATIENCE_S)
+    eventually(lambda: servers[1].info("replication")["master_link_status"] == "up", TIMEOUT_S)
     return _hosts(stack, ports)
 
 
@@ -127,7 +127,7 @@ def on_crdtcache(stack: ExitStack, options: dict[str, Any]) -> list[ProcessPoolE
     addresses = [*settings["peers"], *(f"127.0.0.1:{free_port()}" for _ in range(2))]
     hosts = _hosts(stack, [{**settings, "listen": address} for address in addresses])
     for host in hosts:
-        for pid in host.submit(meet).result(PATIENCE_S):
+        for pid in host.submit(meet).result(TIMEOUT_S):
             stack.callback(_kill, pid)
     return hosts
 
@@ -144,7 +144,7 @@ def measure(quick: bool) -> Iterator[Figure]:
                 for name, (writer, reader, *_) in setups.items():
                     reading = reader.submit(_read, numbers, readers)
                     time.sleep(0.05)
-                    began = writer.submit(_write, numbers, writers, after_s).result(PATIENCE_S)
+                    began = writer.submit(_write, numbers, writers, after_s).result(TIMEOUT_S)
                     delays[name] += (1e3 * (seen - at) for at, seen in zip(began, reading.result(), strict=True))
             for name in SETUPS:
                 for rank in (50, 99):

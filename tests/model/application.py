@@ -196,7 +196,7 @@ def django_backend(node) -> CrdtCache:
     """Django's backend on `node`, with the keys of the node."""
     backend = CrdtCache("", {"TIMEOUT": TIMEOUT, "KEY_FUNCTION": lambda key, *_: key, "OPTIONS": {"WAIT": LIMIT_S}})
     backend._first_use = FirstUse(node, LIMIT_S)
-    backend._patience = backend._patience._replace(outage_s=LIMIT_S, value_s=LIMIT_S)
+    backend._wait_policy = backend._wait_policy._replace(outage_s=LIMIT_S, value_s=LIMIT_S)
     return backend
 
 

@@ -10,7 +10,7 @@ from crdtcache.core.wire.messages import Item, Slice
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.unit.core.repair import test_anti_entropy as sessions
 
-PATIENT = replace(FAST, gc_hold_ms=HOUR_MS, log_records=1_000)
+LONG_HOLD = replace(FAST, gc_hold_ms=HOUR_MS, log_records=1_000)
 
 
 def what_was_removed_in_a_gap_stays_removed() -> bool:
@@ -29,7 +29,7 @@ def what_was_removed_in_a_gap_stays_removed() -> bool:
 
 def a_slice_behind_a_gap_moves_no_frontier() -> bool:
     """C2: a slice arrives whose predecessor has not."""
-    world = World("ab", tuning=PATIENT)
+    world = World("ab", tuning=LONG_HOLD)
     world.link("a", "b")
     missing, origin = world.put("a", "one", 1)
     stamp, _ = world.put("a", "two", 2)
@@ -43,7 +43,7 @@ def a_slice_behind_a_gap_moves_no_frontier() -> bool:
 
 def a_row_moves_no_frontier_past_a_write_that_is_missing() -> bool:
     """C4's `last`: the only push of a write is lost, and then a row comes."""
-    world = World("ab", tuning=PATIENT)
+    world = World("ab", tuning=LONG_HOLD)
     world.link("a", "b")
     world.run(100)
     world.put("a", "k", "v")

@@ -197,8 +197,8 @@ def test_another_member_takes_over_if_the_writer_ends() -> None:
 
 def test_the_rest_of_a_late_part_is_requested_from_the_new_source() -> None:
     """a sends parts of half the size, and stalls until b was asked. c showed the old value for ever."""
-    patient = replace(QUIET, silent_ms=10_000, probe_ms=10_000)
-    world = World("abc", tuning=patient, tunings={"a": replace(patient, inline_bytes=512)})
+    long_timeouts = replace(QUIET, silent_ms=10_000, probe_ms=10_000)
+    world = World("abc", tuning=long_timeouts, tunings={"a": replace(long_timeouts, inline_bytes=512)})
     world.link_all()
     world.put("a", "page", "old")
     world.run(100)

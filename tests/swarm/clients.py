@@ -53,7 +53,7 @@ class Clients:
             worker = self._homes.setdefault(key, worker)
         return Request(at, *worker, entry_point_of(key), name, (key, *args))
 
-    def impatient(self, request: Request) -> Request:
+    def may_hang_up(self, request: Request) -> Request:
         """`request`, whose client may hang up. That cancels an async handler."""
         if self.random.random() >= self._hang_ups:
             return request

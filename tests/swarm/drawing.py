@@ -33,7 +33,7 @@ _KINDS = {
 }
 _LENGTHS = [1, 3, 5, 6, 8]
 _AMOUNTS = {"delay": [0.05, 0.15, 0.4], "flap": [0.1, 0.5, 2], "skew": [-90, -3, -0.3, 0.3, 3, 90]}
-_PATIENT = {"join_timeout": 86_400, "close_timeout": 25}  # as in docs/production.md
+_LONG_TIMEOUTS = {"join_timeout": 86_400, "close_timeout": 25}  # as in docs/production.md
 _MAXSIZE = {"maxsize": 200}
 _KEY_GC = {"max_bytes": 160_000}
 
@@ -80,7 +80,7 @@ def draw(seed: int) -> Plan:
 def _production(random: Random) -> SetUp:
     [n] = random.choices([2, 3, 4], [5, 4, 1])
     limit = random.choice([_MAXSIZE, _MAXSIZE, _KEY_GC])
-    return SetUp(n, ("eu", "us"), workers=2, one_copy_per_host="process", disk=True, **_PATIENT, **limit)
+    return SetUp(n, ("eu", "us"), workers=2, one_copy_per_host="process", disk=True, **_LONG_TIMEOUTS, **limit)
 
 
 def _any_set_up(random: Random) -> SetUp:

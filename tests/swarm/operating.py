@@ -21,7 +21,7 @@ from tests.swarm.plan import KILLS, PARTITION_TTL, Fault, Plan, Request
 from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
-_PATIENCE_S = 120  # for faults and requests to end
+_TIMEOUT_S = 120  # for faults and requests to end
 _START_S = 10  # for a killed host to get ready, once all others have recovered
 _COLD_START_S = 40  # if no host is left that was ready, they may search for one for 30 s (docs/production.md)
 _POLL_S = 0.25
@@ -118,7 +118,7 @@ class Operator:
                     self._make(step)
 
     def _wait_for_all(self) -> None:
-        deadline = self._simulation.now + _PATIENCE_S
+        deadline = self._simulation.now + _TIMEOUT_S
         while self._simulation.now < deadline and self._is_busy():
             self._wait_until(self._simulation.now + _POLL_S)
 

@@ -168,11 +168,11 @@ def test_a_session_in_use_returns_to_memory_after_a_crash_where_key_gc_retains_i
 
 
 @pytest.mark.parametrize("sharing", [False, "process"])
-@pytest.mark.parametrize("patience_s", [0, 0.3])
-def test_a_cancelled_add_frees_its_key_before_its_election_would_have_ended(sharing, patience_s):
+@pytest.mark.parametrize("timeout_s", [0, 0.3])
+def test_a_cancelled_add_frees_its_key_before_its_election_would_have_ended(sharing, timeout_s):
     async def give_up(node):
         task = asyncio.ensure_future(node.aadd("code", True, ttl="1h", confirm="region"))
-        await asyncio.wait([task], timeout=patience_s)
+        await asyncio.wait([task], timeout=timeout_s)
         return task.cancel()
 
     with Simulation(itself, 3, one_copy_per_host=sharing) as sim:

@@ -57,9 +57,9 @@ def test_each_region_has_one_holder_who_keeps_and_renews_its_lock(mode):
 @pytest.mark.parametrize("ttl", [None, "1h"])
 @pytest.mark.parametrize("mishap", ["cancelled", "paused"])
 def test_an_add_that_is_taken_back_leaves_the_winner_of_another_region(mishap, ttl):
-    async def vote(node, choice, patience_s=30):
+    async def vote(node, choice, timeout_s=30):
         task = asyncio.ensure_future(node.aadd("ballot", choice, ttl=ttl, confirm="region"))
-        await asyncio.wait([task], timeout=patience_s)
+        await asyncio.wait([task], timeout=timeout_s)
         return not task.cancel() and task.result()
 
     with two_regions() as sim:

@@ -21,7 +21,7 @@ FILLS = {
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
+def _long_timeouts(monkeypatch):
     stretch_timeouts(monkeypatch.setattr)
 
 

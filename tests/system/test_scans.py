@@ -75,12 +75,12 @@ def test_a_scan_that_would_block_its_own_network_raises_at_once():
 
 
 @pytest.fixture
-def impatient(monkeypatch):
+def short_timeouts(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "scan_join_s", 0.1)
     monkeypatch.setattr(TIMEOUTS, "scan_outage_s", 0.1)
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeouts")
 @pytest.mark.parametrize("follow", [False, True])
 def test_without_a_member_it_deletes_what_it_knows_and_raises(follow):
     with Node(list, listen=None, follow=follow, close_timeout=0.01, insecure=True) as job:

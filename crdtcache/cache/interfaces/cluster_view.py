@@ -118,10 +118,10 @@ class ClusterView(Protocol):
         """The members that are unreachable now, and the earlier partitions. It waits for nothing."""
         ...
 
-    def reservations(self, key: Key, *, patient: bool) -> list[Reservation] | None:
+    def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation] | None:
         """The reservations that keep `key` taken (Q1), or None without an answer.
 
-        `patient`: as in `NodeState.decide`.
+        `full_wait`: as in `NodeState.decide`.
         """
         ...
 

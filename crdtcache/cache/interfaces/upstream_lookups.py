@@ -59,7 +59,7 @@ class UpstreamLookups:
         """
         return ()
 
-    def fetch(self, keys: Sequence[Key], *, patient: bool) -> bool:
+    def fetch(self, keys: Sequence[Key], *, full_wait: bool) -> bool:
         """Fetch the entries of `keys` from the upstream in one round trip. Returns whether it has answered in time."""
         return True
 
@@ -106,11 +106,11 @@ class UpstreamLookups:
         """Add to a counter whose sum is in the shared memory of the host. None, and nothing is done, if it is not."""
         return None
 
-    def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
-        """Fetch the visible entry of `key`. A caller in an event loop waits only briefly, unless it is `patient`."""
+    def ask(self, key: Key, *, full_wait: bool = False) -> Entry | None:
+        """Fetch the visible entry of `key`. An event loop waits only briefly, except with `full_wait`."""
         return None
 
-    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
+    def ask_all(self, keys: Iterable[Key], *, full_wait: bool = False) -> None:
         """Fetch the entries of `keys` into the table, in one round trip."""
 
     def request(self, keys: Iterable[Key]) -> Callable[[], bool] | None:
@@ -143,6 +143,6 @@ class UpstreamLookups:
         """Keep a loaded value in this process alone, while the upstream is silent. None if it is not kept."""
         return None
 
-    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
-        """The upstream's answer to a call, or None. A caller in an event loop waits only briefly, unless `patient`."""
+    def rpc(self, name: str, *arguments: object, full_wait: bool = False) -> Any:
+        """The upstream's answer to a call, or None. An event loop waits only briefly, except with `full_wait`."""
         return None

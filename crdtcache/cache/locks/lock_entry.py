@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from crdtcache.cache.interfaces.backend import NodeMapping
 from crdtcache.cache.local_add import expire_version
-from crdtcache.cache.waiting_reads import Patience
+from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.times_and_sizes import MAX_MS, Seconds
 from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, Reading
@@ -33,7 +33,7 @@ from crdtcache.process.wait import now
 
 _SECRET: Final = re.compile(b"[0-9a-f]{32}")
 # A holder waits this long for an answer, which is enough for a host's replica to be replaced.
-_PATIENCE: Final = Patience(20.0, 20.0, strict=True)
+_WAIT_POLICY: Final = WaitPolicy(20.0, 20.0, strict=True)
 # An election that waits for a silent member can outlast a short TTL. The next one skips that member.
 _MOST_LATE_WINS: Final = 3
 _AGAIN_S: Final = 0.001  # the pause before the entry is looked up again
@@ -75,11 +75,16 @@ class LockEntry:
     """Acquires, extends and releases a lock, which is a cache entry under `key` whose value is the holder's secret.
 
     `wait_s` is the longest wait for the acks of the region. With None, this node decides alone who holds the lock.
-    `patience` is that for a silent replica, and must be strict.
+    `wait_policy` says how long to wait for a silent replica, and must be strict.
     """
 
     def __init__(
-        self, cache: Cache, waiting: BlockingCalls, key: Any, wait_s: float | None, patience: Patience = _PATIENCE
+        self,
+        cache: Cache,
+        waiting: BlockingCalls,
+        key: Any,
+        wait_s: float | None,
+        wait_policy: WaitPolicy = _WAIT_POLICY,
     ) -> None:
         self.key = key
         self._own = waiting.as_key(key)
@@ -87,7 +92,7 @@ class LockEntry:
         self._state = waiting.state
         self._waiting = waiting
         self._wait_s = wait_s
-        self._patience = patience
+        self._wait_policy = wait_policy
 
     def now_ms(self) -> float:
         """The node's monotonic time. A holder goes by it, because the wall clock may be set back."""
@@ -139,7 +144,7 @@ class LockEntry:
 
     def find(self, secret: object) -> StepsTo[Grant | None]:
         """Look up the entry or reservation that has `secret`. Raises `NoAnswer` if the replica does not answer."""
-        end_s = now() + self._patience.outage_s
+        end_s = now() + self._wait_policy.outage_s
         while (grant := (yield from self._find_entry(secret))) is None:
             if (reservations := self.reservations()) is not None:
                 return self._reserved(reservations, self._stored_forms(secret))
@@ -148,11 +153,11 @@ class LockEntry:
             yield _Pause(self._state.waiters, lambda: False, _AGAIN_S)
         return grant
 
-    def reservations(self, *, patient: bool = True) -> list[Reservation] | None:
+    def reservations(self, *, full_wait: bool = True) -> list[Reservation] | None:
         """The holders whose entries were replaced, or None if the replica does not answer."""
         if self._state.disabled or self._state.interrupts():
             return []
-        return self._state.cluster.reservations(self._own, patient=patient)
+        return self._state.cluster.reservations(self._own, full_wait=full_wait)
 
     def _stored_forms(self, secret: object) -> Iterator[Value]:
         """The values that stand for `secret`, which the holder may have given as text or as bytes."""
@@ -181,12 +186,12 @@ class LockEntry:
             return Grant(version_of(entry), entry[VALUE], token, _monotonic_ms(entry[EXPIRES], reading))
 
         while True:
-            yield from lookups.reach([self.key], self._patience)
+            yield from lookups.reach([self.key], self._wait_policy)
             # The entry is read before the value. So if the value is still `secret`, the entry was this holder's, too.
             grant = state.decide(look, (self._own,))
             value = self._cache.mapping.peek(self.key, None)
             if value is None:
-                value = yield from lookups.fetch(self.key, None, self._patience)
+                value = yield from lookups.fetch(self.key, None, self._wait_policy)
             if value is None or as_bytes(value) != as_bytes(secret):
                 return None
             if grant is not None:
@@ -203,10 +208,10 @@ class LockEntry:
 
         if self._state.disabled or self._waiting.has_left():
             return None
-        ends_ms = self._state.decide(look, tagged=self._own, patient=False, refills=False)
+        ends_ms = self._state.decide(look, tagged=self._own, full_wait=False, refills=False)
         if ends_ms != -inf:
             return ends_ms
-        if (reservations := self.reservations(patient=False)) is None:
+        if (reservations := self.reservations(full_wait=False)) is None:
             return None
         reserved = self._reserved(reservations, [grant.stored])
         return -inf if reserved is None else reserved.ends_ms
@@ -259,11 +264,11 @@ class LockEntry:
 
     def release_later(self, secret: object) -> None:
         """Release in the background, or the lock of a cancelled or unanswered caller would stay until it expires."""
-        patient = LockEntry(self._cache, self._waiting, self.key, None)
+        unhurried = LockEntry(self._cache, self._waiting, self.key, None)
 
         def release() -> None:
             with suppress(CrdtCacheError):
-                patient.release(secret)
+                unhurried.release(secret)
 
         with suppress(RuntimeError, MemoryError):  # a refused thread must not mask the caller's exception
             start_daemon(release, "crdtcache lock")

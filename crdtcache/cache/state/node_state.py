@@ -285,7 +285,7 @@ class NodeState:
         keys: Collection[Key] = (),
         tagged: Key | None = None,
         *,
-        patient: bool = True,
+        full_wait: bool = True,
         refills: bool = True,
         since: int | None = None,
     ) -> T:
@@ -295,15 +295,15 @@ class NodeState:
         the second case `change` is called when that other change has ended. With `since`, see `decide_by_versions`.
         """
         if self.interrupts():
-            self.postpone(partial(self.change_now, change, instead, keys, tagged, patient=patient, refills=refills))
+            self.postpone(partial(self.change_now, change, instead, keys, tagged, full_wait=full_wait, refills=refills))
             return instead
         if self.disabled:
             return instead
         try:
             if since is not None:
-                result = self.decide_by_versions(change, keys, since, patient=patient, notifies=True)
+                result = self.decide_by_versions(change, keys, since, full_wait=full_wait, notifies=True)
             else:
-                result = self.decide(change, keys, tagged, patient=patient, refills=refills, notifies=True)
+                result = self.decide(change, keys, tagged, full_wait=full_wait, refills=refills, notifies=True)
             self.changed()
         except BaseException as error:
             self._after_interruption(error)
@@ -316,7 +316,7 @@ class NodeState:
         keys: Collection[Key] = (),
         tagged: Key | None = None,
         *,
-        patient: bool = True,
+        full_wait: bool = True,
         refills: bool = True,
         notifies: bool = False,
     ) -> T:
@@ -327,7 +327,7 @@ class NodeState:
 
         - `keys`: the keys whose entries the decision reads.
         - `tagged`: one more key. The decision also reads the entries of the tags of its value.
-        - `patient`: wait as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
+        - `full_wait`: wait as a thread does, also in an event loop. A lookup may miss, but an `add` must not.
         - `refills`: if the value of `tagged` has tags and was evicted, wait a moment for it (`presence`).
         - `notifies`: the decision changes entries, and the subscribers get its events.
         """
@@ -356,7 +356,7 @@ class NodeState:
                 if evicted is not None:
                     self._refill(evicted)
                     refills = not lacks_marks(self.table.entries.get(evicted))
-                elif not remote.fetch(unknown, patient=patient):
+                elif not remote.fetch(unknown, full_wait=full_wait):
                     rounds = 0
         finally:
             if held:
@@ -368,7 +368,7 @@ class NodeState:
         keys: Collection[Key],
         since: int,
         *,
-        patient: bool,
+        full_wait: bool,
         notifies: bool = False,
     ) -> T:
         """`decide`, to order a load against the changes of `keys`. Shared memory can then stand in for a fetch.
@@ -381,7 +381,7 @@ class NodeState:
             if notifies and self.listening:
                 self.backend.take_events()
         if isinstance(outcome, Missing):
-            return self.decide(decision, keys, patient=patient, notifies=notifies)
+            return self.decide(decision, keys, full_wait=full_wait, notifies=notifies)
         return outcome
 
     def is_assumed_absent(self, key: Key) -> bool:
@@ -516,17 +516,17 @@ class NodeState:
                 return
             time.sleep(0.0001)  # pause, so that a thread that waits for the lock can get it
 
-    def fetch_entry(self, key: Key, *, patient: bool = True) -> Entry | None:
+    def fetch_entry(self, key: Key, *, full_wait: bool = True) -> Entry | None:
         """In a follower: the visible entry of `key`, from the upstream unless it is cached. None in a replica.
 
         It is for lookups; changes use `decide`. A caller in an event loop waits only briefly for the upstream, unless
-        it is `patient`.
+        `full_wait` is set.
         """
         self.use()  # a node that starts at its first use must start before this lookup
         remote = self.remote
         if not remote.exists or self.disabled or self.interrupts():
             return None
-        entry = remote.ask(key, patient=patient)
+        entry = remote.ask(key, full_wait=full_wait)
         if self.remote is remote:
             return entry
         with self.lock:  # this process has become the replica meanwhile
@@ -538,7 +538,7 @@ class NodeState:
 
     def rpc(self, name: str, *arguments: object) -> Any:
         """The upstream's answer to a call. None without an upstream, and without an answer."""
-        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, patient=True)
+        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, full_wait=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 

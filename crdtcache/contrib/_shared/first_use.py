@@ -23,7 +23,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from crdtcache import ConfigError, JoinRefused, Node
-from crdtcache.cache.waiting_reads import UNTRUSTED, Patience
+from crdtcache.cache.waiting_reads import UNTRUSTED, WaitPolicy
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib._shared.outages import USUAL
@@ -155,67 +155,67 @@ class FirstUse:
             self._end = None
             self._over = False
 
-    def fetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
+    def fetch(self, key: str, default: object, wait_policy: WaitPolicy = USUAL) -> Any:
         """The value, or `default`. It waits for the end of an outage, and for an evicted value."""
         if not (self._over and same_process[0] and self._process == noticed_pid[0]):
             self.node()
-        value = self._lookups.look(key, strict=patience.strict)
-        if value is MISSING and self._lookups.is_missing(key, strict=patience.strict):
+        value = self._lookups.look(key, strict=wait_policy.strict)
+        if value is MISSING and self._lookups.is_missing(key, strict=wait_policy.strict):
             return default
         if value is MISSING or value is UNTRUSTED:
-            value = self._wait_for(key, self._in_this_thread(patience), missed=value is MISSING)
+            value = self._wait_for(key, self._in_this_thread(wait_policy), missed=value is MISSING)
         return note_read(key, value, default)
 
-    def _wait_for(self, key: str, patience: Patience, *, missed: bool) -> Any:
-        may_read_disk = missed and patience.value_s and not patience.strict
-        if may_read_disk and (value := self._lookups.from_disk(key, patience.far_s)) is not MISSING:
+    def _wait_for(self, key: str, wait_policy: WaitPolicy, *, missed: bool) -> Any:
+        may_read_disk = missed and wait_policy.value_s and not wait_policy.strict
+        if may_read_disk and (value := self._lookups.from_disk(key, wait_policy.far_s)) is not MISSING:
             return value
-        return block(self._lookups.fetch(key, MISSING, patience, missed=missed))
+        return block(self._lookups.fetch(key, MISSING, wait_policy, missed=missed))
 
-    async def afetch(self, key: str, default: object, patience: Patience = USUAL) -> Any:
+    async def afetch(self, key: str, default: object, wait_policy: WaitPolicy = USUAL) -> Any:
         """As `fetch`, in an event loop."""
         await self.aready()
-        value = self._lookups.look_here(key, strict=patience.strict)
+        value = self._lookups.look_here(key, strict=wait_policy.strict)
         if value is MISSING or value is UNTRUSTED:
-            value = await await_(self._lookups.fetch(key, MISSING, patience, missed=value is MISSING))
+            value = await await_(self._lookups.fetch(key, MISSING, wait_policy, missed=value is MISSING))
         return note_read(key, value, default)
 
-    def reach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+    def reach(self, keys: Iterable[str], wait_policy: WaitPolicy) -> Node[str, Any]:
         """Wait until the replica answers for `keys`, and return the node.
 
         Calls that depend on the entries need that.
         """
         node = self.node()
-        block(self._lookups.reach(keys, self._in_this_thread(patience)))
+        block(self._lookups.reach(keys, self._in_this_thread(wait_policy)))
         return node
 
-    async def areach(self, keys: Iterable[str], patience: Patience) -> Node[str, Any]:
+    async def areach(self, keys: Iterable[str], wait_policy: WaitPolicy) -> Node[str, Any]:
         """As `reach`, in an event loop."""
         await self.aready()
-        await await_(self._lookups.reach(keys, patience))
+        await await_(self._lookups.reach(keys, wait_policy))
         return self._node
 
-    def _in_this_thread(self, patience: Patience) -> Patience:
-        """Reduce `patience` to the waits that this thread can afford.
+    def _in_this_thread(self, wait_policy: WaitPolicy) -> WaitPolicy:
+        """Reduce `wait_policy` to the waits that this thread can afford.
 
         In an event loop, a plain call waits out an outage, as a sync Redis client does. It waits for an evicted value
         only if it is strict, as for a session.
         """
         if not self.internals.waiting.can_wait():
-            return patience._replace(outage_s=0, value_s=0)
-        return patience if patience.strict or event_loop() is None else patience._replace(value_s=0)
+            return wait_policy._replace(outage_s=0, value_s=0)
+        return wait_policy if wait_policy.strict or event_loop() is None else wait_policy._replace(value_s=0)
 
-    def request(self, keys: Iterable[str], patience: Patience = USUAL) -> AbstractContextManager[None]:
+    def request(self, keys: Iterable[str], wait_policy: WaitPolicy = USUAL) -> AbstractContextManager[None]:
         """Ask for the entries and the evicted values of `keys`. In the returned block, `fetch` needs no round trip."""
         internals = self.started()
-        has_caught_up = self._lookups.catch_up_here(patience)
+        has_caught_up = self._lookups.catch_up_here(wait_policy)
         internals.request(keys)
         return self._lookups.caught_up() if has_caught_up else nullcontext()
 
-    async def arequest(self, keys: Sequence[str], patience: Patience = USUAL) -> AbstractContextManager[None]:
+    async def arequest(self, keys: Sequence[str], wait_policy: WaitPolicy = USUAL) -> AbstractContextManager[None]:
         """As `request`, in an event loop."""
         await self.aready()
-        has_caught_up = self._lookups.is_out() and await await_(self._lookups.catch_up(patience))
+        has_caught_up = self._lookups.is_out() and await await_(self._lookups.catch_up(wait_policy))
         with self.internals.prefetch(keys) as prefetch:
             await prefetch.await_()
             self.internals.request(keys)

@@ -10,7 +10,7 @@ from crdtcache.cache.locks.lock_entry import LockEntry
 from crdtcache.cache.partition_ttl import PartitionTtl
 from crdtcache.cache.prefetch import Prefetch, must_ask
 from crdtcache.cache.scans import Scans
-from crdtcache.cache.waiting_reads import Lookups, Patience
+from crdtcache.cache.waiting_reads import Lookups, WaitPolicy
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.settings import Settings
 from crdtcache.config.times_and_sizes import Default, Seconds
@@ -244,9 +244,9 @@ class Internals:
         ttl_ms = loads.converter.expiry(ttl, None, 0)
         return loads.sliding.is_settled(entry, ttl_ms) or loads.sliding.extend(key, ttl_ms, shortens=True)
 
-    def lock_entry(self, key: Any, wait_s: float | None, patience: Patience) -> LockEntry:
+    def lock_entry(self, key: Any, wait_s: float | None, wait_policy: WaitPolicy) -> LockEntry:
         """The entry of a lock, whose elections wait up to `wait_s` for the region."""
-        return LockEntry(self._loads, self.waiting, key, wait_s, patience)
+        return LockEntry(self._loads, self.waiting, key, wait_s, wait_policy)
 
 
 def _is_same(one: object, other: object) -> bool:

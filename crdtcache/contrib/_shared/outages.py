@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final
 
 from crdtcache import ConfigError
-from crdtcache.cache.waiting_reads import Patience
+from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.config.times_and_sizes import span_ms
 from crdtcache.timeouts import ADAPTER_VALUE_S, OUTAGE_S
 
@@ -28,7 +28,7 @@ OPTIONS: Final = ("OUTAGE_TIMEOUT", "RAISE_ON_OUTAGE")
 ARGUMENTS: Final = ("outage_timeout", "raise_on_outage")
 """The names for adapters whose options are keyword arguments."""
 
-USUAL: Final = Patience(outage_s=OUTAGE_S, value_s=ADAPTER_VALUE_S, far_s=0)
+USUAL: Final = WaitPolicy(outage_s=OUTAGE_S, value_s=ADAPTER_VALUE_S, far_s=0)
 """The default waits of an adapter.
 
 Other regions are not asked for evicted values, because the application's own source is probably quicker.
@@ -36,26 +36,26 @@ Other regions are not asked for evicted values, because the application's own so
 
 
 @lru_cache(maxsize=64)  # each read of a session asks
-def strictly(patience: Patience, far_s: float = inf) -> Patience:
-    """Return the stricter form of `patience` for sessions, where a wrong miss would log a user out.
+def strictly(wait_policy: WaitPolicy, far_s: float = inf) -> WaitPolicy:
+    """Return the stricter form of `wait_policy` for sessions, where a wrong miss would log a user out.
 
     A lookup with it waits `far_s` for an evicted value from other regions, and raises if it gets no answer.
     """
-    return Patience(patience.outage_s, max(patience.outage_s, patience.value_s), far_s, strict=True)
+    return WaitPolicy(wait_policy.outage_s, max(wait_policy.outage_s, wait_policy.value_s), far_s, strict=True)
 
 
-def patience_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) -> Patience:
-    """The patience that the options of an adapter ask for. Raises `ConfigError`."""
+def wait_policy_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) -> WaitPolicy:
+    """The wait policy that the options of an adapter ask for. Raises `ConfigError`."""
     timeout, raises = options.get(names[0], USUAL.outage_s), options.get(names[1], False)
     if not isinstance(raises, bool):
         raise ConfigError(f"{names[1]}={raises!r}: True or False")
     try:
-        patience = USUAL._replace(outage_s=span_ms(timeout, names[0]) / 1_000)
+        wait_policy = USUAL._replace(outage_s=span_ms(timeout, names[0]) / 1_000)
     except (TypeError, ValueError) as error:
         raise ConfigError(str(error)) from None
-    return strictly(patience) if raises else patience
+    return strictly(wait_policy) if raises else wait_policy
 
 
-def pop_patience(options: dict[str, Any]) -> Patience:
-    """As `patience_of`, for keyword arguments. They are taken out of `options`, whose rest is for the node."""
-    return patience_of({name: options.pop(name) for name in ARGUMENTS if name in options}, ARGUMENTS)
+def pop_wait_policy(options: dict[str, Any]) -> WaitPolicy:
+    """As `wait_policy_of`, for keyword arguments. They are taken out of `options`, whose rest is for the node."""
+    return wait_policy_of({name: options.pop(name) for name in ARGUMENTS if name in options}, ARGUMENTS)

@@ -137,13 +137,13 @@ class Rounds:
     def __init__(self, state: ReplicaState) -> None:
         self._state = state
         self._map = state.map
-        self._patience_ms = state.tuning.session_idle_ms
+        self._timeout_ms = state.tuning.session_idle_ms
         self._round: _Round | None = None
         self._latest = (0, 0)  # the version of the last round that was heard of
         # The keys of answers that arrived before the entry that starts their round. They are read when it arrives.
         self._early: dict[Key, None] = {}
         # For each member that owes an answer: the stamp of the first round that it missed, and when the wait began.
-        # After `_patience_ms` it counts as absent.
+        # After `_timeout_ms` it counts as absent.
         self._unanswered: dict[int, tuple[int, int]] = {}
         self._retained = RetainedKeys()
         # The stamp up to which the last round kept keys for absent members, and the bytes of ghosts that it could not
@@ -207,7 +207,7 @@ class Rounds:
         elif lwwmap.journal.notes:
             # Some answers of members are unread. Read them first, or F3 could forget a key that a member uses.
             return
-        elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._patience_ms:
+        elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._timeout_ms:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
             self._name(current, reading)
@@ -319,7 +319,7 @@ class Rounds:
             if member.claim.gone or stamp_ms(heard) <= lost_ms + self._map.tuning.max_drift_ms:
                 return max(lost_ms << COUNTER_BITS, heard)
         stamp, asked_ns = self._unanswered.get(origin, (0, now))
-        return stamp if now - asked_ns >= self._patience_ms * MS else 0
+        return stamp if now - asked_ns >= self._timeout_ms * MS else 0
 
     def _note_returns(self, reading: Reading) -> None:
         """F4: a member that returns brings the writes of its side, which the others of that side may use."""
@@ -335,13 +335,13 @@ class Rounds:
         back_ns = max(member.up_ns, member.refuted_ns)
         lost_ns = member.lost_ns or member.down_ns  # the latter moves on as soon as a peer has a link to the member
         was_away = 0 < lost_ns < back_ns - tuning.keepalive_ms * MS
-        return was_away and reading.mono_ns - back_ns < self._patience_ms * MS
+        return was_away and reading.mono_ns - back_ns < self._timeout_ms * MS
 
     # ---- F2: the names ----------------------------------------------------------------------------------------------
 
     def _write(self, key: Key, content: bytes, reading: Reading) -> None:
         lwwmap = self._map
-        stamp, expires = lwwmap.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._patience_ms
+        stamp, expires = lwwmap.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._timeout_ms
         entry = (stamp, lwwmap.origin, stamp, lwwmap.origin, expires, stamp, LOADING, content)
         lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
 
@@ -373,7 +373,7 @@ class Rounds:
             return
         low, high = _SPAN.unpack_from(content)
         # Ignore a round that is so old that no member waits for our answer any more.
-        late = reading.wall_ms - stamp_ms(version[0]) > self._patience_ms
+        late = reading.wall_ms - stamp_ms(version[0]) > self._timeout_ms
         is_early = content.startswith(_EARLY, _SPAN.size)
         self._round = None if late else _Round(version, low, min(high, version[0]), is_early)
         self._latest = version
@@ -417,7 +417,7 @@ class Rounds:
         member, own = self._state.members.known.get(origin), self._state.detector.own.generation
         if member is None:
             return origin != self._map.origin
-        return member.row.generation > max(own, stamp_ms(stamp) - self._patience_ms)
+        return member.row.generation > max(own, stamp_ms(stamp) - self._timeout_ms)
 
     def _name(self, current: _Round, reading: Reading) -> None:
         """Hash the next keys whose values are in memory, and their tags.
@@ -473,7 +473,7 @@ class Rounds:
         if not current.speak_ns and count * len(new) > most and current.version[1] != self._map.origin:
             # Members that use the same keys would all list the same hashes. After a random delay, each can omit the
             # hashes that others have listed meanwhile.
-            longest_ms = min(count * tuning.graft_delay_ms, self._patience_ms // 2)
+            longest_ms = min(count * tuning.graft_delay_ms, self._timeout_ms // 2)
             current.speak_ns = now + round(self._state.rng.uniform(0, longest_ms) * MS)
         if now < current.speak_ns and count * len(new) > most:
             current.filtered, current.new, self._check_ns = 0, array("I"), current.speak_ns

@@ -44,7 +44,7 @@ from crdtcache.core.repair.anti_entropy import AntiEntropy
 from crdtcache.core.replica_state import ReplicaState, recovering
 from crdtcache.core.wire.messages import InUse, Leaving
 
-_PATIENCE_NS = 1_000_000_000  # how long to wait for a peer's next request for a chunk, or for a lost link to return
+_TIMEOUT_NS = 1_000_000_000  # how long to wait for a peer's next request for a chunk, or for a lost link to return
 _DELIVERY_NS = 5_000_000_000  # how long to wait for a peer to confirm the next value that was sent to it
 _OUTAGE_NS = 30_000_000_000  # a member that was lost longer ago is not expected back in time for a drain
 _MOST_NAMED = 1_024
@@ -140,7 +140,7 @@ class Handover:
         """
         known = self._others_know(reading)
         # A member takes only values whose entries it has. But a handover that does not end must not prevent the drain.
-        is_late = any(reading.mono_ns - since_ns >= _PATIENCE_NS for since_ns, _ in self._notified.values())
+        is_late = any(reading.mono_ns - since_ns >= _TIMEOUT_NS for since_ns, _ in self._notified.values())
         drained = self._drains.leave(may_begin=known or is_late)
         copied = self._warm_up.leave(reading.mono_ns)
         if self.awaits_return(reading.mono_ns):
@@ -188,7 +188,7 @@ class Handover:
         answers = self._state.fetches.answers
         if answers != self._answers:
             self._answers, self._answered_ns = answers, reading.mono_ns
-        waits = reading.mono_ns - self._answered_ns < _PATIENCE_NS
+        waits = reading.mono_ns - self._answered_ns < _TIMEOUT_NS
         if waits and (self._named or self._map.large.unshared(self._map.origin)):
             return True
         # Wait for every staying peer that fetches a value here, even if other members have that value. Those members
@@ -275,8 +275,8 @@ class Handover:
     def _has_all(self, link: Link, last: dict[int, int], now_ns: int) -> bool:
         """Whether the peer has everything, and has had the time to say that it leaves, too."""
         since_ns, compared = self._notified[link.number]
-        patience_ns = self._state.members.patience_ns(link.hello.origin, last=False)
-        if now_ns - since_ns < patience_ns:
+        timeout_ns = self._state.members.answer_timeout_ns(link.hello.origin, last=False)
+        if now_ns - since_ns < timeout_ns:
             # The peer may be leaving too, and its notice may still be on its way to us. Do not rely on the peer yet.
             return False
         equal = link.repairs.compared > compared
@@ -284,7 +284,7 @@ class Handover:
             return True
         if any(each.feed.ahead for each in self._links.values()):
             return False  # versions have overtaken their values, so equal digests prove nothing yet
-        return equal and now_ns - self._equal_ns.setdefault(link.number, now_ns) >= _PATIENCE_NS
+        return equal and now_ns - self._equal_ns.setdefault(link.number, now_ns) >= _TIMEOUT_NS
 
     def _may_come(self, now_ns: int) -> bool:
         """Whether a member that stays may soon be connected.
@@ -297,10 +297,10 @@ class Handover:
             return True
         # V5: all peers leave, too. They may yet tell of new members, which would take the values of a full cache.
         since_ns = min((since_ns for since_ns, _ in self._notified.values()), default=now_ns)
-        if self._links and self._map.table.budget.sizes[GHOST] and now_ns - since_ns < _PATIENCE_NS:
+        if self._links and self._map.table.budget.sizes[GHOST] and now_ns - since_ns < _TIMEOUT_NS:
             return True
         alive = self._state.members.alive(now_ns)
-        return any(member.link is None and now_ns - member.down_ns < _PATIENCE_NS for member in alive)
+        return any(member.link is None and now_ns - member.down_ns < _TIMEOUT_NS for member in alive)
 
     def left_behind(self) -> int:
         """The number of values that closing now would lose, because no connected or just lost member has them."""

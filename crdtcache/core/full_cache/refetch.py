@@ -21,7 +21,7 @@ from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 
 _BATCH = 256
-_PATIENCE_NS = 1_000_000_000  # how long to wait for one batch of values before requesting the next
+_TIMEOUT_NS = 1_000_000_000  # how long to wait for one batch of values before requesting the next
 
 _MOST_WAITING = 1_024  # the most requests of peers that wait for the disk; further ones are answered without it
 
@@ -95,7 +95,7 @@ class Refetch:
             else:
                 self._unread[key] = None
                 self._disk_reads.ask(key, True)
-        self._until_ns = now_ns + _PATIENCE_NS
+        self._until_ns = now_ns + _TIMEOUT_NS
 
     def _is_evicted(self, key: Key) -> bool:
         entry = self._map.table.entries.get(key)

@@ -32,7 +32,7 @@ REPLY_BYTES: Final = 1_000_000
 READINESS_MS: Final = 45_000
 """The longest time for which the copy to a new disk delays readiness."""
 
-_PATIENCE_NS: Final = 30_000 * MS  # each side gives up on the other one after so long without a message of the copy
+_TIMEOUT_NS: Final = 30_000 * MS  # each side gives up on the other one after so long without a message of the copy
 _MOST_SOURCES: Final = 3  # each member gets all writes, so further disks would add little
 _END: Final = Warm(0, [], 0)
 
@@ -117,7 +117,7 @@ class WarmUp:
         """Whether it makes sense to wait for more of `reply`."""
         if reply.is_complete or reply.link not in self._state.links:
             return False
-        return now_ns - reply.heard_ns < _PATIENCE_NS
+        return now_ns - reply.heard_ns < _TIMEOUT_NS
 
     def end(self, link: Link, *, was_served: bool) -> None:
         """End the copy from one member. If its link has broken, the member is asked again on its next one."""
@@ -149,7 +149,7 @@ class WarmUp:
         if self._wake is None or link.hello.home != self._state.region:  # H1: no value leaves the region this way
             self.answer(link, request, b"")
             return
-        link.values.copies_until_ns = now_ns + _PATIENCE_NS
+        link.values.copies_until_ns = now_ns + _TIMEOUT_NS
         self._requests[link.number] = request
         self._wake()
 

@@ -203,7 +203,7 @@ class Members:
         """The time to a connected member and back, as last measured."""
         return self.known[origin].round_trip_ms
 
-    def patience_ns(self, origin: int, *, last: bool) -> int:
+    def answer_timeout_ns(self, origin: int, *, last: bool) -> int:
         """How long to wait for an answer of this member, before another one is asked. `last`: there is no other one."""
         return _LAST_NS if last else 2 * self.round_trip_ms(origin) * MS + _HEDGE_NS
 

@@ -38,7 +38,7 @@ class Transfer:
         self.unread: dict[int, int] = {}
         # Whether this is the last attempt, which gets a longer timeout: all remaining peers are being asked, or those
         # that timed out are asked again.
-        self.patient = False
+        self.is_last_attempt = False
         # How often all members were asked in vain. The count starts again when a new member connects.
         self.rounds = 0
         self.due_ns = 0  # when to ask all members again, after none had the value
@@ -63,8 +63,8 @@ class Transfer:
     def left(self, links: Collection[Link]) -> list[Link]:
         """The links that are still worth asking. When none is left, those that timed out get one more chance."""
         left = [link for link in links if link.number not in self.refused]
-        if not left and not self.patient:
-            left, self.patient = [link for link in links if link.number in self.slow], True
+        if not left and not self.is_last_attempt:
+            left, self.is_last_attempt = [link for link in links if link.number in self.slow], True
             self.refused = {number: None for number in self.refused if number not in self.slow}
         return left
 

@@ -107,7 +107,7 @@ class SourceStats:
             self._hang_ended_s = min(self._hang_ended_s, began_s + took_s) if self._is_doubted else inf
             self.usual_s = took_s
             return
-        is_overdue = took_s > self.patience_s
+        is_overdue = took_s > self.hung_after_s
         if is_overdue and began_s < self._hang_ended_s:
             self._hang_ended_s = min(self._hang_ended_s, began_s + took_s)
             return
@@ -115,7 +115,7 @@ class SourceStats:
         self.usual_s = max(took_s, _REMEMBERED_SHARE * self.usual_s)
 
     @property
-    def patience_s(self) -> float:
+    def hung_after_s(self) -> float:
         """The time after which a run counts as hung, so that another caller runs the function too."""
         if self.usual_s is None:
             return TIMEOUTS.flight_s
@@ -123,14 +123,14 @@ class SourceStats:
         return max(min(ample_s, TIMEOUTS.flight_s), 2 * self.usual_s)
 
     @property
-    def remote_patience_s(self) -> float:
+    def remote_timeout_s(self) -> float:
         """How long to wait for another process. Without a run of its own, this one leaves the verdict to that."""
-        return self.longest_wait_s if self.usual_s is None else self.patience_s
+        return self.longest_wait_s if self.usual_s is None else self.hung_after_s
 
     @property
     def longest_wait_s(self) -> float:
         """The time after which any caller stops waiting for others, and runs the function itself."""
-        return 4 * self.patience_s
+        return 4 * self.hung_after_s
 
 
 def _code_of(function: Any) -> object:
@@ -208,7 +208,7 @@ def is_loaded_elsewhere(cache: LoaderApi, load: Load) -> bool:
     return load.announced is not None and cache.loads_elsewhere(load.announced)
 
 
-def keep_announced(cache: LoaderApi, flights: Flights, loads: list[Load], began_s: float, patience_s: float) -> bool:
+def keep_announced(cache: LoaderApi, flights: Flights, loads: list[Load], began_s: float, hung_after_s: float) -> bool:
     """Extend the announcements of `loads`, whose run began at `began_s`. Returns False once that counts as hung.
 
     The thread of `heartbeats` calls this, so a load may end at any moment.
@@ -216,7 +216,7 @@ def keep_announced(cache: LoaderApi, flights: Flights, loads: list[Load], began_
     age_s = now() - began_s
     if age_s < TIMEOUTS.load_heartbeat_s / 2:
         return True
-    is_hung = age_s >= patience_s
+    is_hung = age_s >= hung_after_s
     announced = {key: load for load in loads if (key := load.announced) is not None}
     useful = {key: load for key, load in announced.items() if not is_hung and _may_be_stored(cache, load)}
     cache.announce_new(list(useful), _LEASE_MS)

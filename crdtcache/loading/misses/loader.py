@@ -117,7 +117,7 @@ class Loader(Source):
         self.misses += 1
         load.flight, load.leads, load.as_of = flight, True, began[0]
         flight.as_of, flight.marks = began[0], ()
-        flight.releases_at = flight.began_s + pace.patience_s
+        flight.releases_at = flight.began_s + pace.hung_after_s
         return Run(cache, rule.name, produce, [flight], began[1], flight.began_s)
 
     def _end_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:

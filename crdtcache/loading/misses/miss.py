@@ -296,7 +296,7 @@ class Miss(Execution):
         loads = yield from self._run_unless_announced(loads, may_wait=may_wait)
         if not loads:
             return
-        until_s = (loads[0].joined_s or now()) + self._pace.remote_patience_s
+        until_s = (loads[0].joined_s or now()) + self._pace.remote_timeout_s
         loads = yield from self._await_other_nodes(loads, until_s)
         if loads and now() < until_s and all(map(self._is_abandoned, loads)):
             loads = yield from self._run_unless_announced(loads, may_wait=may_wait)

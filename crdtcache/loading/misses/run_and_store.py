@@ -265,7 +265,7 @@ class Execution:
         began = [each.began_s for each in transactions if each.began_s is not None]
         if not (began and keys):
             return False
-        latest = max(self._cache.latest(key, patient=True) for key in keys)
+        latest = max(self._cache.latest(key, full_wait=True) for key in keys)
         return stamp_ms(latest) >= self._cache.now_ms() - int(1_000 * (now() - min(began))) - 1
 
     def _release(self, load: Load, error: Exception | None = None) -> None:
@@ -360,11 +360,11 @@ class Execution:
     def _keep_others_waiting(self, loads: list[Load], run: Run) -> Steps:
         """Carry out `run`, while the other callers and nodes wait for as long as it does not count as hung."""
         source = self._source
-        patience_s = self._pace.patience_s
+        hung_after_s = self._pace.hung_after_s
         for flight in run.flights:
-            flight.hold_for(patience_s)
+            flight.hold_for(hung_after_s)
         beat = functools.partial(
-            cluster_single_flight.keep_announced, self._cache, source.flights, loads, run.began_s, patience_s
+            cluster_single_flight.keep_announced, self._cache, source.flights, loads, run.began_s, hung_after_s
         )
         try:
             if self._cache.is_member and any(load.announced is not None for load in loads):

@@ -43,7 +43,7 @@ _HOLD_S = 1.0  # further ones are held open this long, to slow down their retrie
 
 # A handshake may take this many times `silent_ms`. The limit is generous, because a retry only adds work on a machine
 # that is overloaded, as when forty workers start on two cores.
-_PATIENCE = 3
+_HANDSHAKE_FACTOR = 3
 
 _log = logging.getLogger("crdtcache")
 
@@ -196,7 +196,7 @@ class Admission:
             self._check_use(address)
             return self._hello(connection, address)
 
-        limit_s = self._handshake_s(address, _PATIENCE * self._tuning.silent_ms)
+        limit_s = self._handshake_s(address, _HANDSHAKE_FACTOR * self._tuning.silent_ms)
         admitted: Admitted | str = f"no handshake within {limit_s:g} s"
         try:
             self._check_use(address)
@@ -303,7 +303,7 @@ class Admission:
                 try:
                     credentials = await check_opening(stream, self._own())
                     stranger.spoke = True
-                    stranger.scope.deadline = trio.current_time() + _PATIENCE * self._tuning.silent_ms / 1_000
+                    stranger.scope.deadline = trio.current_time() + _HANDSHAKE_FACTOR * self._tuning.silent_ms / 1_000
                     admitted = await self._welcome(stream, stranger.source, credentials)
                 except Refused as refused:
                     failure = "" if refused.is_expected else refused.reason

@@ -66,15 +66,15 @@ class AtUpstream(UpstreamLookups):
         follower.near.held.hold(held, wanted)
         return [key for key in wanted if key not in entries]
 
-    def fetch(self, keys: Sequence[Key], *, patient: bool) -> bool:
+    def fetch(self, keys: Sequence[Key], *, full_wait: bool) -> bool:
         """Fetch `keys`, and return whether the upstream answered in time.
 
         One key takes the quicker path of a lookup.
         """
         if len(keys) == 1:
-            self.ask(keys[0], patient=patient)
+            self.ask(keys[0], full_wait=full_wait)
         else:
-            self.ask_all(keys, patient=patient)
+            self.ask_all(keys, full_wait=full_wait)
         if not self._connection.is_stalled():
             return not any(map(self._follower.calls.asked.__contains__, keys))
         with self._lock:
@@ -130,8 +130,8 @@ class AtUpstream(UpstreamLookups):
         """Fetch the key, and then its tags."""
         if (held := self._follower.declared) is None:
             self._follower.undeclared(key)
-        elif (unknown := self.hold(held, (), key, self._wall_ms())) and self.fetch(unknown, patient=True):
-            self.ask_all(self.hold(held, (), key, self._wall_ms()), patient=True)
+        elif (unknown := self.hold(held, (), key, self._wall_ms())) and self.fetch(unknown, full_wait=True):
+            self.ask_all(self.hold(held, (), key, self._wall_ms()), full_wait=True)
 
     def release(self, held: set[Key]) -> None:
         """Let the keys in `held` be evicted again, and evict if the follower is over its limits."""
@@ -185,13 +185,13 @@ class AtUpstream(UpstreamLookups):
         with self._lock:
             return self._follower.add_uncached(key, delta, expires_at, reading)
 
-    def ask(self, key: Key, *, patient: bool = False) -> Entry | None:
+    def ask(self, key: Key, *, full_wait: bool = False) -> Entry | None:
         """Ask the upstream, unless the key is cached."""
-        return self._connection.ask(key, patient=patient)
+        return self._connection.ask(key, full_wait=full_wait)
 
-    def ask_all(self, keys: Iterable[Key], *, patient: bool = False) -> None:
+    def ask_all(self, keys: Iterable[Key], *, full_wait: bool = False) -> None:
         """Ask the upstream for those of `keys` that are not cached."""
-        self._connection.ask_all(keys, patient=patient)
+        self._connection.ask_all(keys, full_wait=full_wait)
 
     def request(self, keys: Iterable[Key]) -> Callable[[], bool] | None:
         """Send the requests, unless the upstream is stalled."""
@@ -235,9 +235,9 @@ class AtUpstream(UpstreamLookups):
         """Keep a loaded value in the follower's own cache, without sending it to the upstream."""
         return self._follower.keep_local_only(key, value, expires_at, as_of, reading)
 
-    def rpc(self, name: str, *arguments: object, patient: bool = False) -> Any:
+    def rpc(self, name: str, *arguments: object, full_wait: bool = False) -> Any:
         """Call the upstream. None if it does not answer."""
-        return self._connection.rpc(name, *arguments, patient=patient)
+        return self._connection.rpc(name, *arguments, full_wait=full_wait)
 
 
 class Leased(dict[Any, Entry]):

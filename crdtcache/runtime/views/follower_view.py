@@ -81,11 +81,11 @@ class FollowerView:
 
     def forget(self, name: str) -> list[str]:
         """Let the upstream declare the members with this name or address gone."""
-        return list(self.connection.rpc("forget", name, patient=True) or ())
+        return list(self.connection.rpc("forget", name, full_wait=True) or ())
 
     def ignoring_gone_seeds(self) -> list[str] | None:
         """The members that do not learn of a forgotten seed, by name. None if the upstream does not say."""
-        reply = self.connection.rpc("ignoring_gone_seeds", patient=True)
+        reply = self.connection.rpc("ignoring_gone_seeds", full_wait=True)
         return None if reply is None else list(reply)
 
     def handler_candidates(self) -> list[int]:
@@ -334,18 +334,18 @@ class FollowerView:
         arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
         return _Asking(self, "elect", arguments, seconds, has_won, again, skips=True, once=True)
 
-    def reservations(self, key: Key, *, patient: bool) -> list[Reservation] | None:
+    def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation] | None:
         """The reservations that keep `key` taken, or None if the upstream does not answer."""
         if not self.connection.running:
             return []
-        rows = self.connection.rpc("reservations", key, patient=patient, if_unknown=())
+        rows = self.connection.rpc("reservations", key, full_wait=full_wait, if_unknown=())
         if rows is None:
             return None
         return [Reservation(*row[: len(Reservation._fields)]) for row in rows]
 
     def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
         """Let the upstream give a new expiry to a reservation. False if there is none, or no answer."""
-        return bool(self.connection.rpc("touch_reservation", key, *version, expires_at, patient=True))
+        return bool(self.connection.rpc("touch_reservation", key, *version, expires_at, full_wait=True))
 
 
 class _Asking(Generic[T]):

@@ -338,7 +338,7 @@ class ReplicaView:
         reserves = is_pinned_value and (caller is None or caller.knows_reservations)
         return Election(replica, bid, acks, change, is_current, reserves=reserves)
 
-    def reservations(self, key: Key, *, patient: bool) -> list[Reservation]:  # noqa: ARG002 - nothing waits here
+    def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation]:  # noqa: ARG002 - nothing waits here
         """The reservations that keep `key` taken."""
         with self._lock:
             return self._replica.reservations.of(key, self._clock.reading())
@@ -369,7 +369,7 @@ class ReplicaView:
             "catch_up": lambda _, bid: self._begin_catch_up(None if bid is None else checked_key(bid)),
             "elect": self._elect_for,
             "retract": self._retract_for,
-            "reservations": lambda _, key: Done(self.reservations(checked_key(key), patient=False)),
+            "reservations": lambda _, key: Done(self.reservations(checked_key(key), full_wait=False)),
             "touch_reservation": self._touch_reservation_for,
             "admits_pin": self._admits_pin_for,
         }

@@ -108,7 +108,7 @@ class KeyResource:
         """Call `answer` under the node's lock. A follower first fetches the key in a thread, to keep the loop free."""
         key = self._space.key(name.encode())
         if (remote := self._space.remote).lacks(key):
-            await in_thread(partial(remote.ask_all, [key], patient=True))
+            await in_thread(partial(remote.ask_all, [key], full_wait=True))
         return self._change(answer, PlainTextResponse(_DISABLED, 503))
 
     def _answer(self, method: str, fields: dict[str, str], name: bytes, body: bytes) -> Response:

@@ -218,7 +218,7 @@ class Saver:
         # was interrupted.
         former.wait()
         last = False  # after `close`, there is one more attempt
-        patient_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
+        retry_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
         expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
         self.succeeds = self.inherits = False
         while True:
@@ -228,7 +228,7 @@ class Saver:
                     self._keep(files, closing, loaded)
                     return
             except BlockingIOError:
-                if time.monotonic() < patient_until and not closing.wait(_DYING_S / 100):
+                if time.monotonic() < retry_until and not closing.wait(_DYING_S / 100):
                     continue
                 # Another process has the folder. Retry soon, because nothing is saved between its end and the next
                 # attempt.

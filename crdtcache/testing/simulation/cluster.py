@@ -32,7 +32,7 @@ from crdtcache.testing.virtual.scheduler import Scheduler, Task, current, here
 from crdtcache.testing.virtual.system import System
 from crdtcache.testing.virtual.watchdog import ADVICE, stack_of
 
-_PATIENCE_S: Final = 300.0
+_TIMEOUT_S: Final = 300.0
 _CALM_S: Final = 0.25  # the interval at which `settle` compares the nodes
 _MOST_PROCESSES: Final = 200
 
@@ -320,19 +320,19 @@ class Simulation:
         current().wait_for(lambda: not self._faults.open, None, self._observers)
         self._await(lambda: all(host.is_ready for host in self._hosts), "a worker has not started")
         self._await(lambda: all(step.ended is not None for step in self.steps), "a request still runs")
-        for _ in range(round(_PATIENCE_S / _CALM_S)):
+        for _ in range(round(_TIMEOUT_S / _CALM_S)):
             sleep(_CALM_S)
             if nodes_agree(self._hosts):
                 return
         raise self._timed_out("the nodes do not agree")
 
     def _await(self, check: Callable[[], object], problem: str) -> None:
-        if not current().wait_for(check, _PATIENCE_S, self._observers):
+        if not current().wait_for(check, _TIMEOUT_S, self._observers):
             raise self._timed_out(problem)
 
     def _timed_out(self, problem: str) -> AssertionError:
         last = f". {self.log[-1].process} has logged: {self.log[-1].text}" if self.log else ""
-        error = AssertionError(f"{problem} after {_PATIENCE_S:g} virtual seconds{last}")
+        error = AssertionError(f"{problem} after {_TIMEOUT_S:g} virtual seconds{last}")
         names = {f"{request.name}()" for host in self._hosts for request in host.requests} | {"the start"}
         for thread, task in current().scheduler.tasks.items():
             if thread.name in names and not task.process.is_dead:

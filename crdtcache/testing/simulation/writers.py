@@ -16,7 +16,7 @@ from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import Task, current, here, outside
 
 _LOCKING: Final = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|TRUNCATE|LOCK|SHARE)\b", re.IGNORECASE)
-_PATIENCE_S: Final = 120.0
+_TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.02
 
 
@@ -61,7 +61,7 @@ class Writers:
         task = current()
         writer = _Writer(task, connection, is_open)
         task.scheduler.at_query()
-        end_s = task.scheduler.now + _PATIENCE_S
+        end_s = task.scheduler.now + _TIMEOUT_S
         while self._must_wait(writer) and task.scheduler.now < end_s:
             task.sleep(_POLL_S)
         if is_open() and all(each.connection is not connection for each in self._open):

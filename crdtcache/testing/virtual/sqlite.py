@@ -20,7 +20,7 @@ from crdtcache.testing.virtual.scheduler import Task, current, here, outside
 
 _STATEMENTS: Final = ("execute", "executemany", "executescript")
 _ENDS: Final = ("commit", "rollback", "__exit__", "close")
-_PATIENCE_S: Final = 120.0
+_TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.05  # nothing reports the end of a cursor, or of a connection that is dropped
 _FACTORY: Final = 5  # its position among the arguments of `connect`
 
@@ -102,7 +102,7 @@ class Sqlite:
 
     def _when_unlocked(self, connection: sqlite3.Connection, call: Callable[[], Any]) -> Any:
         task = current()
-        end_s = task.scheduler.now + _PATIENCE_S
+        end_s = task.scheduler.now + _TIMEOUT_S
         while True:
             try:
                 with outside(), _without_timeout(connection):
@@ -115,7 +115,7 @@ class Sqlite:
 
     def _await(self, check: Callable[[], bool]) -> None:
         scheduler = current().scheduler
-        end_s = scheduler.now + _PATIENCE_S
+        end_s = scheduler.now + _TIMEOUT_S
         while not check() and scheduler.now < end_s:
             self._pause()
 

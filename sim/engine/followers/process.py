@@ -25,7 +25,7 @@ __all__ = ["Process"]
 
 _TURN = 50_000
 _REDIAL = 60 * MS
-_PATIENCE = 300 * MS  # of a lookup that asks
+_LOOKUP_TIMEOUT = 300 * MS  # of a lookup that asks
 _WRITE_BYTES = 600  # no queued write takes more, besides its key and value
 _BLIND = ("put", "fill", "clear", "clear_space", "load", "evict", "clear_local", "confirm")  # these ask nothing
 
@@ -145,7 +145,7 @@ class Process:
         self.send()
         self.follower.take_events()
         due = self.node.clock.true_ns(self.upstream_link.deadline()) - now if self.stream is not None else _REDIAL
-        longest = _PATIENCE if self._asking else max(_PATIENCE, self.node.tuning.keepalive_ms * MS // 4)
+        longest = _LOOKUP_TIMEOUT if self._asking else max(_LOOKUP_TIMEOUT, self.node.tuning.keepalive_ms * MS // 4)
         self.wake(max(_TURN, min(due, longest)))
 
     def attach(self, stream: Stream, server: UpstreamProcess) -> None:
@@ -249,7 +249,7 @@ class Process:
         if op.kind in _BLIND or self.follower.is_cached(op.key, reading.wall_ms):
             self._do(op)
         else:
-            self._asking.append((self.follower.ask(op.key, reading), engine.now + _PATIENCE, op))
+            self._asking.append((self.follower.ask(op.key, reading), engine.now + _LOOKUP_TIMEOUT, op))
         self.wake()
 
     def _do(self, op: Op) -> None:

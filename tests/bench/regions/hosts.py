@@ -10,7 +10,7 @@ import tempfile
 import time
 from contextlib import ExitStack, suppress
 
-from tests.bench.regions.sites import PATIENCE_S, Site
+from tests.bench.regions.sites import TIMEOUT_S, Site
 from tests.bench.regions.world import AP, EU, HERE, World, spawner
 
 
@@ -20,7 +20,7 @@ def end_at_sigterm(stack: ExitStack) -> None:
 
 
 def _await_port(port: int) -> None:
-    for _ in range(20 * PATIENCE_S):
+    for _ in range(20 * TIMEOUT_S):
         with socket.socket() as probe:
             if not probe.connect_ex((HERE, port)):
                 return

@@ -24,7 +24,7 @@ from tests.bench.regions import names
 from tests.bench.regions.traffic import Request
 from tests.bench.regions.world import ANY, EU, HERE, World, row_of
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 _SESSION = {"user": 42, "language": "en", "csrf": "x" * 32, "cart": [1, 2, 3]}
 
 
@@ -111,9 +111,9 @@ class Invalidating(Site):
 
     def start(self, node: Node) -> Node:
         """Start `node`, show its replica to the relay, and wait until it is ready."""
-        node.start(PATIENCE_S)
+        node.start(TIMEOUT_S)
         self.world.replica_pids[self.region] = int(node.status()["host"]["full_node"].rpartition("-")[2])
-        assert node.wait_ready(PATIENCE_S)
+        assert node.wait_ready(TIMEOUT_S)
         return node
 
     def close(self) -> None:
@@ -123,7 +123,7 @@ class Invalidating(Site):
         self.node.set_many({f"row:{row}": row_of(row) for row in rows}, ttl="1h")
         for user in users:
             self.sessions.set(str(user), _SESSION, tags=[f"session:{user}"])
-        assert self.node.wait_replicated(to="all", timeout=PATIENCE_S)
+        assert self.node.wait_replicated(to="all", timeout=TIMEOUT_S)
 
     def use(self, rows: set[int]) -> None:
         self.node.get_many([f"row:{row}" for row in rows])
@@ -179,7 +179,7 @@ class Replicas(Site):
     def open(self) -> None:
         self.writes = self._client(EU)
         self.reads = self._client(self.region) if self.region != EU and self.region in self.servers else self.writes
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while self.reads.info("replication").get("master_link_status") == "down":
             assert time.monotonic() < end, "the replica has not reached its primary"
             time.sleep(0.05)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import httpx
 import psutil
 
-from tests.bench.processes import PATIENCE_S
+from tests.bench.processes import TIMEOUT_S
 from tests.bench.servers import redis_server
 from tests.bench.service.catalog import ON_A_PAGE
 from tests.ports import free_port
@@ -49,14 +49,14 @@ class Deployment:
         self.urls: list[str] = []
         self._loads = self.folder / "loads"
         self._loads.touch()
-        self._client = stack.enter_context(httpx.Client(timeout=PATIENCE_S, trust_env=False))
+        self._client = stack.enter_context(httpx.Client(timeout=TIMEOUT_S, trust_env=False))
         self._redis_pids: list[int] = []
         hosts = self._with_redis(stack) if on_redis else _in_production(self.folder)
         stack.callback(self._stop)
         for variables in hosts:
             self._start(framework, variables)
         for url in self.urls:
-            eventually(partial(self._is_up, url), PATIENCE_S)
+            eventually(partial(self._is_up, url), TIMEOUT_S)
         self.tokens = [self.get(f"{url}/log-in").raise_for_status().text for url in self.urls * (_VISITORS // _HOSTS)]
         if fills:
             self.fill()
@@ -118,7 +118,7 @@ class Deployment:
             server.terminate()
         for server in self.servers:
             server.wait()
-        eventually(lambda: not replicas_in(self.folder), PATIENCE_S)
+        eventually(lambda: not replicas_in(self.folder), TIMEOUT_S)
 
 
 def _in_production(folder: Path) -> list[dict[str, str]]:

@@ -13,7 +13,7 @@ from itertools import count, cycle, islice
 from statistics import median
 from typing import NamedTuple
 
-from tests.bench.processes import PATIENCE_S
+from tests.bench.processes import TIMEOUT_S
 from tests.bench.service.catalog import ON_A_PAGE, SHORT_TTL_S, TTL_S
 from tests.bench.service.deployment import SERVERS, Deployment
 
@@ -52,7 +52,7 @@ class Contender:
         self._recent.clear()  # they may have expired during the turns of the others
         with ExitStack() as stack:
             hosts = [url.removeprefix("http://") for url in site.urls * _CONNECTIONS]
-            links = [stack.enter_context(closing(HTTPConnection(host, timeout=PATIENCE_S))) for host in hosts]
+            links = [stack.enter_context(closing(HTTPConnection(host, timeout=TIMEOUT_S))) for host in hosts]
             loads_before = site.loads()
             before_s = site.cpu_s()
             due_s = time.monotonic()

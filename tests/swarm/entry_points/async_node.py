@@ -97,10 +97,10 @@ async def revoke(service, key, loader):
     return revision
 
 
-async def hold(service, key, ttl, renew, patience, takes):
+async def hold(service, key, ttl, renew, wait_s, takes):
     held = None
     with suppress(LockError, LockNotOwnedError):
-        async with service.node.lock(key, ttl=ttl, timeout=patience, renew=renew) as lock:
+        async with service.node.lock(key, ttl=ttl, timeout=wait_s, renew=renew) as lock:
             entered = service.world.now()
             await asyncio.sleep(takes)
             held = Held(entered, service.world.now(), lock.owned(), lock.token)

@@ -124,8 +124,8 @@ def clear(service, key):
     return revision
 
 
-def hold(service, key, ttl, renew, patience, takes):
-    lock = cache.lock(key, timeout=ttl, blocking_timeout=patience, renew=renew)
+def hold(service, key, ttl, renew, wait_s, takes):
+    lock = cache.lock(key, timeout=ttl, blocking_timeout=wait_s, renew=renew)
     held = None
     with suppress(LockError, LockNotOwnedError), lock:
         entered = service.world.now()

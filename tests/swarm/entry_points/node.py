@@ -145,9 +145,9 @@ def clear(service, key):
     return revision
 
 
-def hold(service, key, ttl, renew, patience, takes):
+def hold(service, key, ttl, renew, wait_s, takes):
     held = None
-    with suppress(LockError, LockNotOwnedError), service.node.lock(key, ttl=ttl, timeout=patience, renew=renew) as lock:
+    with suppress(LockError, LockNotOwnedError), service.node.lock(key, ttl=ttl, timeout=wait_s, renew=renew) as lock:
         entered = service.world.now()
         time.sleep(takes)
         held = Held(entered, service.world.now(), lock.owned(), lock.token)

@@ -12,7 +12,7 @@ def requests(clients):
     random = clients.random
     for key, at in zip(clients.keys("redeem", "code", 5), clients.times(5), strict=True):
         for _ in range(3):
-            yield clients.impatient(clients.request(at + random.choice([0, 0, 0.001, 0.02, 3]), "redeem", key))
+            yield clients.may_hang_up(clients.request(at + random.choice([0, 0, 0.001, 0.02, 3]), "redeem", key))
         yield clients.request(AT_THE_END, "redeem", key)
 
 

@@ -14,7 +14,7 @@ def requests(clients):
     for key in clients.keys("incr", "counter", 2):
         for number, at in enumerate(clients.times(14)):
             if clients.random.random() < 0.7:
-                yield clients.impatient(clients.request(at, "incr", key, _BASE**number))
+                yield clients.may_hang_up(clients.request(at, "incr", key, _BASE**number))
             else:
                 yield clients.request(at, "count", key)
         yield from clients.at_the_end("count", key)

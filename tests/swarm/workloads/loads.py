@@ -27,7 +27,7 @@ def requests(clients):
         for at in clients.times(20 if clears else 10):
             loader = random.choice(loaders)
             if random.random() < 0.65:
-                yield clients.impatient(clients.request(at, "load", key, loader, random.choice([0.002, 0.2, 1, 2.5])))
+                yield clients.may_hang_up(clients.request(at, "load", key, loader, random.choice([0.002, 0.2, 1, 2.5])))
             elif clears:
                 yield clients.request(at, "clear", key)
             else:

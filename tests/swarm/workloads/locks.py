@@ -18,9 +18,9 @@ def requests(clients):
         ttl = random.choice([2.5, 30])
         renew = random.random() < 0.5
         for at in clients.times(9):
-            patience = random.choice([0, 0, 0.5])
+            wait_s = random.choice([0, 0, 0.5])
             takes = random.choice([0.05, 0.05, 0.5, 1, 3])
-            yield clients.impatient(clients.request(at, "hold", key, ttl, renew, patience, takes))
+            yield clients.may_hang_up(clients.request(at, "hold", key, ttl, renew, wait_s, takes))
         yield clients.request(AT_THE_END, "hold", key, ttl, renew, 0, 0)
 
 

@@ -34,12 +34,12 @@ def _of_a_shopper(clients, user):
     for cart, at in enumerate(later, 1):
         if random.random() < saves:
             save = clients.request(at, "save", user, cart, random.choice([0, 0.02, 0.5]), sticky=True)
-            yield from clients.echoed(clients.impatient(save), "visit")
+            yield from clients.echoed(clients.may_hang_up(save), "visit")
         else:
             yield clients.request(at, "visit", user, sticky=True)
     if random.random() < 0.6:
         log_out = clients.request(random.choice(later), "log_out", user, random.random() < 0.3)
-        yield from clients.echoed(clients.impatient(log_out), "visit")
+        yield from clients.echoed(clients.may_hang_up(log_out), "visit")
 
 
 def checks(calls, promises):

@@ -40,7 +40,7 @@ def _of_a_key(clients, key):
             ttl = random.choice([1, 4, 3600]) if expires else None
             value = f"v{number} {random.randbytes(size).hex()}".strip()
             write = clients.request(at, "put", key, value, ttl, random.choice(ways.WRITES), sticky=True)
-        yield from clients.echoed(clients.impatient(write), "get", random.choice(ways.READS))
+        yield from clients.echoed(clients.may_hang_up(write), "get", random.choice(ways.READS))
     yield from clients.at_the_end("get", key, "one")
 
 

@@ -21,7 +21,7 @@ from crdtcache.demo.processes import Child, Crew
 from tests.ports import free_port
 from tests.system.chaos.network import Network
 
-__all__ = ["FULL", "NO_COMPARISONS", "Worker", "Workers", "agreed", "eventually", "patience", "sized"]
+__all__ = ["FULL", "NO_COMPARISONS", "Worker", "Workers", "agreed", "bounded_wait", "eventually", "sized"]
 
 T = TypeVar("T")
 
@@ -41,14 +41,14 @@ def sized(short: T, full: T) -> T:
     return full if FULL else short
 
 
-def patience(seconds: float) -> float:
+def bounded_wait(seconds: float) -> float:
     """The bound of a wait for this run."""
     return sized(max(seconds, 60.0), seconds)
 
 
 async def eventually(check: Callable[[], Awaitable[None]], *, within: float) -> None:
     """Call `check` until it raises no AssertionError. The last one is raised when the time is over."""
-    end = time.monotonic() + patience(within)
+    end = time.monotonic() + bounded_wait(within)
     while True:
         try:
             return await check()
@@ -73,7 +73,7 @@ class Worker:
 
     async def wait(self, what: str, seconds: float, **fields: Any) -> float:
         """`ready`, `replicated` or `until`, which must come true within `seconds`; monotonic time when it did."""
-        seconds = patience(seconds)
+        seconds = bounded_wait(seconds)
         answer = await self.ask(what, within=seconds + _ORDER_S, seconds=seconds, **fields)
         if not answer["ok"]:
             raise AssertionError(
@@ -177,7 +177,7 @@ class Workers:
 
 async def agreed(*workers: Worker, within: float) -> float:
     """Wait until all digests and counts are equal; returns the seconds that took."""
-    began, within = time.monotonic(), patience(within)
+    began, within = time.monotonic(), bounded_wait(within)
     while True:
         states = [await worker.ask("state") for worker in workers]
         if len({(state["digest"], state["len"]) for state in states}) == 1:

@@ -24,7 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import product
 
 from crdtcache import LockError, Node
-from tests.bench.processes import PATIENCE_S, new_cluster
+from tests.bench.processes import TIMEOUT_S, new_cluster
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -42,7 +42,7 @@ def _start(folder, settings):
     global _node  # noqa: PLW0603
     os.environ["TMPDIR"] = os.environ["XDG_RUNTIME_DIR"] = tempfile.tempdir = folder  # this makes a host
     logging.getLogger("crdtcache").setLevel(logging.ERROR)
-    _node = Node(**settings).start(PATIENCE_S)
+    _node = Node(**settings).start(TIMEOUT_S)
     return os.getpid()
 
 
@@ -105,14 +105,14 @@ class Service:
         return self._workers[number].submit(function, *arguments)
 
     def call(self, number: int, function, *arguments):
-        return self.ask(number, function, *arguments).result(PATIENCE_S)
+        return self.ask(number, function, *arguments).result(TIMEOUT_S)
 
     def meet(self) -> list[int]:
         return _results([self.ask(number, _meet, self._peers) for number in range(self.size)])
 
 
 def _results(calls):
-    return [call.result(PATIENCE_S) for call in calls]
+    return [call.result(TIMEOUT_S) for call in calls]
 
 
 def _send(number, pids):
@@ -146,7 +146,7 @@ def pauses(service: Service, lengths_s: Sequence[float] = PAUSES_S) -> Iterator[
     for pause_s, way in product(lengths_s, ("asks afterwards", "on a busy site", "waits already")):
         name = f"{pause_s} s, {way}"
         if way == "waits already":
-            assert service.call(2, _take, name, PATIENCE_S)
+            assert service.call(2, _take, name, TIMEOUT_S)
             rival = service.ask(1, _take, name, pause_s + 1)
             time.sleep(0.1)
         with _stopped({service.pids[1], service.replicas[1]}, pause_s):
@@ -160,20 +160,20 @@ def pauses(service: Service, lengths_s: Sequence[float] = PAUSES_S) -> Iterator[
         if all(_results([holder, rival])):
             yield f"two holders after a pause of {name}"
         for number in 0, 1:
-            service.ask(number, _release).exception(PATIENCE_S)
+            service.ask(number, _release).exception(TIMEOUT_S)
         service.meet()
 
 
 def job(service: Service, job_s: float = 30, ttl_s: float = 3, late_s: float = 0.2) -> Iterator[str]:
     """It kills worker 0, so run it last. `late_s` is the time that a waiting caller gets to take the free lock."""
-    _, token = service.call(0, _take, "job", PATIENCE_S, ttl_s, True)
+    _, token = service.call(0, _take, "job", TIMEOUT_S, ttl_s, True)
     if any(_results([service.ask(number, _take, "job", job_s) for number in range(1, service.size)])):
         yield "a second holder during the job"
         return
-    heir = service.ask(1, _take, "job", PATIENCE_S)
+    heir = service.ask(1, _take, "job", TIMEOUT_S)
     _send(signal.SIGKILL, [service.pids[0]])
     killed_s = time.monotonic()
-    taken_s, next_token = heir.result(PATIENCE_S)
+    taken_s, next_token = heir.result(TIMEOUT_S)
     print(f"the next holder has the lock {taken_s - killed_s:.2f} s after the kill")
     if taken_s - killed_s > ttl_s + late_s:
         yield "the lock outlasted its TTL"

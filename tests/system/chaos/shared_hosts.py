@@ -39,7 +39,7 @@ from tests.waiting import eventually
 
 __all__ = ["logouts", "soak"]
 
-_PATIENCE_S = 120
+_TIMEOUT_S = 120
 _LEASE_S = Tuning().silent_ms / 1_000
 _CONFIRMED = "cache.wait_replicated(to='region', timeout=60)"
 _WORKERS = 3  # of each host
@@ -79,7 +79,7 @@ class Replica:
 
     def stats(self) -> dict[str, int]:
         [path] = self._folder.glob(f"{self.host}/*/{self.process.pid}-*.sock")
-        return ask(path, {"do": "status"}, _PATIENCE_S)["stats"]
+        return ask(path, {"do": "status"}, _TIMEOUT_S)["stats"]
 
     def kill(self) -> None:
         self.process.send_signal(signal.SIGKILL)
@@ -126,8 +126,8 @@ class Hosts:
     def wait_connected(self) -> None:
         """Until each replica is ready and linked to all others, and each worker is ready."""
         members = "sum(peer.connected and not peer.indirect for peer in cache.peers) - cache.status()['partial']"
-        eventually(lambda: all(worker(members) == len(self._settings) - 1 for worker in self.all), _PATIENCE_S)
-        assert all(worker(f"cache.wait_ready({_PATIENCE_S})") for worker in self.all)
+        eventually(lambda: all(worker(members) == len(self._settings) - 1 for worker in self.all), _TIMEOUT_S)
+        assert all(worker(f"cache.wait_ready({_TIMEOUT_S})") for worker in self.all)
 
 
 @contextmanager
@@ -199,7 +199,7 @@ def logouts(rounds: int, kills: int, seed: int, say: Callable[[str], None], *, p
 
 def _tries_until_ready(worker: Process, take_lock: str) -> bool:
     """Whether `worker` gets the lock at any time until its host has a filled replica again."""
-    end = time.monotonic() + _PATIENCE_S
+    end = time.monotonic() + _TIMEOUT_S
     while time.monotonic() < end:
         ready = worker("cache.wait_ready(0)")
         if any(worker(take_lock % 0.05) for _ in range(5)):
@@ -310,7 +310,7 @@ def soak(seconds: float, seed: int, say: Callable[[str], None], *, process: bool
         for worker in hosts.all:
             worker("cache.get_many(HOT) and load.start()")
         run = _Soak(hosts, network, rng)
-        eventually(run.forgotten, _PATIENCE_S)  # the faults begin when the cache is full
+        eventually(run.forgotten, _TIMEOUT_S)  # the faults begin when the cache is full
         run.suffer(seconds / 2, say)
         warm = run.usages()  # buffers and logs are full now
         run.suffer(seconds / 2, say)
@@ -318,7 +318,7 @@ def soak(seconds: float, seed: int, say: Callable[[str], None], *, process: bool
         hosts.wait_connected()
         eventually(
             lambda: len({(worker("cache.digest()"), worker("cache.get('hits')")) for worker in hosts.all}) == 1,
-            _PATIENCE_S,
+            _TIMEOUT_S,
         )
         back = {key for worker in hosts.all for key in worker(f"cache.get_many({[*run.logged_out]!r})")}
         back |= {key for key in run.logged_out if hosts.all[0](f"cache.fetch({key!r})") is not None}

@@ -47,7 +47,7 @@ SMALL = "b1"  # its memory has room for few values
 _RATE = 10.0  # operations of each node in a second
 _SPREAD = 300  # keys
 _CLIENTS_RATE = 2.0  # requests of the clients of each node in a second
-_PATIENCE_S = 120.0  # until all nodes are connected, or equal; a busy machine may take long
+_TIMEOUT_S = 120.0  # until all nodes are connected, or equal; a busy machine may take long
 _CONDITIONS_S = 75.0  # a past problem is shown for a minute
 _UNREPORTED = 100  # increments that a process may have made between its last report and its end
 _UNSENT_MS = 30_000  # the last writes of a process may have been behind a cut for so long
@@ -98,7 +98,7 @@ class Soak:
         if name == SMALL:
             settings["maxsize"] = _SPREAD // 4
         node = await self._workers.launch(name, **settings)
-        await node.wait("ready", _PATIENCE_S, peers=1)
+        await node.wait("ready", _TIMEOUT_S, peers=1)
         self._lives[name] += 1
         await node.child.send("soak", seed=self._lifecycle(name), rate=_RATE, spread=_SPREAD)
         await node.child.send("clients", seed=self._lifecycle(name), rate=_CLIENTS_RATE, spread=_SPREAD)
@@ -166,7 +166,7 @@ class Soak:
         def done(reports: dict[str, Report]) -> bool:
             return len(reports) == len(NAMES) and all(each["up"] == len(NAMES) - 1 for each in reports.values())
 
-        return await self._until("not all nodes are connected", done, _PATIENCE_S)
+        return await self._until("not all nodes are connected", done, _TIMEOUT_S)
 
     # ---- faults ---------------------------------------------------------------------------------------------------
 
@@ -298,8 +298,8 @@ class Soak:
         def equal(reports: dict[str, Report]) -> bool:
             return len({report["digest"] for report in reports.values()}) == 1
 
-        reports = await self._until("the nodes are not equal", equal, _PATIENCE_S)
-        finals = {name: await node.ask("contents", within=_PATIENCE_S) for name, node in self._nodes.items()}
+        reports = await self._until("the nodes are not equal", equal, _TIMEOUT_S)
+        finals = {name: await node.ask("contents", within=_TIMEOUT_S) for name, node in self._nodes.items()}
         self._wrong += self.compare(finals)
         await self._judge()
         if long:

@@ -7,7 +7,7 @@ import time
 import pytest
 import trio
 
-from tests.system.chaos.crew import patience, sized
+from tests.system.chaos.crew import bounded_wait, sized
 
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
@@ -24,7 +24,7 @@ async def count(nodes):
 
 async def shows(nodes, total, within=20, last_words=0):
     """Wait until all `nodes` show that total, or one that is greater by up to `last_words`."""
-    end = time.monotonic() + patience(within)
+    end = time.monotonic() + bounded_wait(within)
     shown = {}
     while len(sums := set(shown.values())) != 1 or not total <= (sums.pop() or 0) <= total + last_words:
         assert time.monotonic() < end, f"the total is {total}, and these are shown: {shown}"

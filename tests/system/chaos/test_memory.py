@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from tests.system.chaos.crew import agreed, patience, sized
+from tests.system.chaos.crew import agreed, bounded_wait, sized
 
 pytestmark = pytest.mark.chaos
 
@@ -24,7 +24,7 @@ async def test_eviction_is_private(crew, figure):
         await node.wait("until", 10, count=10_000)
     await agreed(large, third, within=5)
     all_ = await large.ask("state")
-    with trio.fail_after(patience(10)):  # the last burst may be on its way to the small node, or be evicted there
+    with trio.fail_after(bounded_wait(10)):  # the last burst may be on its way to the small node, or be evicted there
         while (few := await small.ask("state"))["digest"] != all_["digest"] or few["len"] > 500:  # noqa: ASYNC110
             await trio.sleep(0.05)
     assert few["stats"]["evicted"] >= 9_000

@@ -47,7 +47,7 @@ def start(host, users):
 
 
 def deploy(site, users):
-    """Replace each host. The last one has a request open that outlasts the patience of its server."""
+    """Replace each host. The last one has a request open that outlasts the timeout of its server."""
     hosts = list(users.hosts)
     for old in hosts:
         # Plain values have no copy on all replicas. After these pages, only the drain can bring them to a new pod.

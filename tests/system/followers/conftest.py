@@ -21,7 +21,7 @@ def host() -> Iterator[Path]:
 
 
 @pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, an answer may take more than a second. That would be a miss, or an election passed over."""
     monkeypatch.setattr(TIMEOUTS, "upstream_ns", 8 * 10**9)
     monkeypatch.setattr(TIMEOUTS, "election_s", 8.0)

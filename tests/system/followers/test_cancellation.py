@@ -41,7 +41,7 @@ def cancel_in_trio(call):
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="no SIGSTOP here")
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("long_timeouts")
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_cancelled_add_frees_its_key(host, follow):
     bids = [("mine", False), (1, True), (0, True)]  # a value, a counter as a value, and one as a register
@@ -75,7 +75,7 @@ def test_an_add_that_is_cancelled_while_it_waits_for_the_disk_frees_its_key():
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("long_timeouts")
 def test_a_cancelled_removal_is_made_and_a_cancelled_increment_is_not():
     with Node(listen="127.0.0.1:0") as replica, following(address_of(replica)) as node:
         replica.update(lock="mine", count=1)

@@ -12,7 +12,7 @@ from crdtcache.core.operations import Operations
 from crdtcache.node import assembly_of
 from tests.system.followers.support import address_of, eventually, following, led
 
-pytestmark = pytest.mark.usefixtures("patient")
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 LIMIT, DAY = 200_000, 86_400
 

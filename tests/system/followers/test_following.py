@@ -91,12 +91,12 @@ def test_it_moves_to_its_zone_and_falls_back_to_its_region_and_then_to_any_repli
 
 
 def test_seeds_that_are_down_or_never_answer_are_passed_over():
-    patient = Tuning(silent_ms=60_000)  # for one greeting
+    long_timeouts = Tuning(silent_ms=60_000)  # for one greeting
     with Node(listen=ANY, name="up") as upstream, ExitStack() as stack:
         mute = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]
         seeds = [f"127.0.0.1:{port}" for port in (*mute, free_port())]
         for _ in range(5):
-            with following(*seeds, address_of(upstream), tuning=patient) as follower:
+            with following(*seeds, address_of(upstream), tuning=long_timeouts) as follower:
                 assert upstream_of(follower) == "up"
 
 

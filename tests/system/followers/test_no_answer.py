@@ -88,7 +88,7 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
     site(
         host,
         """
-        cache._patience = flask.cache._patience = outages.USUAL._replace(outage_s=0.3)
+        cache._wait_policy = flask.cache._wait_policy = outages.USUAL._replace(outage_s=0.3)
         session, other = SessionStore(key), SessionStore(key)
         for call in (
             lambda: session.get("user"),
@@ -103,7 +103,7 @@ def test_a_lookup_of_a_session_raises_after_its_time_and_waits_until_then(host):
         assert session.session_key == other.session_key == key and not session.is_empty()
         assert cache.get("page") is None
 
-        cache._patience = flask.cache._patience = outages.USUAL._replace(outage_s=100)
+        cache._wait_policy = flask.cache._wait_policy = outages.USUAL._replace(outage_s=100)
         threading.Timer(0.5, os.kill, (replica, signal.SIGCONT)).start()
         assert SessionStore(key).get("user") == flask.get("session:1") == "Ada"
         assert SessionStore("x" * 32).get("user") is None

@@ -16,7 +16,7 @@ from tests.system.server.test_against_redis import recorded, shown
 from tests.system.server.test_web_port import Client
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.usefixtures("patient")
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 ANY = "127.0.0.1:0"
 TOKEN = new_secret()
@@ -131,7 +131,7 @@ def test_a_distant_upstream_makes_no_key_missing_and_a_pipeline_takes_few_round_
         replica.update({f"key {number}": "value" for number in range(303)})
         with following(address, resp=ANY, http=ANY) as follower, Peer(port_of(follower)) as peer:
             pipeline = [[b"GET", b"key %d" % number] for number in range(300)]
-            assert peer.ask_all(pipeline) == [b"value"] * 300  # one by one, they outlast the client's patience
+            assert peer.ask_all(pipeline) == [b"value"] * 300  # one by one, they outlast the client's timeout
             assert Client(follower.status()["http"])("/keys/key%20300").body == b"value"
             assert request(follower.web_app(TOKEN), "/keys/key 301") == (200, b"value")
             assert request(follower.web_app(TOKEN), "/keys/key 302", "PUT", b"", (b"if-none-match", b"*"))[0] == 412

@@ -8,7 +8,7 @@ from crdtcache import Node, Tuning
 from crdtcache.testing import Simulation, sleep
 
 
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("long_timeouts")
 @pytest.mark.parametrize("size", [1, 200_000])
 def test_a_saved_value_is_a_miss_whether_or_not_it_fits_the_followers_cache(size):
     with (

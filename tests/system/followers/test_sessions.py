@@ -30,9 +30,9 @@ def awaited(sessions, name, *arguments):
 @pytest.mark.parametrize(("call", "first"), [(blocking, "log_out"), (awaited, "save"), (awaited, "log_in")])
 def test_each_call_raises_in_an_outage_and_a_log_out_stays_queued(host, call, first):
     with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
-        patient = partial(call, Sessions(node, outage_timeout=60))
+        call_waiting = partial(call, Sessions(node, outage_timeout=60))
         hasty = partial(call, Sessions(node, outage_timeout=0.1))
-        tokens = [patient("log_in", user) for user in range(3)]
+        tokens = [call_waiting("log_in", user) for user in range(3)]
         calls = {
             "log_in": [3],
             "get": [tokens[0]],
@@ -45,7 +45,7 @@ def test_each_call_raises_in_an_outage_and_a_log_out_stays_queued(host, call, fi
             with pytest.raises(NoAnswer):
                 hasty(name, *calls[name])
         threading.Timer(0.2, replica.process.send_signal, [signal.SIGCONT]).start()
-        assert [patient("get", token) for token in tokens] == [{"user": 0}, None, None]
+        assert [call_waiting("get", token) for token in tokens] == [{"user": 0}, None, None]
         node.wait_replicated(timeout=30)
         assert replica(f"[cache.get('session:' + token) for token in {tokens}]") == [{"user": 0}, None, None]
 

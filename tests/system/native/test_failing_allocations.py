@@ -110,7 +110,7 @@ def check_that_a_node_loses_no_earlier_write(peers):
 
 
 def main():
-    fast_path.PATIENCE = 0
+    fast_path.PYTHON_WRITES = 0
     check_that_a_node_loses_no_earlier_write(None)
     check_that_a_node_loses_no_earlier_write("127.0.0.1:1")
     for name, arguments in CALLS:

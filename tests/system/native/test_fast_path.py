@@ -23,7 +23,7 @@ pytestmark = needs_extension
 
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
-    monkeypatch.setattr(fast_path, "PATIENCE", 0)
+    monkeypatch.setattr(fast_path, "PYTHON_WRITES", 0)
 
 
 def test_to_a_peer_and_to_the_disk(tmp_path):

@@ -450,10 +450,10 @@ async def test_full_descriptors_are_one_warning_and_pass(caplog, monkeypatch):
 
 @pytest.mark.parametrize("secret", [None, b"x" * 32], ids=["plain", "encrypted"])
 async def test_a_stop_waits_no_longer_than_its_peers_need(secret):
-    patient = Tuning(silent_ms=60_000, keepalive_ms=20_000)  # so no link ends because it is silent
-    first = Party("a", secret=secret, tuning=patient)
+    long_timeouts = Tuning(silent_ms=60_000, keepalive_ms=20_000)  # so no link ends because it is silent
+    first = Party("a", secret=secret, tuning=long_timeouts)
     async with running(first.driver):
-        second = Party("b", peers=[first.driver.address], secret=secret, tuning=patient)
+        second = Party("b", peers=[first.driver.address], secret=secret, tuning=long_timeouts)
         async with running(second.driver):
             await aeventually(lambda: first.links() == second.links() == 1)
             began = trio.current_time()

@@ -693,11 +693,11 @@ def test_aclose_inside_the_block(run):
 def test_aclose_in_trio_keeps_to_its_time(ends):
     """One that had to wait for its links took up to 9 s, whatever its timeout. So did one of two at the same time."""
 
-    patient, closed = Tuning(silent_ms=60_000), threading.Event()
+    long_timeouts, closed = Tuning(silent_ms=60_000), threading.Event()
 
     async def main():
-        with make(tuning=patient) as peer:
-            async with make([address(peer)], tuning=patient) as node:
+        with make(tuning=long_timeouts) as peer:
+            async with make([address(peer)], tuning=long_timeouts) as node:
                 await node.aready()
                 stall(peer, lambda: closed.wait(30 if ends == 1 else 0))
                 node["a"] = 1

@@ -630,8 +630,8 @@ def test_a_child_that_starts_its_node_while_it_imports_the_main_module_hands_ove
             from crdtcache.network import shutdown
 
             shutdown.GOODBYE_S = 10  # a busy parent may take seconds to answer a child's first call
-            patient = Tuning(redial_ms=10_000, dial_timeout_ms=10_000)
-            cache = Node(sys.argv[1:], listen="127.0.0.1:0", tuning=patient).start()
+            long_timeouts = Tuning(redial_ms=10_000, dial_timeout_ms=10_000)
+            cache = Node(sys.argv[1:], listen="127.0.0.1:0", tuning=long_timeouts).start()
 
             def work(name):
                 cache[name] = 1

@@ -13,7 +13,7 @@ from crdtcache.process import wait
 from crdtcache.testing import LocalCluster
 from crdtcache.timeouts import TIMEOUTS
 from tests.unit.runtime.test_confirmed_writes import LONG_S
-from tests.unit.runtime.test_election import PATIENT, at_once
+from tests.unit.runtime.test_election import CONFIRMED, at_once
 from tests.waiting import eventually
 
 
@@ -24,7 +24,7 @@ def test_an_ack_that_overtakes_the_rival_s_write_does_not_decide():
         with (
             late._assembly.state.lock
         ):  # its network thread then finds the request for an ack and all these writes together
-            adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **PATIENT)
+            adding = ThreadPoolExecutor(1).submit(early.add, "lock", "early", **CONFIRMED)
             eventually(lambda: "lock" in early)
             reading = late._assembly.state.clock.reading()
             for number in range(300):
@@ -42,7 +42,7 @@ def test_workers_that_share_one_copy_have_one_winner(counter):
         nodes += [stack.enter_context(Node([nodes[0].status()["address"]], **settings)) for _ in range(2)]
         eventually(lambda: all(node.wait_ready(0) and len(node.peers) == 2 for node in nodes))
         for key in range(20):
-            won = at_once(nodes, lambda node, key=key: node.add(key, 1, counter=counter, **PATIENT))
+            won = at_once(nodes, lambda node, key=key: node.add(key, 1, counter=counter, **CONFIRMED))
             assert won.count(True) == 1
 
 

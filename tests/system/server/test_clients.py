@@ -31,7 +31,7 @@ pytestmark = [
 # Forty calls in turn at both nodes, with a limit of 20. The nodes converge after each: a call that overtakes the
 # replication of the one before it may pass above the limit.
 PASSED = [True] * 20 + [False] * 20
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 def package(name):
@@ -54,7 +54,7 @@ def cluster():
 def database(request, cluster):
     """The number of the database. Afterwards, the other one must be as it was."""
     cluster[0].clear()
-    assert cluster.converged(PATIENCE_S)
+    assert cluster.converged(TIMEOUT_S)
     with redis.Redis("127.0.0.1", port_of(cluster[0]), db=1 - request.param) as other:
         other.set("bystander", 1)
         yield request.param
@@ -75,7 +75,7 @@ def test_the_lock_of_redis_py(urls):
         assert one.ttl("job") > 100
         assert mine.reacquire()
         mine.release()
-        assert theirs.acquire(blocking_timeout=PATIENCE_S)
+        assert theirs.acquire(blocking_timeout=TIMEOUT_S)
         assert (mine.locked(), mine.owned(), theirs.owned()) == (True, False, True)
         theirs.release()
 
@@ -87,7 +87,7 @@ def test_limits_with_fixed_windows(cluster, urls):
     passed = []
     for turn in range(40):
         passed.append(limiters[turn % 2].hit(limit, "ada"))
-        assert cluster.converged(PATIENCE_S)
+        assert cluster.converged(TIMEOUT_S)
     assert passed == PASSED
     assert limiters[0].get_window_stats(limit, "ada").remaining == 0
     limiters[0].storage.reset()
@@ -107,7 +107,7 @@ def test_the_rate_limit_of_cashews(cluster, urls):
         calls = [cache.rate_limit(limit=20, period="1h", key="calls", action=lambda: False)(passes) for cache in caches]
         for turn in range(40):
             passed.append(await calls[turn % 2]())
-            assert await cluster.aconverged(PATIENCE_S)
+            assert await cluster.aconverged(TIMEOUT_S)
         for cache in caches:
             await cache.close()
         return passed
@@ -130,7 +130,7 @@ def test_cached_stampede_of_aiocache(cluster, database):
         while not runs and not first.done():  # noqa: ASYNC110 - aiocache's losers wait only once the winner has its reply
             await asyncio.sleep(0.01)
         results = await asyncio.gather(first, *[calls[0]() for _ in range(4)])
-        assert await cluster.aconverged(PATIENCE_S)
+        assert await cluster.aconverged(TIMEOUT_S)
         results.append(await calls[1]())
         keys = await calls[1].cache.raw("keys")
         for call in calls:
@@ -155,7 +155,7 @@ def test_the_distributed_lock_of_dogpile(cluster, urls):
 
     with ThreadPoolExecutor(2) as pool:
         assert (list(pool.map(use, urls)), len(runs)) == (["created"] * 2, 1)
-    assert cluster.converged(PATIENCE_S)
+    assert cluster.converged(TIMEOUT_S)
     with redis.from_url(urls[0]) as client:
         assert client.keys() == [b"k"]
 
@@ -166,9 +166,9 @@ def test_clear_of_fastapi_cache2(cluster, urls):
     async def use():
         async with redis.asyncio.from_url(urls[0]) as one, redis.asyncio.from_url(urls[1]) as two:
             await one.mset({"users:1": 1, **{f"pages:{number}": 1 for number in range(100)}})
-            assert await cluster.aconverged(PATIENCE_S)
+            assert await cluster.aconverged(TIMEOUT_S)
             await backends.RedisBackend(two).clear(namespace="pages")
-            assert await cluster.aconverged(PATIENCE_S)
+            assert await cluster.aconverged(TIMEOUT_S)
             return await one.keys()
 
     assert asyncio.run(use()) == [b"users:1"]
@@ -191,9 +191,9 @@ def test_packages_from_npm(npm_folder, cluster, urls):
     with subprocess.Popen(["node", "clients.mjs", *urls], cwd=npm_folder, **pipes) as script:
         try:
             while (line := script.stdout.readline()) == "converge\n":
-                assert cluster.converged(PATIENCE_S)
+                assert cluster.converged(TIMEOUT_S)
                 print(file=script.stdin, flush=True)
-            assert script.wait(PATIENCE_S) == 0
+            assert script.wait(TIMEOUT_S) == 0
         finally:
             script.kill()
     assert json.loads(line) == {

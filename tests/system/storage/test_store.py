@@ -23,7 +23,7 @@ OLD, NEW = "the old secret of these tests", "the new secret of these tests"
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
+def _long_timeouts(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "store_answer_s", 30)
     monkeypatch.setattr(TIMEOUTS, "slow_store_s", 30)
 

@@ -94,9 +94,9 @@ class Pair:
 @settings(max_examples=settings().max_examples // 2)
 @given(st.sampled_from([1, 2, 3, 5, 8, 100, 1_000]), st.sampled_from([0, 32]), st.lists(CALLS, min_size=8, max_size=40))
 @example(1_000, 32, [("fill", 0.5, None), ("fill", 0.5, 1), ("tick", 1), ("fill", 0.5, None)])
-def test_each_call_gives_the_answer_of_a_textbook_cache(started, maxsize, patience, calls):
+def test_each_call_gives_the_answer_of_a_textbook_cache(started, maxsize, python_writes, calls):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(fast_path, "PATIENCE", patience)  # with 0, even a single write runs in C
+        patch.setattr(fast_path, "PYTHON_WRITES", python_writes)  # with 0, even a single write runs in C
         pair = Pair(maxsize)
     with pair.node if started else nullcontext():
         for name, *arguments in calls:

@@ -682,7 +682,7 @@ def test_a_slow_function_releases_its_waiters_one_by_one(node, monkeypatch):
 def test_a_function_that_never_returns_delays_the_waiting_threads_only_until_another_run_has_ended(node, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "flight_s", 0.05)
     answer, runs = threading.Event(), []
-    # The patience ends once. By a real clock, a second run that is slow would be followed by a third.
+    # The wait times out once. By a real clock, a second run that is slow would be followed by a third.
     monkeypatch.setattr(single_flight, "now", lambda: 0.05 if waiters(node) == 20 else 0.0)
 
     @node.cached
@@ -750,7 +750,7 @@ def test_a_task_that_a_load_has_begun_is_not_inside_that_load_for_ever(node):
     assert asyncio.run(main()) == [1] * 10
 
 
-def test_an_impatient_caller_ends_its_own_wait_only(node):
+def test_a_cancelled_caller_ends_its_own_wait_only(node):
     runs, may_end = [], asyncio.Event()
 
     @node.cached
@@ -762,15 +762,15 @@ def test_an_impatient_caller_ends_its_own_wait_only(node):
     async def main():
         first = asyncio.create_task(slow())
         await asyncio.sleep(0.01)
-        impatient, patient = asyncio.create_task(slow()), asyncio.create_task(slow())
+        cancelled, waiting = asyncio.create_task(slow()), asyncio.create_task(slow())
         await asyncio.sleep(0.01)
-        impatient.cancel()
+        cancelled.cancel()
         may_end.set()
-        return await asyncio.gather(first, impatient, patient, return_exceptions=True)
+        return await asyncio.gather(first, cancelled, waiting, return_exceptions=True)
 
-    first, impatient, patient = asyncio.run(main())
-    assert (first, patient, len(runs)) == ("value", "value", 1)
-    assert isinstance(impatient, asyncio.CancelledError)
+    first, cancelled, waiting = asyncio.run(main())
+    assert (first, waiting, len(runs)) == ("value", "value", 1)
+    assert isinstance(cancelled, asyncio.CancelledError)
 
 
 def test_a_function_may_raise_stop_iteration(node):

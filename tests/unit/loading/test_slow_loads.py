@@ -113,7 +113,7 @@ def test_every_waiter_gets_its_turn_if_all_runs_hang(monkeypatch):
         eventually(lambda: len(report.runs) == 12)
 
 
-def test_a_run_that_was_overtaken_does_not_make_callers_more_patient(monkeypatch):
+def test_a_run_that_was_overtaken_does_not_make_callers_wait_longer(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "flight_s", 10)
     with running_on_first_node() as report:
         calls = report.call(0)
@@ -121,26 +121,26 @@ def test_a_run_that_was_overtaken_does_not_make_callers_more_patient(monkeypatch
         eventually(lambda: len(report.runs) == 2)
         report.runs[1].set()
         assert results(calls) == {1}
-    assert report.functions[0]._loader.pace.patience_s < 10
+    assert report.functions[0]._loader.pace.hung_after_s < 10
 
 
 def test_a_long_run_among_quick_ones_is_believed_only_if_the_next_is_long_too():
     pace = SourceStats()
     pace.note_success(0, 0.001)
-    quick_s = pace.patience_s
+    quick_s = pace.hung_after_s
     for began_s, took_s in [(1, 100), (2, 99), (200, 0.001), (300, 100)]:
         pace.note_success(began_s, took_s)
-        assert pace.patience_s == quick_s
+        assert pace.hung_after_s == quick_s
     pace.note_success(400, 100)
-    assert pace.patience_s == 200
+    assert pace.hung_after_s == 200
 
 
-@pytest.mark.parametrize(("second_s", "patience_s"), [(0.001, 5), (100, 160)])
-def test_an_overdue_first_run_is_believed_only_until_the_next(second_s, patience_s):
+@pytest.mark.parametrize(("second_s", "hung_after_s"), [(0.001, 5), (100, 160)])
+def test_an_overdue_first_run_is_believed_only_until_the_next(second_s, hung_after_s):
     pace = SourceStats()
     pace.note_success(0, 100)
     pace.note_success(1, 100)
-    assert pace.patience_s == 200
+    assert pace.hung_after_s == 200
     pace.note_success(200, second_s)
     pace.note_success(400, 0.001)
-    assert pace.patience_s == patience_s
+    assert pace.hung_after_s == hung_after_s

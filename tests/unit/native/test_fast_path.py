@@ -32,7 +32,7 @@ pytestmark = needs_extension
 
 @pytest.fixture(autouse=True)
 def _from_the_first_write(monkeypatch):
-    monkeypatch.setattr(fast_path, "PATIENCE", 0)
+    monkeypatch.setattr(fast_path, "PYTHON_WRITES", 0)
     monkeypatch.setattr(NodeState, "expect_start", lambda _: None)  # some nodes have peers, and are never started
 
 
@@ -385,7 +385,7 @@ class TestLookups:
 
 
 def test_a_run_of_writes_outlasts_a_short_permit_and_single_writes_give_up(monkeypatch):
-    monkeypatch.setattr(fast_path, "PATIENCE", 32)
+    monkeypatch.setattr(fast_path, "PYTHON_WRITES", 32)
     node, in_python, usual = Node(), [], Writer.set
     monkeypatch.setattr(Writer, "set", lambda *arguments: in_python.append(1) or usual(*arguments))
 

@@ -214,7 +214,7 @@ def run(seed, patch, calls=1_500, loads=0.0):
     # If the C code leaves a victim to Python, that asks for the oldest again, and SIEVE's hand may have turned since.
     others = 0 if SETTINGS[seed % len(SETTINGS)].get("policy") == "sieve" else 0.06
     patch.setattr(backends, "new_origin", lambda: OWN)
-    patch.setattr(fast_path, "PATIENCE", 0)
+    patch.setattr(fast_path, "PYTHON_WRITES", 0)
     patch.setattr(fork_hooks.rng, "random", lambda: number % 10 / 10)  # for the jitter
     fast, plain = (Side(clock, SETTINGS[seed % len(SETTINGS)], native=native) for native in (True, False))
     flush = fast.state.replica.batches.flush

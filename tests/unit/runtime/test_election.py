@@ -13,7 +13,7 @@ from crdtcache import Node, WouldBlock
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 
-PATIENT = {"confirm": "region", "timeout": 20}
+CONFIRMED = {"confirm": "region", "timeout": 20}
 
 
 def at_once(nodes, call):
@@ -32,7 +32,7 @@ def test_one_of_simultaneous_adds_wins_and_all_nodes_show_its_value():
     with MemoryCluster(4) as cluster:
         cluster.latency(0.005)
         for key in range(20):
-            won = at_once(cluster, lambda node, key=key: node.add(key, node.name, **PATIENT))
+            won = at_once(cluster, lambda node, key=key: node.add(key, node.name, **CONFIRMED))
             assert won.count(True) == 1
             assert [node[key] for node in cluster] == [cluster[won.index(True)].name] * 4
 
@@ -43,7 +43,7 @@ def test_one_of_simultaneous_counters_wins_and_the_losers_leave_no_trace(first, 
     with MemoryCluster(4, regions=regions) as cluster:
         cluster.latency(0.005)
         for key in range(8):
-            won = at_once(cluster[:3], lambda node, key=key: node.add(key, first, 60, counter=True, **PATIENT))
+            won = at_once(cluster[:3], lambda node, key=key: node.add(key, first, 60, counter=True, **CONFIRMED))
             assert won.count(True) == 1
             assert [node[key] for node in cluster[:3]] == [first] * 3
 
@@ -51,7 +51,7 @@ def test_one_of_simultaneous_counters_wins_and_the_losers_leave_no_trace(first, 
 @pytest.mark.parametrize("regions", [["eu"], ["eu", "us"]])
 def test_no_hit_is_lost_if_threads_of_several_nodes_begin_a_counter(regions):
     def hit(node, key):
-        return node.add(key, 1, 60, counter=True, **PATIENT) or node.incr(key)
+        return node.add(key, 1, 60, counter=True, **CONFIRMED) or node.incr(key)
 
     with MemoryCluster(4, regions=regions) as cluster:
         cluster.latency(0.005)
@@ -63,7 +63,7 @@ def test_no_hit_is_lost_if_threads_of_several_nodes_begin_a_counter(regions):
 
 def test_a_one_that_all_members_have_confirmed_can_be_evicted():
     with MemoryCluster(2, maxsize=3) as cluster:
-        assert all(cluster[0].add(key, 1, counter=True, **PATIENT) for key in range(10))
+        assert all(cluster[0].add(key, 1, counter=True, **CONFIRMED) for key in range(10))
         assert len(cluster[0]) <= 3
 
 
@@ -71,11 +71,11 @@ def test_a_key_can_be_won_again_after_a_delete_a_clear_and_its_expiry():
     with MemoryCluster(2) as cluster:
         for counter in (False, True):
             for remove in (lambda: cluster[0].delete("k"), cluster[0].clear, lambda: cluster.clock.tick(0.9)):
-                assert cluster[0].add("k", 1, 0.8, counter=counter, **PATIENT)
+                assert cluster[0].add("k", 1, 0.8, counter=counter, **CONFIRMED)
                 remove()
                 assert cluster.converged()
-                assert cluster[1].add("k", 1, 60, counter=counter, **PATIENT)
-                assert not cluster[0].add("k", 2, counter=counter, **PATIENT)
+                assert cluster[1].add("k", 1, 60, counter=counter, **CONFIRMED)
+                assert not cluster[0].add("k", 2, counter=counter, **CONFIRMED)
                 assert cluster[0].pop("k") == 1
 
 
@@ -83,7 +83,7 @@ def test_an_add_does_not_replace_a_set_that_is_on_its_way():
     with MemoryCluster(2) as cluster:
         cluster.latency(0.1)
         cluster[0]["k"] = "set"
-        assert not cluster[1].add("k", "added", **PATIENT)
+        assert not cluster[1].add("k", "added", **CONFIRMED)
         assert cluster.converged()
         assert cluster[0]["k"] == "set"
 
@@ -102,7 +102,7 @@ def test_each_side_of_a_split_has_a_winner_and_their_counts_add_up():
 def test_other_regions_are_not_awaited():
     with MemoryCluster(2, regions=["eu", "us"]) as cluster:
         cluster.latency(2)
-        assert cluster[0].add("k", 1, **PATIENT)
+        assert cluster[0].add("k", 1, **CONFIRMED)
         assert "k" not in cluster[1]
         cluster.latency(0)
 
@@ -114,10 +114,10 @@ def test_the_async_version_has_one_winner_in_both_loops():
         async def both():
             with pytest.raises(WouldBlock, match="aadd"):
                 cluster[0].add("k", 1, confirm="region")
-            return await asyncio.gather(*(node.aadd("k", node.name, **PATIENT) for node in cluster))
+            return await asyncio.gather(*(node.aadd("k", node.name, **CONFIRMED) for node in cluster))
 
         assert sorted(asyncio.run(both())) == [False, True]
-        assert trio.run(lambda: cluster[0].aadd("other", 1, **PATIENT))
+        assert trio.run(lambda: cluster[0].aadd("other", 1, **CONFIRMED))
         assert cluster[1]["other"] == 1
 
 

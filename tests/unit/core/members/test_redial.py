@@ -50,8 +50,8 @@ def test_links_that_end_at_once_are_called_less_and_less():
     assert first <= 60 * 1_000 / (tuning.redial_ms / 2) + 10
     later = Directory(Members(99, tuning), random.Random(1))
     total = calls_in(later, 5, _MS, 1_200)
-    patience_s = tuning.redial_patience_ms // 1_000
-    assert total <= patience_s * 2 + 10 + (1_200 - patience_s) * 1_000 / (tuning.redial_slow_ms / 2)
+    quick_phase_s = tuning.redial_patience_ms // 1_000
+    assert total <= quick_phase_s * 2 + 10 + (1_200 - quick_phase_s) * 1_000 / (tuning.redial_slow_ms / 2)
 
 
 def test_a_link_that_lasted_is_called_again_at_once():
