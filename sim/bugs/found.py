@@ -109,12 +109,12 @@ def loads_ordered_by_their_end() -> list[Patch]:
 
 @bug("cleared-namespace")
 def spaces_that_miss_what_comes_later() -> list[Patch]:
-    """Spaces: the clear of a namespace removes the keys that are stored, but not older ones that arrive later."""
+    """Namespaces: the clear of a namespace removes the keys that are stored, but not older ones that arrive later."""
 
     def broken(self: Clears, key: Key) -> tuple[int, int]:  # noqa: ARG001
         return (0, 0)
 
-    return [Patch(Clears, "space_mark", broken)]
+    return [Patch(Clears, "namespace_mark", broken)]
 
 
 @bug("counting")

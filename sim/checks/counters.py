@@ -57,7 +57,7 @@ class Counted(Check):
             removals = world.oracle.removals.get(key, ())
             known = [write for write in removals if write.version in stored or _known(replicas, write.version)]
             clears = [version for version, _, _ in world.oracle.clears]
-            clears += [clear.version for name, clear in world.oracle.spaces if key.startswith(f"{name}:")]
+            clears += [clear.version for name, clear in world.oracle.namespaces if key.startswith(f"{name}:")]
             clears = [version for version in clears if _known(replicas, version)]
             left = [each for each in increments if self._has_left(replicas, each)]
             # A prune mark may cover a delete that no node had heard of.

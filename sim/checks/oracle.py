@@ -90,7 +90,7 @@ class Oracle:
         self.removals: dict[str, list[Write]] = {}
         self.by_version: dict[Version, Write] = {}
         self.clears: list[tuple[Version, int, int]] = []  # version, node, process
-        self.spaces: list[tuple[str, Write]] = []  # namespaces with the deletes that cleared them
+        self.namespaces: list[tuple[str, Write]] = []  # namespaces with the deletes that cleared them
         self.taken_back: list[Version] = []  # clears that their writer does not hold any more
         self.last: dict[int, int] = {}  # origin -> its greatest stamp
         self.again: dict[Version, Version] = {}  # old version -> new one, for writes that were stamped again
@@ -113,7 +113,7 @@ class Oracle:
             self.last[write.version[1]] = write.version[0]
             return
         if write.key not in self.writes:
-            for name, delete in self.spaces:
+            for name, delete in self.namespaces:
                 if write.key.startswith(f"{name}:"):
                     self._add(replace(delete, key=write.key))
         self._add(write)
@@ -124,9 +124,9 @@ class Oracle:
         if write.removal:
             insort(self.removals.setdefault(write.key, []), write)
 
-    def cleared_space(self, name: str, delete: Write) -> None:
+    def cleared_namespace(self, name: str, delete: Write) -> None:
         """A clear of one namespace. It deletes each key in it, also those that are not known yet."""
-        self.spaces.append((name, delete))
+        self.namespaces.append((name, delete))
         for key in [key for key in self.writes if key.startswith(f"{name}:")]:
             self._add(replace(delete, key=key))
 

@@ -14,6 +14,7 @@ RENAMED: Final[tuple[tuple[str, str], ...]] = (
     ("standing", "state"),
     # Links and repair.
     # Calls.
+    ("clear_space", "clear_namespace"),
 )
 
 

@@ -23,7 +23,7 @@ __all__ = [
     "of_all_sizes",
     "operations",
     "sliding",
-    "with_spaces",
+    "with_namespaces",
 ]
 
 MIX: Mapping[str, int] = {"put": 50, "get": 20, "delete": 12, "ttl": 8, "touch": 6, "evict": 3, "clear": 0}
@@ -153,7 +153,7 @@ def in_use(key: str, nodes: Sequence[int], start_ms: int, end_ms: int, every_ms:
     return [Op(at * 1_000 + node, node, "use", key) for at in range(start_ms, end_ms, every_ms) for node in nodes]
 
 
-def with_spaces(rng: random.Random, ops: Sequence[Op], count: int, nodes: Sequence[int]) -> list[Op]:
+def with_namespaces(rng: random.Random, ops: Sequence[Op], count: int, nodes: Sequence[int]) -> list[Op]:
     """The same operations with every other key in the namespace "s", which is cleared `count` times."""
     moved = [op._replace(key=f"s:{op.key}") if op.key and int(op.key[1:]) % 2 else op for op in ops]
     times = [op.at_us for op in ops]

@@ -30,7 +30,7 @@ def cleared_namespace(seed: int, nodes: int | None) -> Plan:
     loads = workload.loads(rng, nodes=range(count), start_ms=1_500, end_ms=14_500, count=100, keys=12)
     mix = {"put": 60, "delete": 5, "get": 25, "ttl": 5, "evict": 5}
     plan = make("cleared-namespace", seed, nodes=count, calm_ms=15_000, faults=cuts, ops=loads, keys=12, mix=mix)
-    return plan.but(ops=tuple(workload.with_spaces(rng, plan.ops, 12, range(count))))
+    return plan.but(ops=tuple(workload.with_namespaces(rng, plan.ops, 12, range(count))))
 
 
 @scenario

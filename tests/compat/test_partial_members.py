@@ -60,7 +60,7 @@ def test_both_releases_compute_the_same_receivers_and_links(sizes, partial):
 
 def test_an_answer_has_all_registers_of_a_counter_and_the_clears_of_its_namespace():
     world = beside()
-    world["a"].operations.clear_space("page", world.reading("a"))
+    world["a"].operations.clear_namespace("page", world.reading("a"))
     world.run(50)
     for name in "ab":
         world[name].operations.add("page:hits", 2, 0, world.reading(name))

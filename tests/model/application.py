@@ -115,9 +115,9 @@ class Application:
     def audit(self, keys):
         """The value and the TTL of each item and page that exists."""
         found = {}
-        for space, key in itertools.product([self.items, self._pages], keys):
-            if (value := self.node.fetch(space.key(key), MISSING)) is not MISSING:
-                found[space.name, key] = value, space.ttl(key)
+        for namespace, key in itertools.product([self.items, self._pages], keys):
+            if (value := self.node.fetch(namespace.key(key), MISSING)) is not MISSING:
+                found[namespace.name, key] = value, namespace.ttl(key)
         return found
 
     def _update(self):

@@ -184,7 +184,7 @@ def test_a_key_that_is_cleared_and_deleted_in_one_frame_is_reported_as_deleted_o
         if clear_all:
             world["a"].operations.clear(world.reading("a"))
         else:
-            world["a"].operations.clear_space("n", world.reading("a"))
+            world["a"].operations.clear_namespace("n", world.reading("a"))
         world.delete("a", "n:k")
         world.run(100)
         assert told(world, "b") == [("set", "n:k"), ("deleted", "n:k")]
@@ -194,7 +194,7 @@ def test_an_expiry_that_meets_a_clear_is_reported_once() -> None:
     world = World("ab")
     world.link_all()
     world.run(100)
-    world["a"].operations.clear_space("n", world.reading("a"))
+    world["a"].operations.clear_namespace("n", world.reading("a"))
     world.now_ms += 1
     world.put("b", "n:k", 1, ttl_ms=5)  # survives the clear, and expires before that arrives
     world.now_ms += 5

@@ -127,7 +127,7 @@ def test_a_clear_that_comes_in_the_same_frame_hides_the_old_value() -> None:
     world = linked()
     world.put("a", "page:1", "old")
     world.run(100)
-    world["a"].operations.clear_space("page", world.reading("a"))
+    world["a"].operations.clear_namespace("page", world.reading("a"))
     world.put("a", "page:1", LARGE)
     for _ in range(100):
         world.run(1)

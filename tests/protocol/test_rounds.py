@@ -351,7 +351,7 @@ def add(node: Replica, key, ttl_ms, world):
 def test_tombstones_and_counters_leave_the_values_their_share(kind):
     world = Cluster("ab", tuning=replace(TUNING, min_dead_age_ms=120_000))
     world.write("a", FLAGS, "ab")
-    world["a"].operations.clear_space("tenant", world.reading("a"))
+    world["a"].operations.clear_namespace("tenant", world.reading("a"))
     for number in range(1_000):
         if kind == "deletes":
             world.delete("a", f"absent:{number}")

@@ -68,7 +68,7 @@ def test_a_touched_counter_stays_whole_when_the_clock_is_set_back() -> None:
 
 def test_what_was_written_after_a_clear_of_its_namespace_stays_when_the_clock_is_set_back() -> None:
     world = World("abc", offsets={"a": 600}, corrected=True)
-    world["a"].operations.clear_space("page", world.reading("a"))
+    world["a"].operations.clear_namespace("page", world.reading("a"))
     world.run(300)
     world.put("a", "page:home", "new")
     world.run(250)

@@ -201,7 +201,7 @@ async def use_watch() -> None:
 
 for event in cache.watch("deleted"):
     assert_type(event, Event)
-untyped_space: Namespace = cache.namespace("anything")
+untyped_namespace: Namespace = cache.namespace("anything")
 users: Namespace[int, str] = cache.namespace("user", ttl="1h")
 assert_type(users[5], str)
 users["5"] = "Ada"  # type: ignore[index]

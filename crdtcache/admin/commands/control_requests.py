@@ -151,9 +151,9 @@ def _del(node: Any, request: dict[str, Any]) -> dict[str, Any]:
 
 
 def _clear(node: Any, request: dict[str, Any]) -> dict[str, Any]:
-    space = node.namespace(request.get("namespace"))
-    count = len(space)
-    space.clear()
+    namespace = node.namespace(request.get("namespace"))
+    count = len(namespace)
+    namespace.clear()
     return {"cleared": count}
 
 

@@ -18,7 +18,7 @@ from crdtcache.cache.special_marks import SHARED
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.entry import key_bytes
 from crdtcache.core.map.excluding_clears import excluding_name
-from crdtcache.core.map.internal_keys import TAG, named, space_key, space_of
+from crdtcache.core.map.internal_keys import TAG, cleared_namespace_of, named, namespace_clear_key
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.loading.loader_api import FENCE
 from crdtcache.tuning import LONGEST_KEY
@@ -55,7 +55,7 @@ def clear_outside(node: Node[Any, Any], excluded: Collection[str], own_key: str)
 def _for_late_entries(excluded: Collection[str]) -> list[str]:
     """The name whose clear ends the entries that are on their way, unless it is too long for a key."""
     name = excluding_name({*excluded, *_OF_TAGS})
-    return [name] if len(key_bytes(space_key(name))) <= LONGEST_KEY else []
+    return [name] if len(key_bytes(namespace_clear_key(name))) <= LONGEST_KEY else []
 
 
 def _counted_prefixes(keys: Iterable[Any]) -> Counter[str]:
@@ -78,7 +78,7 @@ def _prefix_of(key: Any) -> str:
         return key[:end] if 0 < end <= _LONGEST_NAME else ""
     if key.__class__ is not tuple:
         return ""
-    if space_of(key) is not None:
+    if cleared_namespace_of(key) is not None:
         return FENCE  # the record of an earlier clear, which stays
     if home_of(key) is not None:
         return _prefix_of(plain_key_of(key))

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, Protocol
 
 __all__: list[str] = []
 
-SPACE: Final = "limits"
+NAMESPACE: Final = "limits"
 """The namespace of the counters."""
 
 EXACT: Final = 20
@@ -58,7 +58,7 @@ class Hit(NamedTuple):
 
 def window_key(key: str, number: int) -> str:
     """The counter of the client `key` in the window that begins `number` windows after the Unix epoch."""
-    return f"{SPACE}:{key}/{number}"
+    return f"{NAMESPACE}:{key}/{number}"
 
 
 class HeldHits:

@@ -160,7 +160,7 @@ class Internals:
     def clear_below(self, *names: str) -> None:
         """Remove all keys that begin with one of `names` and a colon, on every node."""
         assert all(names), "in all releases, a clear of the empty name would cover internal keys, such as other clears"
-        self._parts.writer.clear_space(*names)
+        self._parts.writer.clear_namespace(*names)
 
     def invalidate_tag(self, tag: str) -> None:
         """As `Node.invalidate_tags`, but it is not repeated when the caller's transaction ends."""

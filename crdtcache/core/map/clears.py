@@ -16,7 +16,15 @@ from itertools import islice
 from crdtcache.core.entry import DEAD, STATE, Entry, Key
 from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.excluding_clears import EXCLUDING, is_late
-from crdtcache.core.map.internal_keys import FOLDED, begins_with, counter_of, named, register_key, space_key, space_of
+from crdtcache.core.map.internal_keys import (
+    FOLDED,
+    begins_with,
+    cleared_namespace_of,
+    counter_of,
+    named,
+    namespace_clear_key,
+    register_key,
+)
 from crdtcache.core.table.table import Table
 
 _LISTED = 4_096  # the number of keys that move from the table's snapshot into `pending` at once
@@ -47,9 +55,9 @@ class Clears:
     def mark_of(self, key: Key) -> tuple[int, int]:
         """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
         mark = self._context.clear_mark
-        return max(mark, self.space_mark(key)) if self.marks else mark
+        return max(mark, self.namespace_mark(key)) if self.marks else mark
 
-    def space_mark(self, key: Key) -> tuple[int, int]:
+    def namespace_mark(self, key: Key) -> tuple[int, int]:
         """The version of the latest namespace clear that concerns `key`; (0, 0) if there is none."""
         marks = self.marks
         if key.__class__ is str:
@@ -58,7 +66,7 @@ class Clears:
                 found, end = max(found, marks.get(key[:end], (0, 0))), key.find(":", end + 1)
             return found
         counter = counter_of(key)
-        return marks.get(_first_of(key), (0, 0)) if counter is None else self.space_mark(counter)
+        return marks.get(_first_of(key), (0, 0)) if counter is None else self.namespace_mark(counter)
 
     def has_missed(self, key: Key, entry: Entry, load_ms: int) -> bool:
         """D8: whether `entry` has arrived after a clear of all but some namespaces that should have removed it."""
@@ -70,7 +78,7 @@ class Clears:
             return []
         key = named(key)
         names = [key[:end] for end, each in enumerate(key) if each == ":"] if key.__class__ is str else [_first_of(key)]
-        return [space_key(name) for name in names if name in self.marks]
+        return [namespace_clear_key(name) for name in names if name in self.marks]
 
     def removers(self, key: Key) -> list[Key]:
         """The keys of the stored entries that may explain why `key` is absent.
@@ -78,14 +86,14 @@ class Clears:
         These are the latest clear of its namespace and, for a register, its counter's own entry and the register that
         holds the sum of the idle ones.
         """
-        counter, mark = counter_of(key), self.space_mark(key)
+        counter, mark = counter_of(key), self.namespace_mark(key)
         relatives = () if counter is None else (counter, register_key(counter, FOLDED))
         found = [each for each in relatives if each in self._table.entries]
-        return found + [space_key(name) for name, version in self.marks.items() if version == mark]
+        return found + [namespace_clear_key(name) for name, version in self.marks.items() if version == mark]
 
     def on_replace(self, key: Key, entry: Entry | None) -> None:
         """Update the marks after a tombstone was stored or replaced: it may be the clear of a namespace."""
-        name = space_of(key)
+        name = cleared_namespace_of(key)
         if name is None:
             return
         if entry is None or entry[STATE] != DEAD:
@@ -158,7 +166,7 @@ class Clears:
     def rebuild(self) -> None:
         """Compute the marks from the entries. If there is any clear, all keys are checked again."""
         entries = self._table.entries
-        dead = ((space_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
+        dead = ((cleared_namespace_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
         self.marks = {name: entry[:2] for name, entry in dead if name is not None}
         self.excluding = {name: None for name in self.marks if name.startswith(EXCLUDING)}
         self.latest = max(self.marks.values(), default=(0, 0))[0]

@@ -65,19 +65,19 @@ def named(key: Key) -> Key:
     return key if counter is None else counter
 
 
-def space_key(name: str) -> Key:
+def namespace_clear_key(name: str) -> Key:
     """The key under which the latest clear of a namespace is stored.
 
-    >>> space_key("page")
+    >>> namespace_clear_key("page")
     (b'clear', 'page')
     """
     return (_CLEAR, name)
 
 
-def space_of(key: Key) -> str | None:
+def cleared_namespace_of(key: Key) -> str | None:
     """The namespace that has its clear under `key`; None for every other key.
 
-    >>> space_of((b"clear", "page"))
+    >>> cleared_namespace_of((b"clear", "page"))
     'page'
     """
     if key.__class__ is tuple and len(key) == 2 and begins_with(key, _CLEAR) and key[1].__class__ is str:

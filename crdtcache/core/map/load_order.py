@@ -13,7 +13,7 @@ from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
 from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
-from crdtcache.core.map.internal_keys import TAG, space_of
+from crdtcache.core.map.internal_keys import TAG, cleared_namespace_of
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
 
@@ -123,7 +123,7 @@ class LoadOrder:
         if not self.needed:
             return
         self.latest_forgotten = max(self.latest_forgotten, as_of)
-        if space_of(key) is not None:
+        if cleared_namespace_of(key) is not None:
             self._of_all = max(self._of_all, as_of)
             return
         share = self._share_of(key)

@@ -442,7 +442,7 @@ class Namespace(MutableMapping[K, V]):
             for key in self:
                 self.evict(key)
         else:
-            self._cache.writer.clear_space(self.name)
+            self._cache.writer.clear_namespace(self.name)
 
     async def aclear(self) -> None:
         """As `clear`, in trio or asyncio: other tasks run in between."""

@@ -47,8 +47,10 @@ _DISABLED: Final = "this process has disabled its cache for now\n"
 class KeyResource:
     """Answers requests for one key. `change(f, ...)` calls `f` with the current time under the node's lock."""
 
-    def __init__(self, space: Keyspace, change: Callable[[Callable[[Reading], Response], Response], Response]) -> None:
-        self._space = space
+    def __init__(
+        self, keyspace: Keyspace, change: Callable[[Callable[[Reading], Response], Response], Response]
+    ) -> None:
+        self._keyspace = keyspace
         self._change = change
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -68,7 +70,7 @@ class KeyResource:
         await response(scope, receive, send)
 
     def _too_large(self) -> Response:
-        return _said(413, f"a value has at most {self._space.largest} bytes")
+        return _said(413, f"a value has at most {self._keyspace.largest} bytes")
 
     async def _respond(self, request: Request, key: str) -> Response:
         if "\N{REPLACEMENT CHARACTER}" in key:
@@ -77,19 +79,19 @@ class KeyResource:
         if request.method == "PUT":
             if (refusal := _unusable_body(fields)) is not None:
                 return refusal
-            if _announced_bytes(fields) > self._space.largest:
+            if _announced_bytes(fields) > self._keyspace.largest:
                 return self._too_large()
             try:
                 async with aclosing(request.stream()) as parts:
                     async for part in parts:
                         body += part
-                        if len(body) > self._space.largest:
+                        if len(body) > self._keyspace.largest:
                             return self._too_large()
             except ClientDisconnect:
                 return _said(400, "the connection ended before the body")
 
         def at_once(reading: Reading) -> Response:
-            self._space.begin(reading)
+            self._keyspace.begin(reading)
             try:
                 return self._answer(request.method, fields, key.encode(), bytes(body))
             except LoadingError:
@@ -97,17 +99,17 @@ class KeyResource:
             except CommandError as error:
                 return _said(406, str(error))
             finally:
-                self._space.end()
+                self._keyspace.end()
 
         response = await self._with_key(key, at_once)
-        if "retry-after" in response.headers and await self._space.settled(_SETTLE_S):
+        if "retry-after" in response.headers and await self._keyspace.settled(_SETTLE_S):
             response = await self._with_key(key, at_once)
         return response
 
     async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
         """Call `answer` under the node's lock. A follower first fetches the key in a thread, to keep the loop free."""
-        key = self._space.key(name.encode())
-        if (remote := self._space.remote).lacks(key):
+        key = self._keyspace.key(name.encode())
+        if (remote := self._keyspace.remote).lacks(key):
             await in_thread(partial(remote.ask_all, [key], full_wait=True))
         return self._change(answer, PlainTextResponse(_DISABLED, 503))
 
@@ -120,23 +122,23 @@ class KeyResource:
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
             return _said(412, "it is here")
         if "if-none-match" in fields and not tag:
-            self._space.refuse_if_assumed_absent(name)
+            self._keyspace.refuse_if_assumed_absent(name)
         if method == "PUT":
             return self._put(fields, name, body, is_new=not tag)
-        self._space.delete(name)
+        self._keyspace.delete(name)
         return Response(status_code=204)
 
     def _get(self, fields: dict[str, str], name: bytes, tag: str) -> Response:
         """Answer a GET. Preconditions count only if the answer without them would be 200 (RFC 9110, 13.2.1)."""
-        found = self._space.find(name)
-        self._space.count(self._space.key(name), hit=found is not None)
+        found = self._keyspace.find(name)
+        self._keyspace.count(self._keyspace.key(name), hit=found is not None)
         if found is None:
             return _said(404, "not here; inspect?key=... says why")
         value, expires = found
         text = text_of(value)
         if (refusal := _other_version(fields, tag)) is not None:
             return refusal
-        age = f", max-age={(expires - self._space.now_ms) // 1_000}" if expires else ""
+        age = f", max-age={(expires - self._keyspace.now_ms) // 1_000}" if expires else ""
         headers = {"etag": tag, "cache-control": f"no-cache{age}"}
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
             return Response(status_code=304, headers=headers)
@@ -144,9 +146,9 @@ class KeyResource:
 
     def _tag(self, name: bytes) -> str:
         """The version of `name` as an ETag; "" if it is missing."""
-        if name not in self._space:
+        if name not in self._keyspace:
             return ""
-        version = self._space.version(name)
+        version = self._keyspace.version(name)
         assert version is not None, "it is here"
         *_, total = version  # the sum of a counter, else None
         return f'"{Version(*version[:2])}{"" if total is None else f".{total!r}"}"'
@@ -157,8 +159,8 @@ class KeyResource:
             found = _TIME_TO_LIVE.search(wish)
             if found is None:
                 return _said(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
-            expires = self._space.now_ms + int(found[1]) * 1_000
-        self._space.put(name, body, expires)
+            expires = self._keyspace.now_ms + int(found[1]) * 1_000
+        self._keyspace.put(name, body, expires)
         tag = self._tag(name)  # empty if max-age=0 has expired the value at once
         return Response(status_code=201 if is_new and tag else 204, headers={"etag": tag} if tag else None)
 

@@ -74,7 +74,7 @@ class Client(Recipient):
     )
 
     def __init__(self, server: RedisServer[Client], number: int, address: str) -> None:
-        super().__init__(number, server.space, server.notified)
+        super().__init__(number, server.keyspace, server.notified)
         self.server = server
         self.address = address
         self.began_s = self.used_s = time.monotonic()
@@ -123,7 +123,7 @@ class Client(Recipient):
         """
         out, known, now_ns = self.out, COMMANDS, time.perf_counter_ns
         count = 0
-        self.space.database = self.database
+        self.keyspace.database = self.database
         for args in commands:
             count += 1
             command = known.get(args[0])
@@ -158,12 +158,12 @@ class Client(Recipient):
                 command = find(args)
                 parts = self.queue or () if command.name == "exec" else [(command, args)]
                 names += [name for each, its in parts if not _only_writes(each, its) for name in each.keys_of(its)]
-        with self.space.visit(self.database):
-            return [self.space.key(name) for name in names]
+        with self.keyspace.visit(self.database):
+            return [self.keyspace.key(name) for name in names]
 
     def select(self, database: int) -> None:
         """Let the following commands use `database`."""
-        self.database = self.space.database = database
+        self.database = self.keyspace.database = database
 
     def wait(self, task: Task) -> bytes:
         """Let `task` finish the current command later, without the node's lock. Returns an empty reply for now."""

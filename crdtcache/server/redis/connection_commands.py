@@ -201,8 +201,8 @@ def exec_(client: Client, args: list[bytes]) -> bytes:
 
 
 def _version(client: Client, database: int, name: bytes) -> object:
-    with client.space.visit(database):
-        return client.space.version(name)
+    with client.keyspace.visit(database):
+        return client.keyspace.version(name)
 
 
 @command("discard", 1, "fast", since="2.0.0")
@@ -220,7 +220,7 @@ def watch(client: Client, args: list[bytes]) -> bytes:
     if client.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     for name in args[1:]:
-        client.watched.setdefault((client.database, name), client.space.version(name))
+        client.watched.setdefault((client.database, name), client.keyspace.version(name))
     return OK
 
 

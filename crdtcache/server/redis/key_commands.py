@@ -31,7 +31,7 @@ _TWO_KEYS = (1, 2, 1)
 @command("del", -2, "write", _LAST)
 def delete(client: Client, args: list[bytes]) -> bytes:
     """Deletes keys on every node, and returns how many were here."""
-    return number(sum([client.space.delete(name) for name in args[1:]]))
+    return number(sum([client.keyspace.delete(name) for name in args[1:]]))
 
 
 command("unlink", -2, "write fast", _LAST, since="4.0.0")(delete)
@@ -40,13 +40,13 @@ command("unlink", -2, "write fast", _LAST, since="4.0.0")(delete)
 @command("exists", -2, "readonly fast", _LAST)
 def exists(client: Client, args: list[bytes]) -> bytes:
     """Returns how many of the keys are here."""
-    return number(sum([name in client.space for name in client.server.lua.in_time(args[1:])]))
+    return number(sum([name in client.keyspace for name in client.server.lua.in_time(args[1:])]))
 
 
 @command("touch", -2, "readonly fast", _LAST, since="3.2.1")
 def touch(client: Client, args: list[bytes]) -> bytes:
     """Counts as a use of the keys, and returns how many are here."""
-    return number(sum([client.space.find(name) is not None for name in client.server.lua.in_time(args[1:])]))
+    return number(sum([client.keyspace.find(name) is not None for name in client.server.lua.in_time(args[1:])]))
 
 
 @command("type", 2, "readonly fast", ONE_KEY)
@@ -56,7 +56,7 @@ def type_(client: Client, args: list[bytes]) -> bytes:
 
 
 def _type_of(client: Client, name: bytes) -> str:
-    found = client.space.find(name, use=False)
+    found = client.keyspace.find(name, use=False)
     if found is None:
         return "none"
     try:
@@ -70,20 +70,20 @@ def _type_of(client: Client, name: bytes) -> str:
 def rename(client: Client, args: list[bytes]) -> bytes:
     """Gives a value another key."""
     _, source, target = args
-    if source not in client.space:
+    if source not in client.keyspace:
         raise CommandError(_NO_KEY)
     if source != target:
-        client.space.copy(source, target, client.database)
-        client.space.delete(source)
+        client.keyspace.copy(source, target, client.database)
+        client.keyspace.delete(source)
     return OK
 
 
 @command("renamenx", 3, "write fast", _TWO_KEYS)
 def renamenx(client: Client, args: list[bytes]) -> bytes:
     """Gives a value another key if that key is missing on this node."""
-    if args[1] not in client.space:
+    if args[1] not in client.keyspace:
         raise CommandError(_NO_KEY)
-    if args[2] in client.space:
+    if args[2] in client.keyspace:
         return ZERO
     rename(client, args)
     return ONE
@@ -112,7 +112,7 @@ def move(client: Client, args: list[bytes]) -> bytes:
     """Moves a key to another database if it is missing there."""
     if not _copied(client, args[1], args[1], _database(args[2]), replace=False):
         return ZERO
-    client.space.delete(args[1])
+    client.keyspace.delete(args[1])
     return ONE
 
 
@@ -124,14 +124,14 @@ def _database(text: bytes) -> int:
 
 
 def _copied(client: Client, source: bytes, target: bytes, database: int, *, replace: bool) -> bool:
-    space = client.space
+    keyspace = client.keyspace
     if source == target and database == client.database:
         raise CommandError("ERR source and destination objects are the same")
-    with space.visit(database):
-        taken = target in space
-    if source not in space or (taken and not replace):
+    with keyspace.visit(database):
+        taken = target in keyspace
+    if source not in keyspace or (taken and not replace):
         return False
-    space.copy(source, target, database)
+    keyspace.copy(source, target, database)
     return True
 
 
@@ -142,13 +142,13 @@ def _expire(name: str, factor: int, *, absolute: bool) -> Callable[[Client, list
     def run(client: Client, args: list[bytes]) -> bytes:
         """Sets when a key expires, on conditions."""
         options = _conditions(args[3:])
-        moment = integer(args[2]) * factor + (0 if absolute else client.space.now_ms)
+        moment = integer(args[2]) * factor + (0 if absolute else client.keyspace.now_ms)
         if abs(integer(args[2]) * factor) > _MOST or moment > _MOST:
             raise CommandError(f"ERR invalid expire time in '{name}' command")
-        current = client.space.expires(args[1])
+        current = client.keyspace.expires(args[1])
         if current is None or not _allowed(options, current, moment):
             return ZERO
-        client.space.touch(args[1], max(1, moment))
+        client.keyspace.touch(args[1], max(1, moment))
         return ONE
 
     return run
@@ -188,10 +188,10 @@ for _name, _factor, _absolute, _since in (
 def _remaining(factor: int, *, absolute: bool) -> Callable[[Client, list[bytes]], bytes]:
     def run(client: Client, args: list[bytes]) -> bytes:
         """Returns when a key expires: -1 for never, -2 for a missing key."""
-        expires = client.space.expires(args[1])
+        expires = client.keyspace.expires(args[1])
         if not expires:
             return number(-2 if expires is None else -1)
-        left = expires if absolute else max(0, expires - client.space.now_ms)
+        left = expires if absolute else max(0, expires - client.keyspace.now_ms)
         return number((left + factor // 2) // factor)
 
     return run
@@ -209,9 +209,9 @@ for _name, _factor, _absolute, _since in (
 @command("persist", 2, "write fast", ONE_KEY, since="2.2.0")
 def persist(client: Client, args: list[bytes]) -> bytes:
     """Lets a key never expire."""
-    if not client.space.expires(args[1]):
+    if not client.keyspace.expires(args[1]):
         return ZERO
-    client.space.touch(args[1], 0)
+    client.keyspace.touch(args[1], 0)
     return ONE
 
 
@@ -223,7 +223,7 @@ def keys(client: Client, args: list[bytes]) -> bytes:
     """Returns all keys that match a pattern. SCAN does it in steps."""
     matches = matcher(args[1])
     client.pauses = True  # it has looked at every key, so others get their turn now
-    return bulks([name for name in keyspace_walk.names(client.space, client.server.lua.in_time) if matches(name)])
+    return bulks([name for name in keyspace_walk.names(client.keyspace, client.server.lua.in_time) if matches(name)])
 
 
 @command("scan", -2, "readonly", since="2.8.0")
@@ -247,7 +247,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
             case _:
                 raise CommandError(_SYNTAX)
     client.pauses = True  # let other clients run after this slow command
-    following, names = keyspace_walk.scan(client.space, cursor % (1 << 64), count)
+    following, names = keyspace_walk.scan(client.keyspace, cursor % (1 << 64), count)
     matching = filter(matches, client.server.lua.in_time(names))
     found = [name for name in matching if not kind or _type_of(client, name).encode() == kind]
     return array([bulk(b"%d" % following), bulks(found)])
@@ -256,7 +256,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
 @command("randomkey", 1, "readonly")
 def randomkey(client: Client, _args: list[bytes]) -> bytes:
     """Returns a random key."""
-    name = keyspace_walk.any_name(client.space)
+    name = keyspace_walk.any_name(client.keyspace)
     return client.null if name is None else bulk(name)
 
 
@@ -264,14 +264,14 @@ def randomkey(client: Client, _args: list[bytes]) -> bytes:
 def dbsize(client: Client, _args: list[bytes]) -> bytes:
     """Returns the number of keys, with those that only Python can read."""
     client.pauses = True  # let other clients run after this slow command
-    return number(keyspace_walk.sizes(client.space)[client.database])
+    return number(keyspace_walk.sizes(client.keyspace)[client.database])
 
 
 @command("flushall", -1, "write")
 def flushall(client: Client, args: list[bytes]) -> bytes:
     """Deletes all databases on every node."""
     check_flush_mode(args[1:])
-    client.space.clear()
+    client.keyspace.clear()
     client.server.cleared()
     return OK
 
@@ -281,12 +281,12 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     """Deletes the selected database on every node."""
     check_flush_mode(args[1:])
     if client.database:
-        client.space.clear_database()
-    elif (keys := keyspace_walk.apart_from_others(client.space)) is None:
-        client.space.clear()
+        client.keyspace.clear_database()
+    elif (keys := keyspace_walk.apart_from_others(client.keyspace)) is None:
+        client.keyspace.clear()
     elif client.atomic or len(keys) <= _STEP:
         # Database 0 is no namespace, so a clear would empty the other databases too. Delete its keys one by one.
-        client.space.delete_keys(keys)
+        client.keyspace.delete_keys(keys)
     else:
         return client.wait(partial(_delete_in_steps, client, keys))
     client.server.cleared()
@@ -296,7 +296,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
 async def _delete_in_steps(client: Client, keys: list[Key]) -> bytes:
     for start in range(0, len(keys), _STEP):
         await trio.lowlevel.checkpoint()
-        if not client.server.under_lock(partial(client.space.delete_keys, keys[start : start + _STEP])):
+        if not client.server.under_lock(partial(client.keyspace.delete_keys, keys[start : start + _STEP])):
             return DISABLED
     client.server.cleared()
     return OK
@@ -315,7 +315,7 @@ container("object", since="2.2.3")
 
 
 def _found(client: Client, name: bytes) -> object | None:
-    found = client.space.find(name, use=False)
+    found = client.keyspace.find(name, use=False)
     return None if found is None else found[0]
 
 
@@ -343,19 +343,19 @@ def integer_like(text: bytes) -> bool:
 @command("object|refcount", 3, "readonly", (2, 2, 1), since="2.2.3")
 def object_refcount(client: Client, args: list[bytes]) -> bytes:
     """Returns 1."""
-    return client.null if args[2] not in client.space else ONE
+    return client.null if args[2] not in client.keyspace else ONE
 
 
 @command("object|idletime", 3, "readonly", (2, 2, 1), since="2.2.3")
 def object_idletime(client: Client, args: list[bytes]) -> bytes:
     """Returns the seconds since the last write of a key."""
-    return client.null if args[2] not in client.space else number(client.space.idle_s(args[2]))
+    return client.null if args[2] not in client.keyspace else number(client.keyspace.idle_s(args[2]))
 
 
 @command("object|freq", 3, "readonly", (2, 2, 1), since="4.0.0")
 def object_freq(client: Client, args: list[bytes]) -> bytes:
     """Returns an error for an existing key, because this cache does not count how often a key is used."""
-    if args[2] not in client.space:
+    if args[2] not in client.keyspace:
         return client.null
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
@@ -371,4 +371,4 @@ def memory_usage(client: Client, args: list[bytes]) -> bytes:
     """Returns the memory that a key and its value take."""
     if len(args) > 3 and (len(args) != 5 or args[3].lower() != b"samples"):
         raise CommandError(_SYNTAX)
-    return client.null if args[2] not in client.space else number(client.space.memory(args[2]))
+    return client.null if args[2] not in client.keyspace else number(client.keyspace.memory(args[2]))

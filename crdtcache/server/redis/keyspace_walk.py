@@ -15,60 +15,60 @@ from crdtcache.server.redis.protocol import CommandError
 _PREFIXES: Final = {database: f"{name}:" for database, name in NAMESPACES.items()}
 
 
-def sizes(space: Keyspace) -> Counter[int]:
+def sizes(keyspace: Keyspace) -> Counter[int]:
     """The number of keys in each database, with those that only Python can read.
 
     Database 0 has all values that are in no other one. So only the keys of the others are looked at.
     """
-    found = Counter(filter(None, map(database_of, space.cluster.keys_in(tuple(_PREFIXES.values())))))
-    return found + Counter({0: space.cluster.count() - found.total()})
+    found = Counter(filter(None, map(database_of, keyspace.cluster.keys_in(tuple(_PREFIXES.values())))))
+    return found + Counter({0: keyspace.cluster.count() - found.total()})
 
 
-def names(space: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
+def names(keyspace: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
     """The key names in the selected database. `each` wraps the iteration, so a script's time limit can abort it."""
-    space.refuse_partial_list()
-    return _each_name(space, each(_candidates(space)))
+    keyspace.refuse_partial_list()
+    return _each_name(keyspace, each(_candidates(keyspace)))
 
 
-def any_name(space: Keyspace) -> bytes | None:
+def any_name(keyspace: Keyspace) -> bytes | None:
     """A random name in the selected database, or None."""
-    keys = _candidates(space)
+    keys = _candidates(keyspace)
     # Try ten random keys before listing all, since a key may have expired, have no Redis name, or be in another
     # database.
-    found = _names(space, rng.sample(keys, min(len(keys), 10)))
-    found = [name for name in found if name in space] or _names(space, keys)
+    found = _names(keyspace, rng.sample(keys, min(len(keys), 10)))
+    found = [name for name in found if name in keyspace] or _names(keyspace, keys)
     return rng.choice(found) if found else None
 
 
-def scan(space: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]:
+def scan(keyspace: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]:
     """About `count` names of the selected database from `cursor` on, and the next cursor. 0 begins and ends."""
-    space.refuse_partial_list()
-    cursor, keys = space.cluster.scan(cursor, count, _PREFIXES.get(space.database, ""))
-    return cursor, [name for name in _names(space, keys) if space.remote.exists or name in space]
+    keyspace.refuse_partial_list()
+    cursor, keys = keyspace.cluster.scan(cursor, count, _PREFIXES.get(keyspace.database, ""))
+    return cursor, [name for name in _names(keyspace, keys) if keyspace.remote.exists or name in keyspace]
 
 
-def _candidates(space: Keyspace) -> list[Key]:
-    return space.cluster.keys_in((_PREFIXES[space.database],)) if space.database else space.cluster.keys()
+def _candidates(keyspace: Keyspace) -> list[Key]:
+    return keyspace.cluster.keys_in((_PREFIXES[keyspace.database],)) if keyspace.database else keyspace.cluster.keys()
 
 
-def _names(space: Keyspace, keys: list[Key]) -> list[bytes]:
-    return list(_each_name(space, keys))
+def _names(keyspace: Keyspace, keys: list[Key]) -> list[bytes]:
+    return list(_each_name(keyspace, keys))
 
 
-def _each_name(space: Keyspace, keys: Iterable[Key]) -> Iterator[bytes]:
+def _each_name(keyspace: Keyspace, keys: Iterable[Key]) -> Iterator[bytes]:
     places = ((key, *locate(key)) for key in keys)
     return (
         name
         for key, database, name in places
-        if database == space.database and name is not None and not space.has_expired(key)
+        if database == keyspace.database and name is not None and not keyspace.has_expired(key)
     )
 
 
-def apart_from_others(space: Keyspace) -> list[Key] | None:
+def apart_from_others(keyspace: Keyspace) -> list[Key] | None:
     """The keys of database 0, evicted ones included; None if no other database has a key that this node knows of."""
-    known = space.cluster.known_keys()
+    known = keyspace.cluster.known_keys()
     if known is None:
         raise CommandError("ERR the replica that this node follows does not answer, so nothing was deleted")
-    space.refuse_partial_list()
+    keyspace.refuse_partial_list()
     own = [key for key in known if not database_of(key)]
     return own if len(own) < len(known) else None

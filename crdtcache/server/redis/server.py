@@ -40,14 +40,14 @@ class RedisServer(Generic[_C]):
 
     def __init__(
         self,
-        space: Keyspace,
+        keyspace: Keyspace,
         subscribe: Callable[..., Subscription],
         wake: Callable[[], object],
         password: bytes,
         is_bootstrapping: Callable[[], bool],
         change: Callable[[Callable[[Reading], int], int], int],
     ) -> None:
-        self.space = space
+        self.keyspace = keyspace
         self.password = password
         self.run_id = secrets.randbits(160)
         self.port = 0
@@ -65,7 +65,7 @@ class RedisServer(Generic[_C]):
         self.connections = self.commands = self.refused = 0
         #: The hits and misses at this start or the last CONFIG RESETSTAT. INFO subtracts them, so that the node's own
         #: metrics need no reset.
-        self.before_reset = space.counts.hits, space.counts.misses
+        self.before_reset = keyspace.counts.hits, keyspace.counts.misses
         self._is_bootstrapping = is_bootstrapping
         self._change = change
         self._loading = True
@@ -88,11 +88,11 @@ class RedisServer(Generic[_C]):
         """Call `step` under the node's lock, for a command that works in steps. False if the cache is disabled."""
 
         def change(reading: Reading) -> int:
-            self.space.begin(reading)
+            self.keyspace.begin(reading)
             try:
                 step()
             finally:
-                self.space.end()
+                self.keyspace.end()
             return True
 
         return bool(self._change(change, False))

@@ -33,7 +33,7 @@ def info(client: Client, args: list[bytes]) -> bytes:
 
 
 def _facts(client: Client, section: str) -> dict[str, object]:
-    server, space = client.server, client.space
+    server, keyspace = client.server, client.keyspace
     up_s = int(time.monotonic() - server.began_s)
     match section:
         case "server":
@@ -59,10 +59,10 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             }
         case "memory":
             return {
-                "used_memory": space.used_bytes,
-                "used_memory_human": f"{space.used_bytes / 2**20:.2f}M",
-                "maxmemory": space.most_bytes,
-                "maxmemory_human": f"{space.most_bytes / 2**20:.2f}M",
+                "used_memory": keyspace.used_bytes,
+                "used_memory_human": f"{keyspace.used_bytes / 2**20:.2f}M",
+                "maxmemory": keyspace.most_bytes,
+                "maxmemory_human": f"{keyspace.most_bytes / 2**20:.2f}M",
                 "maxmemory_policy": "allkeys-lru",
                 "number_of_cached_scripts": len(server.scripts),
             }
@@ -72,10 +72,10 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {
                 "total_connections_received": server.connections,
                 "total_commands_processed": server.commands,
-                "keyspace_hits": space.counts.hits - server.before_reset[0],
-                "keyspace_misses": space.counts.misses - server.before_reset[1],
-                "evicted_keys": space.evicted,
-                "expired_keys": space.expired,
+                "keyspace_hits": keyspace.counts.hits - server.before_reset[0],
+                "keyspace_misses": keyspace.counts.misses - server.before_reset[1],
+                "evicted_keys": keyspace.evicted,
+                "expired_keys": keyspace.expired,
                 "tracking_total_keys": len(server.readers),
                 "acl_access_denied_auth": server.refused,
             }
@@ -88,8 +88,8 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {"cluster_enabled": 0}
         case "keyspace":
             # Only the node's total of expiring keys is known, so it is split among the databases by their sizes.
-            sizes = keyspace_walk.sizes(space)
-            share = min(1, space.expiring / (sizes.total() or 1))
+            sizes = keyspace_walk.sizes(keyspace)
+            share = min(1, keyspace.expiring / (sizes.total() or 1))
             return {
                 f"db{n}": f"keys={size},expires={round(size * share)},avg_ttl=0" for n, size in sorted(sizes.items())
             }
@@ -119,11 +119,11 @@ def _settings(client: Client) -> dict[bytes, bytes]:
         b"appendonly": b"no",
         b"databases": b"%d" % DATABASES,
         b"maxclients": b"%d" % client.server.most_clients,
-        b"maxmemory": b"%d" % client.space.most_bytes,
+        b"maxmemory": b"%d" % client.keyspace.most_bytes,
         b"maxmemory-policy": b"allkeys-lru",
         b"notify-keyspace-events": b"AKE",
         b"port": b"%d" % client.server.port,
-        b"proto-max-bulk-len": b"%d" % client.space.largest,
+        b"proto-max-bulk-len": b"%d" % client.keyspace.largest,
         b"save": b"",
         b"timeout": b"0",
     }
@@ -157,7 +157,7 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
 @command("config|resetstat", 2, since="2.0.0")
 def config_resetstat(client: Client, _args: list[bytes]) -> bytes:
     """Sets the counters of INFO to zero."""
-    client.server.before_reset = client.space.counts.hits, client.space.counts.misses
+    client.server.before_reset = client.keyspace.counts.hits, client.keyspace.counts.misses
     client.server.connections = client.server.commands = client.server.refused = 0
     return OK
 

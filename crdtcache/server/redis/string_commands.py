@@ -82,36 +82,36 @@ def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _Options:
 @command("get", 2, "readonly fast", ONE_KEY)
 def get(client: Client, args: list[bytes]) -> bytes:
     """Returns the value of a key."""
-    value = client.space.get(args[1])
+    value = client.keyspace.get(args[1])
     return client.null if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
 
 
 @command("set", -3, "write denyoom", ONE_KEY)
 def set_(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key, with options for its expiry and for what was there before."""
-    space, name = client.space, args[1]
+    keyspace, name = client.keyspace, args[1]
     if len(args) == 3:
-        space.put(name, args[2])
+        keyspace.put(name, args[2])
         return OK
     flags, unit, time = _options(args[3:], (b"nx", b"xx", b"get", b"keepttl"))
-    expires = moment_of(time, unit, space.now_ms, "set") if unit else None
+    expires = moment_of(time, unit, keyspace.now_ms, "set") if unit else None
     if b"nx" in flags and _waits_for_election(client, args):
         return b""
     old = client.null
     if b"get" in flags:
         old = get(client, args)
     if b"nx" in flags or b"xx" in flags or b"keepttl" in flags:
-        current = space.expires(name)
+        current = keyspace.expires(name)
         if b"nx" in flags if current is not None else b"xx" in flags:
             return old
         if b"keepttl" in flags and current is not None:
             expires = current
         elif b"keepttl" in flags:
-            space.refuse_if_assumed_absent(name)
+            keyspace.refuse_if_assumed_absent(name)
     written = old if b"get" in flags else OK
     if b"nx" in flags:
         return _put_missing(client, args, expires, written, None if b"get" in flags else old)
-    space.put(name, args[2], expires)
+    keyspace.put(name, args[2], expires)
     return written
 
 
@@ -121,15 +121,15 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
     The reply is `won`, or `lost` if another writer gets the key. If `lost` is None, the command is run again instead,
     and so finds the winner's value.
     """
-    space = client.space
-    if not space.confirms or client.atomic or (expires is not None and expires <= space.now_ms):
-        space.refuse_if_assumed_absent(args[1])
-        space.put_guard(args[1], args[2], expires)
+    keyspace = client.keyspace
+    if not keyspace.confirms or client.atomic or (expires is not None and expires <= keyspace.now_ms):
+        keyspace.refuse_if_assumed_absent(args[1])
+        keyspace.put_guard(args[1], args[2], expires)
         return won
-    has_won = space.bid(args[1], args[2], expires)
+    has_won = keyspace.bid(args[1], args[2], expires)
     if has_won is None:
         return lost or client.null
-    key, elections = space.key(args[1]), client.server.elections
+    key, elections = keyspace.key(args[1]), client.server.elections
     decided = elections[key] = trio.Event()
 
     async def reply() -> bytes | list[bytes]:
@@ -149,7 +149,7 @@ def _waits_for_election(client: Client, args: list[bytes]) -> bool:
     winner creates in the same process.
     """
     elections = client.server.elections
-    if not elections or client.atomic or (key := client.space.key(args[1])) not in elections:
+    if not elections or client.atomic or (key := client.keyspace.key(args[1])) not in elections:
         return False
     decided = elections[key]
 
@@ -166,20 +166,20 @@ def setnx(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key if it is missing on this node."""
     if _waits_for_election(client, args):
         return b""
-    return ZERO if args[1] in client.space else _put_missing(client, args, None, ONE, ZERO)
+    return ZERO if args[1] in client.keyspace else _put_missing(client, args, None, ONE, ZERO)
 
 
 @command("setex", 4, "write denyoom", ONE_KEY, since="2.0.0")
 def setex(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key, and its time to live in seconds."""
-    client.space.put(args[1], args[3], moment_of(args[2], b"ex", client.space.now_ms, "setex"))
+    client.keyspace.put(args[1], args[3], moment_of(args[2], b"ex", client.keyspace.now_ms, "setex"))
     return OK
 
 
 @command("psetex", 4, "write denyoom", ONE_KEY, since="2.6.0")
 def psetex(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key, and its time to live in milliseconds."""
-    client.space.put(args[1], args[3], moment_of(args[2], b"px", client.space.now_ms, "psetex"))
+    client.keyspace.put(args[1], args[3], moment_of(args[2], b"px", client.keyspace.now_ms, "psetex"))
     return OK
 
 
@@ -187,7 +187,7 @@ def psetex(client: Client, args: list[bytes]) -> bytes:
 def getset(client: Client, args: list[bytes]) -> bytes:
     """Sets the value of a key, and returns the old one."""
     old = get(client, args)
-    client.space.put(args[1], args[2])
+    client.keyspace.put(args[1], args[2])
     return old
 
 
@@ -196,7 +196,7 @@ def getdel(client: Client, args: list[bytes]) -> bytes:
     """Returns the value of a key, and deletes the key."""
     old = get(client, args)
     if old is not client.null:
-        client.space.delete(args[1])
+        client.keyspace.delete(args[1])
     return old
 
 
@@ -207,9 +207,9 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     value = get(client, args)
     if value is not client.null:
         if unit:
-            client.space.touch(args[1], moment_of(time, unit, client.space.now_ms, "getex"))
-        elif flags and client.space.expires(args[1]):
-            client.space.touch(args[1], 0)
+            client.keyspace.touch(args[1], moment_of(time, unit, client.keyspace.now_ms, "getex"))
+        elif flags and client.keyspace.expires(args[1]):
+            client.keyspace.touch(args[1], 0)
     return value
 
 
@@ -219,7 +219,7 @@ def mget(client: Client, args: list[bytes]) -> bytes:
     replies, size = [], 0
     for name in client.server.lua.in_time(args[1:]):
         try:
-            value = client.space.get(name)
+            value = client.keyspace.get(name)
         except CommandError:  # MGET answers nil for a value that has no Redis form
             value = None
         size += len(value or b"")
@@ -234,7 +234,7 @@ def mset(client: Client, args: list[bytes]) -> bytes:
     """Sets the values of several keys."""
     if len(args) % 2 == 0:
         raise CommandError("ERR wrong number of arguments for 'mset' command")
-    client.space.put_all(args[1::2], args[2::2])
+    client.keyspace.put_all(args[1::2], args[2::2])
     return OK
 
 
@@ -243,9 +243,9 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
     """Sets the values of several keys if all of them are missing on this node."""
     if len(args) % 2 == 0:
         raise CommandError("ERR wrong number of arguments for 'msetnx' command")
-    if any(name in client.space for name in args[1::2]):
+    if any(name in client.keyspace for name in args[1::2]):
         return ZERO
-    client.space.refuse_if_assumed_absent(*args[1::2])
+    client.keyspace.refuse_if_assumed_absent(*args[1::2])
     mset(client, args)
     return ONE
 
@@ -256,13 +256,13 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
 @command("strlen", 2, "readonly fast", ONE_KEY, since="2.2.0")
 def strlen(client: Client, args: list[bytes]) -> bytes:
     """Returns the length of a value in bytes."""
-    return number(len(client.space.get(args[1]) or b""))
+    return number(len(client.keyspace.get(args[1]) or b""))
 
 
 @command("append", 3, "write denyoom fast", ONE_KEY, since="2.0.0")
 def append(client: Client, args: list[bytes]) -> bytes:
     """Appends to a value, and returns its new length."""
-    return _changed(client, args[1], (client.space.get(args[1]) or b"") + args[2])
+    return _changed(client, args[1], (client.keyspace.get(args[1]) or b"") + args[2])
 
 
 @command("setrange", 4, "write denyoom", ONE_KEY, since="2.2.0")
@@ -271,15 +271,15 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     start, part = integer(args[2]), args[3]
     if start < 0:
         raise CommandError("ERR offset is out of range")
-    old = client.space.get(args[1]) or b""
+    old = client.keyspace.get(args[1]) or b""
     if not part:
         return number(len(old))
-    client.space.check_size(start + len(part))
+    client.keyspace.check_size(start + len(part))
     return _changed(client, args[1], old[:start].ljust(start, b"\0") + part + old[start + len(part) :])
 
 
 def _changed(client: Client, name: bytes, value: bytes) -> bytes:
-    client.space.amend(name, value)
+    client.keyspace.amend(name, value)
     return number(len(value))
 
 
@@ -287,7 +287,7 @@ def _changed(client: Client, name: bytes, value: bytes) -> bytes:
 def getrange(client: Client, args: list[bytes]) -> bytes:
     """Returns a part of a value. Negative positions count from the end."""
     start, end = integer(args[2]), integer(args[3])
-    value = client.space.get(args[1]) or b""
+    value = client.keyspace.get(args[1]) or b""
     if start < 0 and end < 0 and start > end:
         return bulk(b"")
     start, end = (max(0, place + len(value) if place < 0 else place) for place in (start, end))
@@ -303,19 +303,19 @@ command("substr", 4, "readonly", ONE_KEY)(getrange)
 @command("incr", 2, "write denyoom fast", ONE_KEY)
 def incr(client: Client, args: list[bytes]) -> bytes:
     """Adds one to a whole number."""
-    return b":%d\r\n" % client.space.add(args[1], 1, _OVERFLOW)
+    return b":%d\r\n" % client.keyspace.add(args[1], 1, _OVERFLOW)
 
 
 @command("decr", 2, "write denyoom fast", ONE_KEY)
 def decr(client: Client, args: list[bytes]) -> bytes:
     """Subtracts one from a whole number."""
-    return number(client.space.add(args[1], -1, _OVERFLOW))
+    return number(client.keyspace.add(args[1], -1, _OVERFLOW))
 
 
 @command("incrby", 3, "write denyoom fast", ONE_KEY)
 def incrby(client: Client, args: list[bytes]) -> bytes:
     """Adds to a whole number."""
-    return number(client.space.add(args[1], integer(args[2]), _OVERFLOW))
+    return number(client.keyspace.add(args[1], integer(args[2]), _OVERFLOW))
 
 
 @command("decrby", 3, "write denyoom fast", ONE_KEY)
@@ -324,16 +324,16 @@ def decrby(client: Client, args: list[bytes]) -> bytes:
     delta = integer(args[2])
     if delta == -_MOST - 1:
         raise CommandError("ERR decrement would overflow")
-    return number(client.space.add(args[1], -delta, _OVERFLOW))
+    return number(client.keyspace.add(args[1], -delta, _OVERFLOW))
 
 
 @command("incrbyfloat", 3, "write denyoom fast", ONE_KEY, since="2.6.0")
 def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     """Adds to a number with decimals, and returns the sum as text."""
-    value = client.space.get(args[1])
+    value = client.keyspace.get(args[1])
     total = _rounded(_decimal(value if value is not None else b"0") + _decimal(args[2]))
     text = _written(total)
-    client.space.amend(args[1], text)
+    client.keyspace.amend(args[1], text)
     return bulk(text)
 
 

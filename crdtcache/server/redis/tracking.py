@@ -48,11 +48,11 @@ class Recipient:
     It enters itself in `notified` when it has such a message to send.
     """
 
-    __slots__ = ("_notified", "channels", "closing", "number", "out", "patterns", "space", "tracking", "version")
+    __slots__ = ("_notified", "channels", "closing", "keyspace", "number", "out", "patterns", "tracking", "version")
 
-    def __init__(self, number: int, space: Keyspace, notified: dict[Recipient, None]) -> None:
+    def __init__(self, number: int, keyspace: Keyspace, notified: dict[Recipient, None]) -> None:
         self.number = number
-        self.space = space
+        self.keyspace = keyspace
         self.version = 2  # the version of RESP
         self.out: list[bytes] = []
         self.closing = False  # close the connection once the replies are sent
@@ -92,7 +92,7 @@ class TrackedKeys:
                 self._add(name, client)
 
     def _add(self, name: bytes, client: Recipient) -> None:
-        readers = self._of.setdefault(client.space.event_name(name), {})
+        readers = self._of.setdefault(client.keyspace.event_name(name), {})
         readers[client] = name
         if len(readers) > 2 * len(self.everyone):  # most of these readers no longer track keys, so drop those
             for each in [each for each in readers if each.tracking is None]:

@@ -18,7 +18,7 @@ import msgpack
 from xxhash import xxh32_intdigest
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LOADING, STATE, VALUE, Entry, Key, cleared, is_guard, pack
-from crdtcache.core.map.internal_keys import is_tag, named, space_of, text_of
+from crdtcache.core.map.internal_keys import cleared_namespace_of, is_tag, named, text_of
 from crdtcache.storage.backup.files import Progress
 from crdtcache.storage.change_log.disk_format import decode_accounted, decode_row
 
@@ -79,8 +79,8 @@ class Contents:
         for key, entry in decoded.changes():
             if entry is None or entry[STATE] in (DEAD, LOADING):
                 kept = None
-                if entry is not None and (space := space_of(key)) is not None:
-                    self._clears[space] = entry[:2]
+                if entry is not None and (namespace := cleared_namespace_of(key)) is not None:
+                    self._clears[namespace] = entry[:2]
             else:
                 kept = entry if entry[STATE] == GHOST else (*entry[:VALUE], None)
             bucket = xxh32_intdigest(pack(named(key))) % _BUCKETS  # the registers of a counter stay together
@@ -129,8 +129,8 @@ class Contents:
         if not self._clears:
             return False
         text = text_of(key)
-        spaces = (text[:end] for end, character in enumerate(text) if character == ":")
-        return any(cleared(entry, self._clears[space]) for space in spaces if space in self._clears)
+        namespaces = (text[:end] for end, character in enumerate(text) if character == ":")
+        return any(cleared(entry, self._clears[namespace]) for namespace in namespaces if namespace in self._clears)
 
     def _flush(self, bucket: int) -> None:
         self._database.execute("INSERT INTO changes VALUES (?, ?)", (bucket, self._buffers[bucket]))

@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from crdtcache.core.full_cache.evicted_keys import is_note
-from crdtcache.core.map.internal_keys import named, space_of
+from crdtcache.core.map.internal_keys import cleared_namespace_of, named
 from crdtcache.core.wire.regional import home_of, plain_key_of
 from crdtcache.telemetry.redaction import token_start, without_tokens
 
@@ -63,8 +63,8 @@ def group_of(key: Any) -> Group:
     if key.__class__ is tuple:
         if is_note(key):
             return INTERNAL
-        if (space := space_of(key)) is not None:
-            return Group(CLEARS, group_of((space,)).prefix)
+        if (namespace := cleared_namespace_of(key)) is not None:
+            return Group(CLEARS, group_of((namespace,)).prefix)
         if (inner := plain_key_of(key) if home_of(key) is not None else named(key)) is not key:
             return group_of(inner)
         if key and key[0].__class__ is str and (function := _FUNCTION.match(key[0])):

@@ -266,7 +266,7 @@ class Process:
         elif kind == "touch":
             follower.touch(key, expires, reading)
         elif kind in ("clear", "clear_space"):
-            follower.clear(reading) if kind == "clear" else follower.clear_space(key, reading)
+            follower.clear(reading) if kind == "clear" else follower.clear_namespace(key, reading)
         elif kind in ("begin", "load"):
             self._load(op, expires, reading)
         elif kind in ("evict", "clear_local"):

@@ -11,14 +11,16 @@ ITEMS = {str(number): number for number in range(600)}
 
 
 @pytest.mark.parametrize("maxsize", [100, 10_000])
-@pytest.mark.parametrize("space", [lambda node: node, lambda node: node.namespace("user")], ids=["node", "namespace"])
+@pytest.mark.parametrize(
+    "namespace", [lambda node: node, lambda node: node.namespace("user")], ids=["node", "namespace"]
+)
 @pytest.mark.parametrize(
     "read", [lambda it: dict(it.items()), lambda it: it.get_many(ITEMS)], ids=["items", "get_many"]
 )
-def test_no_key_is_asked_for_alone(read, space, maxsize, monkeypatch):
+def test_no_key_is_asked_for_alone(read, namespace, maxsize, monkeypatch):
     alone, ask = [], Connection.ask
     monkeypatch.setattr(Connection, "ask", lambda line, key, **how: alone.append(key) or ask(line, key, **how))
     with led(maxsize=maxsize) as (replica, follower):
-        space(replica).update(ITEMS)
-        assert read(space(follower)) == ITEMS
+        namespace(replica).update(ITEMS)
+        assert read(namespace(follower)) == ITEMS
     assert alone == []

@@ -38,11 +38,11 @@ def test_large_values_are_checked_in_several_steps_between_which_entries_may_cha
 @pytest.mark.parametrize("regional", [False, True])
 @pytest.mark.parametrize("key", ["x" * 1_010, "x" * 2_000, b"x" * 2_000, (1, "x" * 2_000)], ids=range(4))
 def test_a_long_key_is_listed_under_a_name_that_works(key, regional):
-    space = Node().namespace("search", regional=regional)
-    space[key] = "results"
-    (name,) = space
-    assert (len(space), dict(space), list(space.values())) == (1, {name: "results"}, ["results"])
-    space[name] = "newer"
-    assert (space[key], space.touch(name, 60)) == ("newer", True)
-    assert space.popitem() == (name, "newer")
-    assert key not in space
+    namespace = Node().namespace("search", regional=regional)
+    namespace[key] = "results"
+    (name,) = namespace
+    assert (len(namespace), dict(namespace), list(namespace.values())) == (1, {name: "results"}, ["results"])
+    namespace[name] = "newer"
+    assert (namespace[key], namespace.touch(name, 60)) == ("newer", True)
+    assert namespace.popitem() == (name, "newer")
+    assert key not in namespace

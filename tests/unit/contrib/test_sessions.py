@@ -14,8 +14,8 @@ from tests.memory import MemoryCluster
 
 def log_in_by_recipe(node, token, user, *more_tags):
     """The log-in that the manual of 0.6.0 gave to copy."""
-    space = node.namespace("session", ttl="30m", sliding=True)
-    assert space.set(token, {"user": user}, tags=[f"session:{token}", *more_tags])
+    namespace = node.namespace("session", ttl="30m", sliding=True)
+    assert namespace.set(token, {"user": user}, tags=[f"session:{token}", *more_tags])
     return token
 
 

@@ -119,7 +119,7 @@ def test_a_follower_reads_no_copy_that_may_be_older_than_its_own_write():
     assert (host.read("k"), host.read("other")[VALUE]) == (None, "old")
 
 
-@pytest.mark.parametrize("clear", [Follower.clear, lambda follower, now: follower.clear_space("n", now)])
+@pytest.mark.parametrize("clear", [Follower.clear, lambda follower, now: follower.clear_namespace("n", now)])
 def test_an_own_clear_closes_the_mirror_until_it_is_applied(clear):
     host = Host()
     host.share("n:k", "old")

@@ -254,7 +254,7 @@ def test_uncontended_misses_are_stored_in_c():
 
 
 @pytest.mark.parametrize("peers", [(), "127.0.0.1:1"])
-@pytest.mark.parametrize("before", [len, lambda space: space.clear()])
+@pytest.mark.parametrize("before", [len, lambda namespace: namespace.clear()])
 def test_writes_stay_in_c_after_a_namespace_was_used_and_when_the_memory_is_full(before, peers):
     node, batches = Node(listen=None, peers=peers, maxsize=None, max_bytes=2_000_000), []
     assembly_of(node).state.warn_of_missing_start()  # until then, a node with peers takes no shortcut

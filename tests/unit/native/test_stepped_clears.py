@@ -65,7 +65,9 @@ def test_a_node_misses_at_once_and_counts_no_cleared_key():
     node.set_many({f"n:{number}": "old" for number in range(COUNT)} | {"other": 1})
     node.incr("n:counter", 5)
     state = assembly_of(node).state
-    state.change(lambda reading: state.backend.clear_space("n", reading), None)  # as the clear of a peer, with no sweep
+    state.change(
+        lambda reading: state.backend.clear_namespace("n", reading), None
+    )  # as the clear of a peer, with no sweep
     assert state.table.scans
     assert not any(node.get(key) or key in node for key in ("n:0", "n:5000", "n:counter"))
     node["n:1"] = "new"
@@ -79,7 +81,7 @@ def test_a_peer_forgets_all_cleared_keys_by_itself(monkeypatch):
     for number in range(5_000):
         world["b"].operations.put(f"n:{number}", "old", 0, world.reading("b"))
     world.run(1_000)
-    world["a"].operations.clear_space("n", world.reading("a"))
+    world["a"].operations.clear_namespace("n", world.reading("a"))
     world.link_all()
     world.calm()
     assert not any(key.__class__ is str for key in world["b"].table.entries)

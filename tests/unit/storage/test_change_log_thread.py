@@ -326,7 +326,7 @@ def test_values_written_after_a_clear_of_their_namespace_are_there_when_the_star
     with Process(tmp_path) as first:
         first.put(**{"page:1": "old"})
         with first.lock:
-            first.replica.operations.clear_space("page", first.clock.reading())
+            first.replica.operations.clear_namespace("page", first.clock.reading())
         first.put(**{"page:1": "new"})
     with Process(tmp_path) as second:
         entry = second.replica.table.shown("page:1")

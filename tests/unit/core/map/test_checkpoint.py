@@ -233,7 +233,7 @@ def test_entries_of_a_disk_are_stored_as_if_a_peer_had_offered_them():
     world.touch("a", "key 29", 60_000)
     world.delete("a", "key 28")
     world["a"].operations.add("counter", 5, 0, world.reading("a"))
-    world["a"].operations.clear_space("space", world.reading("a"))
+    world["a"].operations.clear_namespace("space", world.reading("a"))
     world.put("a", "space:key", 1)
     world.run(500)
     disk = Disk(world["a"])

@@ -11,8 +11,8 @@ KEYS = ("page:1", "page:en:1", ("page", 1))
 OTHERS = ("pages:1", "page", ("pages", 1), ("page", 1, 2), ("page", "1"))
 
 
-def clear(world: World, name: str, space: str = "page") -> None:
-    world[name].operations.clear_space(space, world.reading(name))
+def clear(world: World, name: str, namespace: str = "page") -> None:
+    world[name].operations.clear_namespace(namespace, world.reading(name))
 
 
 def test_it_removes_its_keys_and_no_others_on_every_node() -> None:

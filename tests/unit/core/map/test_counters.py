@@ -85,7 +85,7 @@ def test_a_removal_that_comes_from_a_disk_reaches_those_that_still_count(removal
     world.cut("a", "b")
     world["b"].operations.delete("page:hits", world.reading("b")) if removal == "a delete" else world[
         "b"
-    ].operations.clear_space("page", world.reading("b"))
+    ].operations.clear_namespace("page", world.reading("b"))
     saved = list(world["b"].table.entries.items())
     world["c"].persistence.restore(saved, world.reading("c"))
     world.link("a", "c")
@@ -257,7 +257,7 @@ def test_a_removal_also_ends_what_was_added_later_by_a_node_that_had_not_heard_o
     elif removal == "clear":
         world["a"].operations.clear(world.reading("a"))
     else:
-        world["a"].operations.clear_space("page", world.reading("a"))
+        world["a"].operations.clear_namespace("page", world.reading("a"))
     world.run(10)
     assert add(world, "b", key) == 3
     assert add(world, "a", key) == 1

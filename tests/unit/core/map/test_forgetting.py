@@ -57,9 +57,9 @@ def test_in_a_large_map_only_the_second_clear_of_a_namespace_builds_an_index(mon
         world.put("a", f"page:{number}", "v")
     monkeypatch.setattr(type(table), "scans_above", scans_above)
     monkeypatch.setattr(type(table.prefixes), "prepare", lambda _, begin: prepared.append(begin))
-    world["a"].operations.clear_space("page", world.reading("a"))
+    world["a"].operations.clear_namespace("page", world.reading("a"))
     assert bool(prepared) is is_indexed
-    world["a"].operations.clear_space("cart", world.reading("a"))
+    world["a"].operations.clear_namespace("cart", world.reading("a"))
     assert "cart:" in prepared
 
 

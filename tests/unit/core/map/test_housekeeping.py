@@ -178,7 +178,7 @@ def test_the_limit_holds_when_an_older_reading_shows_an_expired_entry_again(call
     assert replica.table.budget.live == 2
 
 
-@pytest.mark.parametrize("call", ["announce", "clear_space", "delete"])
+@pytest.mark.parametrize("call", ["announce", "clear_namespace", "delete"])
 def test_an_entry_without_a_value_makes_room_for_itself(call):
     world = World("ab", max_bytes=100_000)
     world.calm()
