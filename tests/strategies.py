@@ -17,6 +17,7 @@ from crdtcache.core.wire.messages import (
     Busy,
     Claims,
     ContextMessage,
+    Delta,
     Doubts,
     Drain,
     DrainReply,
@@ -50,7 +51,6 @@ from crdtcache.core.wire.messages import (
     Ready,
     Remind,
     Routes,
-    Slice,
     Statement,
     TooOld,
     Turn,
@@ -111,8 +111,8 @@ members = st.builds(MemberRow, origins, words64, texts, texts, texts, texts, wor
 
 
 @st.composite
-def slices(draw: st.DrawFn) -> Slice:
-    """A slice whose items lie within it, a few of them written twice or touched."""
+def deltas(draw: st.DrawFn) -> Delta:
+    """A delta whose items lie within it, a few of them written twice or touched."""
     lo, hi = sorted((draw(words64), draw(words64)))
     items = []
     for key in draw(st.lists(keys, max_size=4, unique=True)) if hi > lo else []:
@@ -122,7 +122,7 @@ def slices(draw: st.DrawFn) -> Slice:
         base = draw(st.one_of(st.none(), touched.map(lambda version: (version[0], *version))))
         items.append(Item(first, latest, base, key, entry))
     clears = draw(st.lists(st.integers(lo + 1, hi), max_size=2, unique=True)) if hi > lo else []
-    return Slice(draw(origins), lo, hi, draw(st.integers(0, hi)), draw(marks), tuple(sorted(clears)), items)
+    return Delta(draw(origins), lo, hi, draw(st.integers(0, hi)), draw(marks), tuple(sorted(clears)), items)
 
 
 offered = st.lists(st.tuples(keys, entries()), max_size=4, unique_by=itemgetter(0))
@@ -145,7 +145,7 @@ def sums(draw: st.DrawFn) -> Nodes:
 
 
 messages = st.one_of(
-    slices(),
+    deltas(),
     st.builds(
         ContextMessage,
         st.lists(rows, max_size=4),

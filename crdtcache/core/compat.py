@@ -25,7 +25,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.member_list import Member, Members
 from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Topology, group_of, nearest
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import Answer, Question, Slice, TooOld
+from crdtcache.core.wire.messages import Answer, Delta, Question, TooOld
 
 
 def full_links(links: Iterable[Link]) -> list[Link]:
@@ -58,10 +58,10 @@ def offered(link: Link, origin: int) -> int:
     return link.too_old.get(origin, 0) if link.hello.partial else 0
 
 
-def note_slice(link: Link, part: Slice, *, whole: bool) -> None:
+def note_delta(link: Link, part: Delta, *, whole: bool) -> None:
     """Record how far a partial peer has sent its remaining entries, so that the next pull continues there.
 
-    `whole` says that every item of the slice was accepted.
+    `whole` says that every item of the delta was accepted.
     """
     upto = offered(link, part.origin)
     if upto and part.lo <= upto < part.hi:

@@ -20,7 +20,7 @@ def is_named_tag(key: Key | None) -> bool:
 def may_invalidate(message: wire.Message) -> bool:
     """Whether a peer's `message` changes or removes the entry of a tag."""
     match message:
-        case wire.Slice():
+        case wire.Delta():
             return any(map(is_named_tag, wire.ItemColumns.of(message.items).keys))
         case wire.Ahead() | wire.Offer() | wire.List():
             return any(is_named_tag(key) for key, _ in message.entries)

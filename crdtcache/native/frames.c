@@ -1,17 +1,17 @@
-/* Reads the frames that a quiet link carries: acks, and slices with one write, touch, increment, loaded value or delete.
+/* Reads the frames that a quiet link carries: acks, and deltas with one write, touch, increment, loaded value or delete.
  * `crdtcache.core.wire.frames` is the reference, and takes all that is declined here. Cold Python code needs an eighth
  * of a receiver's time for them.
  *
- *     frame:   [ms, ack or slice, ...]
+ *     frame:   [ms, ack or delta, ...]
  *     ack:     [ACK, member, origin, upto, last]
- *     slice:   [SLICE, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]
+ *     delta:   [DELTA, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]
  *     columns: [[writer], nil, stamp, expiry or nil, touch or nil, state or nil, is packed, [value], [load time] if any]
  *     touch:   [[0, stamp, toucher]]
  *     span:    [0, first, latest, nil or [as of, stamp, writer]]
  */
 #include "input.h"
 
-enum { SLICE = 2, SLICE_FIELDS = 10, FLAGS = 3, COLUMNS = 8 };
+enum { DELTA = 2, DELTA_FIELDS = 10, FLAGS = 3, COLUMNS = 8 };
 enum { ACK = 20, ACK_FIELDS = 5, MOST_MESSAGES = 14 };
 enum { LIVE = 0, DEAD = 2, COUNT = 4 };
 /* The heads of MessagePack. */
@@ -88,7 +88,7 @@ static PyObject *read_entry(Input *in, PyObject *packed, Py_ssize_t longest, uin
     return entry;
 }
 
-/* `ItemColumns.odd` of a slice of `origin` in (lo, hi], whose entry has the stamp `written`. */
+/* `ItemColumns.odd` of a delta of `origin` in (lo, hi], whose entry has the stamp `written`. */
 static PyObject *read_span(Input *in, uint64_t origin, uint64_t lo, uint64_t hi, uint64_t written)
 {
     uint64_t first, latest, as_of, stamp, writer;
@@ -116,12 +116,12 @@ static bool read_flags(Input *in, uint64_t count, PyObject **flags)
     return true;
 }
 
-/* (the first fields of a `Slice`, key, entry, span, flags) */
-static PyObject *read_slice(Input *in, PyObject *packed, Py_ssize_t longest)
+/* (the first fields of a `Delta`, key, entry, span, flags) */
+static PyObject *read_delta(Input *in, PyObject *packed, Py_ssize_t longest)
 {
     uint64_t head, origin, lo, hi, last, cleared_at, cleared_by, stamp = 0;
-    if (!(read_number(in, 1, &head) && ARRAY + SLICE_FIELDS <= head
-          && head <= ARRAY + SLICE_FIELDS + FLAGS && skip(in, SLICE) && read_unsigned(in, &origin) && origin != 0
+    if (!(read_number(in, 1, &head) && ARRAY + DELTA_FIELDS <= head
+          && head <= ARRAY + DELTA_FIELDS + FLAGS && skip(in, DELTA) && read_unsigned(in, &origin) && origin != 0
           && read_unsigned(in, &lo) && read_unsigned(in, &hi) && read_unsigned(in, &last) && last <= hi
           && skip(in, ARRAY + 2) && read_unsigned(in, &cleared_at) && read_unsigned(in, &cleared_by) && skip(in, ARRAY)
           && skip(in, ARRAY + 1)))
@@ -129,14 +129,14 @@ static PyObject *read_slice(Input *in, PyObject *packed, Py_ssize_t longest)
     PyObject *key = read_key(in);
     PyObject *entry = key != NULL ? read_entry(in, packed, longest, &stamp) : NULL;
     PyObject *span = entry != NULL ? read_span(in, origin, lo, hi, stamp) : NULL;
-    PyObject *flags[FLAGS] = {Py_False, Py_False, Py_False}, *slice = NULL;
-    if (span != NULL && read_flags(in, head - ARRAY - SLICE_FIELDS, flags))
-        slice = Py_BuildValue("(KKKK(KK)())OOO(OOO)", origin, lo, hi, last, cleared_at, cleared_by, key, entry, span,
+    PyObject *flags[FLAGS] = {Py_False, Py_False, Py_False}, *delta = NULL;
+    if (span != NULL && read_flags(in, head - ARRAY - DELTA_FIELDS, flags))
+        delta = Py_BuildValue("(KKKK(KK)())OOO(OOO)", origin, lo, hi, last, cleared_at, cleared_by, key, entry, span,
                               flags[0], flags[1], flags[2]);
     Py_XDECREF(key);
     Py_XDECREF(entry);
     Py_XDECREF(span);
-    return slice;
+    return delta;
 }
 
 /* The fields of an `Ack`. */
@@ -156,7 +156,7 @@ static PyObject *read_frame(Input *in, PyObject *packed, Py_ssize_t longest)
         return NULL;
     PyObject *messages = PyList_New(0);
     for (uint64_t left = head - ARRAY - 1; messages != NULL && left > 0; left--) {
-        PyObject *message = skip(in, ARRAY + ACK_FIELDS) ? read_ack(in) : read_slice(in, packed, longest);
+        PyObject *message = skip(in, ARRAY + ACK_FIELDS) ? read_ack(in) : read_delta(in, packed, longest);
         if (message == NULL || PyList_Append(messages, message) < 0)
             Py_CLEAR(messages);
         Py_XDECREF(message);

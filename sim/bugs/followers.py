@@ -47,7 +47,7 @@ def registers_change_no_sum() -> list[Patch]:
 
 @bug("undisturbed-followers", "followers")
 def relayed_writes_are_not_logged() -> list[Patch]:
-    """N2: the frontier of a follower's origin moves without a record, so slices pass over the write."""
+    """N2: the frontier of a follower's origin moves without a record, so deltas pass over the write."""
     write = FollowerRelay.write
 
     def broken(self: FollowerRelay, record: Any, reading: Any) -> bool:

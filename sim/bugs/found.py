@@ -52,8 +52,8 @@ def left_alone_by_own_clock() -> list[Patch]:
 
 
 @bug("full-logs")
-def cap_within_a_slice() -> list[Patch]:
-    """O5: the dot cap stops contiguous slices too. If the dots belong to an origin that is gone, this never ends."""
+def cap_within_a_delta() -> list[Patch]:
+    """O5: the dot cap stops contiguous deltas too. If the dots belong to an origin that is gone, this never ends."""
     offer = LWWMap.offer
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> MergeResult:

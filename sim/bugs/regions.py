@@ -15,7 +15,7 @@ from sim.bugs import Patch, bug
 
 @bug("regional-values")
 def sessions_export_regional_values() -> list[Patch]:
-    """H1: slices keep regional values at home, but the offers of anti-entropy do not."""
+    """H1: deltas keep regional values at home, but the offers of anti-entropy do not."""
 
     def broken(message: Message, home: str) -> Message:
         return message if isinstance(message, Offer) else regional.restricted(message, home)

@@ -164,7 +164,7 @@ class Covered(Check):
         if removals and (restored or replica.report.stats()["gone"] or replica.report.stats()["sessions"]):
             return True
         if any(self._elsewhere(node, version) for version in removals):
-            return True  # a slice told of it; the key is absent there, and dead here
+            return True  # a delta told of it; the key is absent there, and dead here
         # D2 may have made it forget a follower's delete. Or a node that was told GONE sent it as dead, and old
         # tombstones are not kept. The version that the delete had removed stays covered.
         if context.uncovered and any(w.removal and not context.frontier.get(w.version[1], 1) for w in above):
@@ -173,7 +173,7 @@ class Covered(Check):
         return lost and any(w.removal and w.had_seen(covered.version) for w in writes)
 
     def _is_old(self, write: Write, now_ms: int) -> bool:
-        """Whether a node forgets this write at once when a slice says that it is dead.
+        """Whether a node forgets this write at once when a delta says that it is dead.
 
         Its own stamp decides. The stamp of the delete may come from a fast clock.
         """

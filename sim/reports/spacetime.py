@@ -17,6 +17,7 @@ from crdtcache.core.wire.messages import (
     Answered,
     Busy,
     ContextMessage,
+    Delta,
     End,
     Gone,
     Message,
@@ -24,7 +25,6 @@ from crdtcache.core.wire.messages import (
     Open,
     Pull,
     Ready,
-    Slice,
     TooOld,
 )
 from crdtcache.testing.engine.timeline import MS, SECOND
@@ -56,7 +56,7 @@ _PULL, _OTHER, _EMPTY = (
 _KINDS: dict[type, _FrameKind] = {
     Gone: _FrameKind("l5 thick", "gone"),
     **dict.fromkeys((Offer, Open, Ready, Busy, End, Answered), _SESSION),
-    Slice: _WRITES,
+    Delta: _WRITES,
     Pull: _PULL,
     TooOld: _PULL,
 }
@@ -204,7 +204,7 @@ def _passage(
 
 def _message(message: Message) -> str:
     name = type(message).__name__.lower().removesuffix("message")
-    keys = [str(item.key) for item in message.items] if isinstance(message, Slice) else []
+    keys = [str(item.key) for item in message.items] if isinstance(message, Delta) else []
     keys += [str(k) for k, _ in message.entries] if isinstance(message, Offer) else []
     keys += [str(k) for k, *_ in message.versions] if isinstance(message, Gone) else []
     return f"{name} {short(' '.join(keys), 40)}".strip()
@@ -212,7 +212,7 @@ def _message(message: Message) -> str:
 
 def _said(message: Message) -> Iterator[tuple[str, str]]:
     """(key, text about it) for each key in the message."""
-    if isinstance(message, Slice):
+    if isinstance(message, Delta):
         yield from ((str(item.key), _value(item.entry[VALUE])) for item in message.items)
     elif isinstance(message, Offer):
         yield from ((str(k), _value(entry[VALUE])) for k, entry in message.entries)

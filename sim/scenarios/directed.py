@@ -15,7 +15,7 @@ __all__: list[str] = []
 
 @scenario
 def parked_inside_a_slice(seed: int, nodes: int | None) -> Plan:
-    """A clock runs ahead for a while. Stamps are parked in the middle of slices, and nothing around them is lost."""
+    """A clock runs ahead for a while. Stamps are parked in the middle of deltas, and nothing around them is lost."""
     rng, count = rng_of("parked-inside-a-slice", seed), nodes or 3
     ahead = rng.randrange(count)
     steps = []

@@ -21,7 +21,7 @@ _ATOMS = (int, str, bytes, bool, float, type(None))
 _FUNCTIONS = (FunctionType, MethodType, BuiltinFunctionType)
 _NO_CONTENT = (
     *("_counts", "counts", "overwritten", "evicted", "expired", "unsafe_gc"),  # statistics
-    *("_digest", "_slice", "replaced", "_turn"),  # follow from the rest; `_turn` matters only among many members
+    *("_digest", "_delta", "replaced", "_turn"),  # follow from the rest; `_turn` matters only among many members
     *("young", "old", "_order", "groups"),  # the order of use: nothing is evicted
     *("tuning", "_tuning", "rng", "_rng", "_limits", "hello", "row", "_spread"),  # the same for ever
     *("_deliveries", "link_of"),  # worked out from the links

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from crdtcache.core.wire.messages import Slice
+from crdtcache.core.wire.messages import Delta
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import TOP, legend
 from crdtcache.testing.pictures.svg import WIDTH, Drawing
@@ -60,7 +60,7 @@ def spread_of(recording: Recording, key: str) -> WriteSpread:
         Copy(passage.sent, passage.arrived, passage.source, passage.target)
         for passage in recording.passages
         if passage.sent >= write.at
-        and any(isinstance(m, Slice) and any(item.key == key for item in m.items) for m in passage.messages(plan))
+        and any(isinstance(m, Delta) and any(item.key == key for item in m.items) for m in passage.messages(plan))
     ]
     return WriteSpread("crdtcache", plan, write.node, write.at, copies)
 

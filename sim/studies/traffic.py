@@ -16,7 +16,7 @@ from typing import NamedTuple
 from crdtcache.core.events import Change
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import MemberRow, Slice
+from crdtcache.core.wire.messages import Delta, MemberRow
 from crdtcache.testing.engine.network import Endpoint, TcpConnection
 from crdtcache.testing.engine.timeline import MS, SECOND, Rank
 from sim.checks.base import Check, Watched
@@ -95,7 +95,7 @@ class _Crossings:
         if to != node.region:
             self.far_bytes += len(frame) + 4
             for message in decode(frame, self._limits)[1]:
-                if isinstance(message, Slice) and message.items:
+                if isinstance(message, Delta) and message.items:
                     pair = self._region[message.origin], to
                     self.entries[pair] = self.entries.get(pair, 0) + len(message.items)
 

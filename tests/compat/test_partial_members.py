@@ -407,7 +407,7 @@ def test_it_may_ask_for_thousands_of_keys_at_once() -> None:
 
 
 def test_a_full_node_gets_a_write_of_an_ended_process_for_which_it_had_no_dot() -> None:
-    """The slice counted as offered, so only the partial node ever had the value."""
+    """The delta counted as offered, so only the partial node ever had the value."""
     world = World("a", tuning=replace(QUIET, log_records=2, dots_per_origin=1))
     for name in "pq":
         world.add(name, released=True)

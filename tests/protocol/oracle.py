@@ -115,7 +115,7 @@ class Oracle:
         """I10: nothing is dead of expiry before an expiry that it had is over, less the drift.
 
         A touch that comes after the old expiry was over may be lost with its entry, so the shortest one counts.
-        What was removed in another way is dead at its version too, where a slice says that it is absent.
+        What was removed in another way is dead at its version too, where a delta says that it is absent.
         """
         stored = self.world.held(name, key)
         if stored is not None and stored[STATE] == DEAD and stored[EXPIRES]:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from crdtcache.core.entry import dead_entry, live_entry
 from crdtcache.core.map.lwwmap import LWWMap, MergeResult
-from crdtcache.core.wire.messages import Item, Slice
+from crdtcache.core.wire.messages import Delta, Item
 from sim.engine.manual import FAST, HOUR_MS, World
 from tests.unit.core.repair import test_anti_entropy as sessions
 
@@ -27,8 +27,8 @@ def what_was_removed_in_a_gap_stays_removed() -> bool:
     return stored.offer("k", value, now, None) is MergeResult.GONE
 
 
-def a_slice_behind_a_gap_moves_no_frontier() -> bool:
-    """C2: a slice arrives whose predecessor has not."""
+def a_delta_behind_a_gap_moves_no_frontier() -> bool:
+    """C2: a delta arrives whose predecessor has not."""
     world = World("ab", tuning=LONG_HOLD)
     world.link("a", "b")
     missing, origin = world.put("a", "one", 1)
@@ -36,7 +36,7 @@ def a_slice_behind_a_gap_moves_no_frontier() -> bool:
     entry = world.held("a", "two")
     assert entry is not None
     item = Item(stamp, stamp, None, "two", entry)
-    world.inject("a", "b", Slice(origin, missing, stamp, stamp, (0, 0), (), [item]))
+    world.inject("a", "b", Delta(origin, missing, stamp, stamp, (0, 0), (), [item]))
     assert world.get("b", "two") == 2, "an offer like any other"
     return world["b"].map.context.frontier[origin] < missing
 
@@ -54,7 +54,7 @@ def a_row_moves_no_frontier_past_a_write_that_is_missing() -> bool:
     return world.get("b", "k") == "v"
 
 
-def what_is_absent_where_a_slice_is_made_dies_where_it_arrives() -> bool:
+def what_is_absent_where_a_delta_is_made_dies_where_it_arrives() -> bool:
     """A delete is collected while `b` is away for longer than anybody waits; the log still speaks of its key."""
     world = World("ab", tuning=replace(FAST, gc_hold_ms=100, log_records=1_000, compare_ms=HOUR_MS))
     world.link("a", "b")

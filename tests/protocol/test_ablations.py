@@ -27,13 +27,13 @@ from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.repair.anti_entropy import AntiEntropy
 from crdtcache.core.repair.session import RepairSession
 from crdtcache.core.timers import Timers
-from crdtcache.core.wire.messages import Slice
+from crdtcache.core.wire.messages import Delta
 from tests.protocol import promises
 from tests.protocol import test_clear as clear
 from tests.protocol import test_offers as offers
 from tests.protocol import test_removal as going
 from tests.unit.core.map import test_context as context
-from tests.unit.core.map import test_slices as slices
+from tests.unit.core.map import test_deltas as deltas
 from tests.unit.core.members import test_correction as correction
 from tests.unit.core.members import test_members as members
 from tests.unit.core.repair import test_anti_entropy as sessions
@@ -49,12 +49,12 @@ def no_dot(patch: Patch) -> None:
 
 
 def gaps_ignored(patch: Patch) -> None:
-    apply = inbox_room.apply_slice
+    apply = inbox_room.apply_delta
 
-    def apply_slice(held: LWWMap, part: Slice, *rest: object) -> object:
+    def apply_delta(held: LWWMap, part: Delta, *rest: object) -> object:
         return apply(held, part._replace(lo=min(part.lo, held.context.frontier.get(part.origin, 0))), *rest)  # type: ignore[arg-type]
 
-    patch.setattr(inbox_room, "apply_slice", apply_slice)
+    patch.setattr(inbox_room, "apply_delta", apply_delta)
 
 
 def last_ignored(patch: Patch) -> None:
@@ -63,15 +63,15 @@ def last_ignored(patch: Patch) -> None:
 
 
 def absent_items_left_out(patch: Patch) -> None:
-    make = outbox_room.make_slice
+    make = outbox_room.make_delta
 
-    def make_slice(held: LWWMap, *arguments) -> Slice | None:
+    def make_delta(held: LWWMap, *arguments) -> Delta | None:
         part = make(held, *arguments)
         if part is None:
             return None
         return part._replace(items=[item for item in part.items if item.key in held.table.entries])
 
-    patch.setattr(outbox_room, "make_slice", make_slice)
+    patch.setattr(outbox_room, "make_delta", make_delta)
 
 
 def watermark_ignored(patch: Patch) -> None:
@@ -107,17 +107,17 @@ def the_covered_dead_are_stored(patch: Patch) -> None:
     after_offer(patch, lambda held, key, entry, verdict: verdict is MergeResult.IGNORED and entry[STATE] == DEAD)
 
 
-# ---- slices and the context -----------------------------------------------------------------------------------------
+# ---- deltas and the context -----------------------------------------------------------------------------------------
 
 
 def parked_items_skipped(patch: Patch) -> None:
-    apply = inbox_room.apply_slice
+    apply = inbox_room.apply_delta
 
-    def apply_slice(held: LWWMap, part: Slice, reading: Any, cutoff_ms: int | None) -> object:
+    def apply_delta(held: LWWMap, part: Delta, reading: Any, cutoff_ms: int | None) -> object:
         items = [i for i in part.items if held.clock.judge(i.entry[0], reading.wall_ms) is Guard.ACCEPT]
         return apply(held, part._replace(items=items), reading, cutoff_ms)
 
-    patch.setattr(inbox_room, "apply_slice", apply_slice)
+    patch.setattr(inbox_room, "apply_delta", apply_delta)
 
 
 def no_seams(patch: Patch) -> None:
@@ -248,11 +248,11 @@ def future_moved_to_now(patch: Patch) -> None:
 
 OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     "the dot of O5": (no_dot, promises.what_was_removed_in_a_gap_stays_removed),
-    "the gap rule of C2": (gaps_ignored, promises.a_slice_behind_a_gap_moves_no_frontier),
+    "the gap rule of C2": (gaps_ignored, promises.a_delta_behind_a_gap_moves_no_frontier),
     "C4's last": (last_ignored, promises.a_row_moves_no_frontier_past_a_write_that_is_missing),
-    "absent items become dead in slices": (
+    "absent items become dead in deltas": (
         absent_items_left_out,
-        promises.what_is_absent_where_a_slice_is_made_dies_where_it_arrives,
+        promises.what_is_absent_where_a_delta_is_made_dies_where_it_arrives,
     ),
     "the low watermark": (watermark_ignored, promises.a_delete_is_kept_until_nothing_older_can_arrive),
     "O3": (
@@ -271,11 +271,11 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
         parked_items_skipped,
         context.test_c2_a_parked_item_is_pulled_when_it_falls_due_and_not_before,
     ),
-    "slices end at seams": (
+    "deltas end at seams": (
         no_seams,
-        slices.test_a_relay_does_not_end_a_slice_between_a_record_and_what_it_stands_for,
+        deltas.test_a_relay_does_not_end_a_delta_between_a_record_and_what_it_stands_for,
     ),
-    "records say since when": (since_forgotten, slices.test_a_relay_reports_since_when_a_record_stands_for_its_key),
+    "records say since when": (since_forgotten, deltas.test_a_relay_reports_since_when_a_record_stands_for_its_key),
     "announcing issues": (announced_not_issued, context.test_a_row_that_was_announced_is_issued),
     "accepted stamps move the clock": (
         accepted_left_out,
@@ -304,7 +304,7 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     "D3 makes no version": (touch_as_a_write, going.test_d3_a_touch_never_revives_and_never_beats_a_set),
     "D3's base in the log": (
         touch_without_its_base,
-        going.test_d3_where_a_touched_entry_is_absent_the_slice_says_dead_at_the_base_version,
+        going.test_d3_where_a_touched_entry_is_absent_the_delta_says_dead_at_the_base_version,
     ),
     "D4": (eviction_forgets, going.test_d4_an_eviction_leaves_a_ghost_of_the_same_version_and_sends_nothing),
     "the age of frames": (

@@ -11,6 +11,7 @@ from crdtcache.core.events import LinkBroken
 from crdtcache.core.repair.session import Phase, RepairSession
 from crdtcache.core.wire.messages import (
     ContextMessage,
+    Delta,
     Item,
     List,
     MemberRow,
@@ -19,7 +20,6 @@ from crdtcache.core.wire.messages import (
     Offer,
     Open,
     Pull,
-    Slice,
     TooOld,
     Turn,
     Want,
@@ -89,7 +89,7 @@ def test_the_sum_and_count_of_the_root_are_at_hand(monkeypatch) -> None:
     assert digest.node(1)[1] == 2_000
 
 
-def test_large_entries_that_answer_a_slice_wait_as_keys() -> None:
+def test_large_entries_that_answer_a_delta_wait_as_keys() -> None:
     world = linked()
     for i in range(300):
         world.put("a", f"big{i}", "x" * 30_000)
@@ -103,7 +103,7 @@ def test_large_entries_that_answer_a_slice_wait_as_keys() -> None:
         "b",
         "a",
         ContextMessage([covered], WALL_MS, (0, 0), [], 0),
-        Slice(C, stamp, stamp + 400, stamp, (0, 0), (), items),
+        Delta(C, stamp, stamp + 400, stamp, (0, 0), (), items),
     )
     assert len(link.feed.better) == 300
     assert link.waiting < 20_000
@@ -202,7 +202,7 @@ def test_rows_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_ones_
     world = linked()
     for start in range(10, 40_000, 8_000):
         world.inject("b", "a", ContextMessage([(start + i, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
-    world.inject("b", "a", *[Slice(50_000 + i, 5, 6, 0, (0, 0), (), []) for i in range(4_000)])
+    world.inject("b", "a", *[Delta(50_000 + i, 5, 6, 0, (0, 0), (), []) for i in range(4_000)])
     assert len(world["a"].map.context.frontier) <= 16_384
     assert broken(world) == []
     for start in range(100_000, 200_000, 8_000):

@@ -12,7 +12,7 @@ from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Packed, Value
 from crdtcache.core.value_bytes import announced, part_of, value_of
 from crdtcache.core.value_transfer.fetches import Fetches
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Fetch, Part, Push, Slice
+from crdtcache.core.wire.messages import Delta, Fetch, Part, Push
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS, World
 
@@ -147,7 +147,7 @@ def test_small_writes_go_first() -> None:
     world.put("a", "small", 1)
     world.pump("a", "b")
     frames = [decode(data, Limits(64, 1 << 20))[1] for data in world.pipes["a", "b"].frames]
-    assert [type(frame[0]) for frame in frames] == [Part, Slice]
+    assert [type(frame[0]) for frame in frames] == [Part, Delta]
 
 
 def test_it_crosses_once_to_each_region() -> None:

@@ -79,7 +79,7 @@ def test_o2_a_delete_that_is_beaten_covers_what_it_removed_too() -> None:
 
 
 def test_o2_covers_what_a_beaten_delete_removed_even_where_the_delete_was_covered_before() -> None:
-    """Its slice brought the newer entry instead of the delete, so nothing told of what it had removed."""
+    """Its delta brought the newer entry instead of the delete, so nothing told of what it had removed."""
     stored = a_map()
     stored.context.advance(B, AT + 9)
     offer(stored, live(12, B, "new"))

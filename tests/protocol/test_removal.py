@@ -290,7 +290,7 @@ def test_d3_of_two_touches_the_later_stamp_wins() -> None:
     assert world.held("a", "k")[:5] == world.held("b", "k")[:5] == expected
 
 
-def test_d3_where_a_touched_entry_is_absent_the_slice_says_dead_at_the_base_version() -> None:
+def test_d3_where_a_touched_entry_is_absent_the_delta_says_dead_at_the_base_version() -> None:
     """And not at the touch: that would remove writes that nobody who removed the entry had seen."""
     world = World("abc", tuning=replace(QUIET, log_records=1_000))
     world.link("a", "b")

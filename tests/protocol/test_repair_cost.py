@@ -21,7 +21,7 @@ def test_a_small_repair_takes_a_few_kilobytes(differing: int, most: int, by_dige
     assert done.bytes < most, done
 
 
-def test_a_repair_by_slices_takes_little_more_than_what_differs() -> None:
+def test_a_repair_by_deltas_takes_little_more_than_what_differs() -> None:
     done = repair(equal_pair(KEYS), 500, by_digest=False)
     assert done.bytes <= 1.4 * done.entries, done
     assert not done.counts["List"]
@@ -32,7 +32,7 @@ def test_a_repair_by_digest_takes_a_few_times_what_differs() -> None:
     world = equal_pair(KEYS, replace(Tuning(), session_leaves=200))
     done = repair(world, 500, by_digest=True)
     assert done.bytes <= 7 * done.entries, done
-    assert done.counts["Slice"] == 0
+    assert done.counts["Delta"] == 0
     assert world["b"].report.stats()["sessions_limited"] >= 2
 
 
@@ -72,7 +72,7 @@ def test_where_a_thousand_entries_expire_per_second_on_both_no_entry_moves() -> 
         world.carry()
     assert counts["Open"] >= 10
     assert sent == [world[name].report.stats()["entries_sent"] for name in "ab"]
-    assert not counts["Offer"] + counts["Want"] + counts["Slice"]
+    assert not counts["Offer"] + counts["Want"] + counts["Delta"]
 
 
 def filled(*, cut: bool) -> tuple[int, int]:

@@ -57,7 +57,7 @@ def has_session(world, name):
 
 
 @pytest.mark.parametrize("region", ["eu", "us"])
-@pytest.mark.parametrize("pages_before", [0, 1, 8], ids=["in one slice", "later", "after the eviction"])
+@pytest.mark.parametrize("pages_before", [0, 1, 8], ids=["in one delta", "later", "after the eviction"])
 @pytest.mark.parametrize("use", ["mark", "touch", "none"])
 def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
     world = full_pair(region)

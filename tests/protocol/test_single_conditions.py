@@ -8,7 +8,7 @@ from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, LIVE, MAX_KEY_DEPTH, STATE, is_key, live_entry
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.map import counter_writes, exception_recovery
-from crdtcache.core.map.delta_slices import make_slice
+from crdtcache.core.map.deltas import make_delta
 from crdtcache.core.map.lwwmap import MergeResult
 from crdtcache.core.members.readiness import JoinStage
 from crdtcache.core.table.python_table import PythonTable
@@ -235,7 +235,7 @@ def test_a_follower_cannot_write_a_count_under_a_plain_key():
         assert world["a"].relay.accepts(record, reading) == is_possible
 
 
-def test_a_slice_has_the_forgotten_delete_and_not_the_older_write_that_came_after_it():
+def test_a_delta_has_the_forgotten_delete_and_not_the_older_write_that_came_after_it():
     world = pair()
     lwwmap = world["a"].map
     world.delete("a", "k")
@@ -243,7 +243,7 @@ def test_a_slice_has_the_forgotten_delete_and_not_the_older_write_that_came_afte
     world.run(3 * FAST.min_dead_age_ms)
     lwwmap.offer("k", live_entry(delete[0] - 64, 7, 0, "older"), world.reading("a"), None)
     assert world.get("a", "k") == "older"
-    [item] = make_slice(lwwmap, lwwmap.origin, 0, 4_096).items
+    [item] = make_delta(lwwmap, lwwmap.origin, 0, 4_096).items
     assert (item.entry[:2], item.entry[STATE]) == (delete[:2], DEAD)
 
 

@@ -482,7 +482,7 @@ class Rounds:
         # keys. The round would otherwise free too little.
         if current.named.count - (len(current.own) - len(new)) > most and not current.is_early:
             del new[max(1, most // (2 * count)) :]
-        # Alternate between two sets of keys for our answers. A slice carries only the latest entry of a key, so this
+        # Alternate between two sets of keys for our answers. A delta carries only the latest entry of a key, so this
         # answer would otherwise replace that of the previous round before a slow peer has received it.
         self._odd = not self._odd
         return True

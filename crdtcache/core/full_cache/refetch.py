@@ -67,7 +67,7 @@ class Refetch:
 
         A batch does not time out while one of its values is being fetched from another region.
 
-        `target(origin)` is the stamp up to which slices of that origin are still expected. Values in those slices are
+        `target(origin)` is the stamp up to which deltas of that origin are still expected. Values in those deltas are
         not fetched, or they would cross between the regions twice. A joiner has ghosts of such values if it was
         bootstrapped during a backlog (X4).
         """

@@ -66,7 +66,7 @@ class SessionMarks:
             self._remember_read(key)
 
     def take(self, link: Link, items: ItemColumns, since: int, reading: Reading) -> None:
-        """Apply the records of a stored slice that made no new version, and are later than the stamp `since`."""
+        """Apply the records of a stored delta that made no new version, and are later than the stamp `since`."""
         if link.hello.partial:  # it touches its entries under each new origin, only to send them again
             return
         table = self._map.table

@@ -109,6 +109,6 @@ def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]
             for origin in origins:
                 of_origin.pop(origin, None)
         for origin in origins:
-            # Drop any request for an ack. No slice of the pruned origin will carry it, so the link would for ever seem
+            # Drop any request for an ack. No delta of the pruned origin will carry it, so the link would for ever seem
             # to have something to send.
             link.feed.asks.pop(origin, None)

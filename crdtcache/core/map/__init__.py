@@ -6,7 +6,7 @@ Each layer imports only those above it in this list:
     components   with state: causal_context, log, journal, removal_queues, clears, large_values, counters,
                  load_order, forgotten_horizon
     lwwmap       owns the components, and is the only one to change an entry
-    procedures   take the map: delta_slices, log_stretch, bulk, counter_writes, expiry, eviction, forgetting,
+    procedures   take the map: deltas, log_stretch, bulk, counter_writes, expiry, eviction, forgetting,
                  checkpoint, exception_recovery, clock_rewind
 
 Decision: whatever removes entries works in steps with a count, because the lock is held meanwhile. One sweep over

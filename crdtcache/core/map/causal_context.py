@@ -4,7 +4,7 @@ This one structure serves four purposes. It shows exactly whether two replicas a
 round trip. It knows a removed version without a tombstone (O3). It determines when a tombstone can go (G1).
 
 Decision: only C1 to C4 move a frontier, even if single versions happen to fill a gap. Refused: a version vector that
-absorbs its dots. It loses writes: a frontier without a complete log promises slices that the replica cannot make.
+absorbs its dots. It loses writes: a frontier without a complete log promises deltas that the replica cannot make.
 """
 
 from __future__ import annotations

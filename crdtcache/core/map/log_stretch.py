@@ -1,4 +1,4 @@
-"""Turns a stretch of one origin's log into the items of a slice: one current entry for each key that it names."""
+"""Turns a stretch of one origin's log into the items of a delta: one current entry for each key that it names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.messages import ItemColumns, span_of
 
 ITEM_BYTES = 48
-"""The size of a slice item besides its key and value: stamps, indices, headers (measured: 14 to 40 bytes)."""
+"""The size of a delta item besides its key and value: stamps, indices, headers (measured: 14 to 40 bytes)."""
 
 _SMALL = 128  # a value of up to this many bytes always travels with its version
 ABSENT = dead_entry(0, 0)  # stands for the entry of a key that the table lacks
@@ -72,7 +72,7 @@ class Stretch:
             if key is None:
                 fits = self._add_clear(stamp)
             elif (stamp, origin) <= clear_mark and stamp not in bases:
-                self.size += 1  # the slice's clear mark stands for this write, which counts as one byte
+                self.size += 1  # the delta's clear mark stands for this write, which counts as one byte
                 fits = True
             else:
                 entry = entries.get(key, ABSENT)
@@ -164,7 +164,7 @@ class Stretch:
 
 
 def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: Record, overtaken: int) -> bool:
-    """Whether the value of `entry` can be left out, because another slice carries it.
+    """Whether the value of `entry` can be left out, because another delta carries it.
 
     That is so if `record` is only a touch (X2), or if another origin has overwritten a write in the backlog (X4).
 

@@ -1,4 +1,4 @@
-"""The recent writes of each origin. Slices are made from them.
+"""The recent writes of each origin. Deltas are made from them.
 
 A record is `(stamp, key, base, since)`. The records of an origin are complete on `(floor, frontier]`. `base` identifies
 which entry a record is about:
@@ -8,8 +8,8 @@ which entry a record is about:
     touch           the order of the touched entry
     clear           None, and the record has no key
 
-A slice carries the current entries, not their history: ten overwrites of one key are sent as one entry. So a record
-that came in a slice may stand for several writes of its key, the first of them at `since`. A slice must not end between
+A delta carries the current entries, not their history: ten overwrites of one key are sent as one entry. So a record
+that came in a delta may stand for several writes of its key, the first of them at `since`. A delta must not end between
 `since` and the stamp. Otherwise a frontier passes a write without its effect.
 
 Decision: columns of references instead of record objects (16 bytes a record instead of about 90). All origins share one
@@ -86,7 +86,7 @@ class Log:
         return column
 
     def floor(self, origin: int) -> int:
-        """The least stamp after which a slice of `origin` can be made."""
+        """The least stamp after which a delta of `origin` can be made."""
         column = self._columns.get(origin)
         return column.floor if column is not None else self.least
 
@@ -104,7 +104,7 @@ class Log:
             self.on_logged((key,))
 
     def extend(self, origin: int, records: Iterable[Record]) -> None:
-        """Log the records of a slice. They are sorted by stamp, and above all logged stamps of `origin`."""
+        """Log the records of a delta. They are sorted by stamp, and above all logged stamps of `origin`."""
         for stamp, key, base, since in records:
             if since < stamp:
                 self.column(origin, since - 1).sinces[stamp] = since
@@ -151,9 +151,9 @@ class Log:
         return column.stamps[index - 1] if index else min(lo, column.floor)
 
     def seam(self, origin: int, lo: int, hi: int) -> int:
-        """A stamp near `hi` at which a slice that starts after `lo` may end.
+        """A stamp near `hi` at which a delta that starts after `lo` may end.
 
-        One record can stand for several overwrites of a key. A slice must not end between the first and the last of
+        One record can stand for several overwrites of a key. A delta must not end between the first and the last of
         them, or the peer's frontier would pass a write that it has not received. The result is the greatest allowed
         stamp up to `hi`, or else the least one above `hi`.
         """
@@ -186,7 +186,7 @@ class Log:
         column.floor = max(column.floor, floor)
 
     def clear(self) -> None:
-        """Forget the records of all origins, so that later slices contain only what is logged from now on."""
+        """Forget the records of all origins, so that later deltas contain only what is logged from now on."""
         self._columns.clear()
         self.count, self.least, self._trim_at = 0, 0, self.cap
 
@@ -201,7 +201,7 @@ class Log:
     def rebuild(self, origin: int, frontier: Mapping[int, int]) -> int:
         """Repair the log after an interruption: drop incomplete records, and count again.
 
-        Of origins other than the own `origin`, also drop records above `frontier`. Their slice was not accounted for,
+        Of origins other than the own `origin`, also drop records above `frontier`. Their delta was not accounted for,
         and is sent again. Returns the last logged stamp of `origin`.
         """
         column = self.column(origin)

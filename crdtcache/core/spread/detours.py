@@ -2,7 +2,7 @@
 
     us -> eu   ROUTES(reaches ap in 120 ms)      to each member of another region, whenever that changes
     eu -> us   ROUTES(forward to ap)             while eu hears no member of ap
-    eu -> us   SLICE      us -> ap   SLICE       the gateway in us passes each write to the gateway in ap
+    eu -> us   DELTA      us -> ap   DELTA       the gateway in us passes each write to the gateway in ap
 
 Decision: the writer selects the detour. Only it can pick exactly one, so each write still crosses once to each region.
 Refused: a third region that infers missing links from rows. It would act a round of gossip late, and so would a fourth.

@@ -67,9 +67,9 @@ class Window:
 
     @property
     def closed(self) -> bool:
-        """Whether the window is so far exceeded that even slices must wait.
+        """Whether the window is so far exceeded that even deltas must wait.
 
-        Slices may exceed a full window a little. Otherwise chunks of large values could fill it and delay small writes.
+        Deltas may exceed a full window a little. Otherwise chunks of large values could fill it and delay small writes.
         """
         return self.full and self._excess >= self._step
 

@@ -1,11 +1,11 @@
 """Forwards writes. It decides which links carry the next writes of which origin, in the order that `topology` computes.
 
 own write        sent on the links of all targets, from a cursor that began when they became targets
-slice received   the part that moved the frontier is sent on to the targets of this member
+delta received   the part that moved the frontier is sent on to the targets of this member
 pulled           the same. This member stands in for the one that should have sent the writes.
 
 Decision: a link has a cursor (a position in the log) for a forwarded origin only while some of its writes are to be
-sent. The next slice sets the cursor again, to the frontier before that slice. The receiver is at the same stamp if it
+sent. The next delta sets the cursor again, to the frontier before that delta. The receiver is at the same stamp if it
 has received everything before. If not, it sees a gap and pulls. So there is no state about receivers to maintain. If a
 gateway changes, the routes are recomputed, and nothing is handed over.
 """
@@ -209,7 +209,7 @@ class Forwarding:
             self.changed(reading)
 
     def pass_ahead(self, ahead: Ahead, role: Role, *, news: bool) -> None:
-        """X4: forward versions that have overtaken their values to the members of this region that get our slices."""
+        """X4: forward versions that have overtaken their values to the members of this region that get our deltas."""
         for member, delivery in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
             link = self.link_of[member]
             if (
@@ -223,7 +223,7 @@ class Forwarding:
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
         """X4, W6: forward versions that have overtaken their values to the regions that their sender cannot reach.
 
-        The sender, the peer on `source`, has asked this replica to relay its writes there. The slices follow later.
+        The sender, the peer on `source`, has asked this replica to relay its writes there. The deltas follow later.
         """
         regions = self.detours.requested(source, ahead.origin)
         for member, delivery in self._spread.onward(ahead.origin, regions, self.link_of).items():

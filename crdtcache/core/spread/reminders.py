@@ -1,11 +1,11 @@
 """W7: a writer that waits reaches the members that have not answered, past a stalled parent or a broken link.
 
-    writer -> member    SLICE(empty, ack)          the member pulls what it lacks from the sender, and acknowledges it
-    writer -> helper    SLICE(empty, ack) REMIND   for the members without a link to the writer
-    helper -> member    SLICE(empty, ack)          to those that it has a link to
-    helper -> helper    SLICE(empty, ack) REMIND   for the others
+    writer -> member    DELTA(empty, ack)          the member pulls what it lacks from the sender, and acknowledges it
+    writer -> helper    DELTA(empty, ack) REMIND   for the members without a link to the writer
+    helper -> member    DELTA(empty, ack)          to those that it has a link to
+    helper -> helper    DELTA(empty, ack) REMIND   for the others
 
-A helper is a member that has answered, so it runs and has the writes. The slice before a REMIND shows it the way back
+A helper is a member that has answered, so it runs and has the writes. The delta before a REMIND shows it the way back
 for the acks.
 
 Decision: REMIND takes a random walk, which reminds each member once and needs no agreement on the tree. Refused: a
@@ -23,7 +23,7 @@ from crdtcache.core.link_state import Link
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.forwarding import Forwarding
-from crdtcache.core.wire.messages import MemberRow, Remind, Slice
+from crdtcache.core.wire.messages import Delta, MemberRow, Remind
 
 _MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,000
 
@@ -80,7 +80,7 @@ class Reminders:
     def _request(self, origin: int, link: Link) -> None:
         context = self._state.map.context
         last, now = context.last.get(origin, 0), context.frontier[origin]
-        self._state.send(link, Slice(origin, last, now, last, context.clear_mark, (), [], ack=True, near=True))
+        self._state.send(link, Delta(origin, last, now, last, context.clear_mark, (), [], ack=True, near=True))
 
     def compare_rows(self, members: Sequence[MemberRow], reading: Reading) -> None:
         """Gossip with one of these members now. If it has writes that are missing here, they are pulled from it."""

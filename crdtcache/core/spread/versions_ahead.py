@@ -31,7 +31,7 @@ def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
 
 
 def earn(link: Link, size: int) -> None:
-    """Raise the link's byte budgets for overtaking, after `size` bytes of slices were sent.
+    """Raise the link's byte budgets for overtaking, after `size` bytes of deltas were sent.
 
     Versions get a sixteenth of `size`, and deletes a half. The budgets keep them from starving the backlog.
     """

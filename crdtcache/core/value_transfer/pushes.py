@@ -1,7 +1,7 @@
 """Sends large values behind their announcements, without a request: to another region (X5), and pages to all (L8).
 
-    sender -> receiver   PUSH(no data), SLICE    the promise, and the announcement. The receiver requests nothing.
-    sender -> receiver   PUSH PUSH PUSH          when no slice is to be sent
+    sender -> receiver   PUSH(no data), DELTA    the promise, and the announcement. The receiver requests nothing.
+    sender -> receiver   PUSH PUSH PUSH          when no delta is to be sent
     receiver -> sender   FETCH(length 0)         it has the value, or (offset 1) declines the rest
 
 If the sender withdraws its promise, the receiver declines, or the link ends, `fetches` requests what is missing.
@@ -42,9 +42,9 @@ class Pushes:
     def promise(
         self, link: Link, announced: Iterable[tuple[Key, tuple[int, int], int]], *, is_gateway: bool
     ) -> list[bytes]:
-        """Queue for sending the large values of which a slice carries only the size and hash.
+        """Queue for sending the large values of which a delta carries only the size and hash.
 
-        Returns messages that promise these values. They must go before the slice, so that the peer does not request the
+        Returns messages that promise these values. They must go before the delta, so that the peer does not request the
         values when it sees their entries.
         """
         values, promises = link.values, []

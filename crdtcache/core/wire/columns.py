@@ -1,4 +1,4 @@
-"""Entries and slices on the wire. They travel as columns.
+"""Entries and deltas on the wire. They travel as columns.
 
 The stamps are in one `bin`, the origins are indices into a table, and touch stamps are sent only if they differ from
 the entry's own. This takes 10 bytes per entry besides key and value. Rows would take about 60.
@@ -18,15 +18,15 @@ from typing import Any
 from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCHER, Entry, Key, Order, Packed, Value
 from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire.fields import FrameError, Limits, as_keys, as_list, as_number, as_numbers, as_origin, as_pair
-from crdtcache.core.wire.messages import ItemColumns, Slice
+from crdtcache.core.wire.messages import Delta, ItemColumns
 
 _SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
 _VALUES = _SIZED | {int, float, bool, type(None)}
 _STAMP = itemgetter(STAMP)
 
 
-def encode_slice(part: Slice) -> tuple[object, ...]:
-    """The fields of a slice. Flags that are false are left out at the end."""
+def encode_delta(part: Delta) -> tuple[object, ...]:
+    """The fields of a delta. Flags that are false are left out at the end."""
     items = ItemColumns.of(part.items)
     # Only unusual items, such as a key that was written several times, need their stamps sent. For all others, the
     # receiver takes `first` and `latest` from the entry's version.
@@ -117,7 +117,7 @@ def decode_entries(keys: object, columns: object, limits: Limits) -> tuple[list[
     expires = [0] * count if expires is None else decode_column(expires, count)
     as_of = _load_times(load_spans, stamps)
     touches, touchers = _touches(touched, stamps, origins)
-    if states is None and _are_small_scalars(values, limits.value_bytes):  # nearly all slices
+    if states is None and _are_small_scalars(values, limits.value_bytes):  # nearly all deltas
         states = [LIVE] * count
     else:
         states, values = _contents(states, values, stamps, origins, limits)
@@ -229,15 +229,15 @@ def decode_column(column: object, count: int) -> array[int]:
     return numbers
 
 
-def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
-    """Build a `Slice` from the unpacked fields of its message. Raises `FrameError` if they are inconsistent."""
+def decode_delta(part: tuple[Any, ...], limits: Limits) -> Delta:
+    """Build a `Delta` from the unpacked fields of its message. Raises `FrameError` if they are inconsistent."""
     _, origin, lo, hi, last, mark, clears, keys, columns, odd, *more = part
     origin, lo, hi = as_origin(origin), as_number(lo), as_number(hi)
     if lo > hi:
-        raise FrameError("a slice that ends before it begins")
+        raise FrameError("a delta that ends before it begins")
     stamps = as_list(clears)
     if stamps and not (lo < min(map(as_number, stamps)) and max(stamps) <= hi and sorted(stamps) == list(stamps)):
-        raise FrameError("a clear outside its slice")
+        raise FrameError("a clear outside its delta")
     names, entries = decode_entries(keys, columns, limits)
     spans: dict[int, tuple[int, int, Order | None]] = {}
     for i, first, latest, base in as_list(odd):
@@ -247,11 +247,11 @@ def decode_slice(part: tuple[Any, ...], limits: Limits) -> Slice:
                 raise FrameError("a touch of what was written after it")
             as_origin(maker)
         if not lo < as_number(first) <= as_number(latest) <= hi:
-            raise FrameError("an item outside its slice")
+            raise FrameError("an item outside its delta")
         spans[as_number(i, len(names) - 1)] = first, latest, base
     written = [entry[STAMP] for i, entry in enumerate(entries) if i not in spans] if spans else [*map(_STAMP, entries)]
     if written and not (lo < min(written) and max(written) <= hi):
-        raise FrameError("an item outside its slice")
+        raise FrameError("an item outside its delta")
     items = ItemColumns(names, entries, spans)
     gateway, ack, near, *_ = *(flag is True for flag in more), False, False, False
-    return Slice(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack, near)
+    return Delta(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack, near)

@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
 from crdtcache.core.entry import GUARD as GUARD  # noqa: PLC0414
-from crdtcache.core.wire.messages import ItemColumns, Message, Part, Push, Slice
+from crdtcache.core.wire.messages import Delta, ItemColumns, Message, Part, Push
 
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
@@ -62,7 +62,7 @@ def exported(key: object, entry: Entry, home: str) -> Entry:
 
 def restricted(message: Message, home: str) -> Message:
     """`message` for a member in the region `home`, without the regional values of other regions."""
-    if message.__class__ is Slice:
+    if message.__class__ is Delta:
         items = ItemColumns.of(message.items)
         if not _has_foreign(items.keys, home):
             return message

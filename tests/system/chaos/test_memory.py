@@ -41,7 +41,7 @@ async def test_keys_that_come_and_go_leave_nothing_behind(crew, figure):
     """Memory is that of a full log and of the digest's buckets, however many keys there were.
 
     Blocks of the allocator are judged, for they are exact: of each record the stamp and the key, and on who has them
-    in slices also since when, for as many as luck has it. RSS is told: a burst leaves it full of holes.
+    in deltas also since when, for as many as luck has it. RSS is told: a burst leaves it full of holes.
     """
     each = sized(15_000, 500_000)
     # A reader that lags by half of `min_dead_age` forces tombstones out, which a busy machine must not cause.

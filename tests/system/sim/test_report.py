@@ -129,7 +129,7 @@ class TestPictures:
     def test_frames_that_carry_a_key(self, small):
         drawing = plots.space_time(small, key="b")
         assert drawing.title.endswith("'b' marked")
-        assert any(re.match(r"n[01] to n2, sent 9\.\d+ s, arrived 9\.\d+ s: .*slice .*\bb", t) for t in tips(drawing))
+        assert any(re.match(r"n[01] to n2, sent 9\.\d+ s, arrived 9\.\d+ s: .*delta .*\bb", t) for t in tips(drawing))
         assert tips(plots.space_time(small, at_s=5.0)) != tips(drawing)
 
     def test_the_colours_say_more_for_more(self, small):

@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import LIVE, VALUE, Packed, dead_entry, live_entry, order_of
-from crdtcache.core.map.delta_slices import make_slice
+from crdtcache.core.map.deltas import make_delta
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.frames import Limits, decode, encode, frame
-from crdtcache.core.wire.messages import ContextMessage, MemberRow, Offer, Pull, Slice
+from crdtcache.core.wire.messages import ContextMessage, Delta, MemberRow, Offer, Pull
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 from sim.engine.manual import FAST, WALL_MS, World
 from tests.unit.core.repair.test_anti_entropy import offering
@@ -35,7 +35,7 @@ def test_ten_writes_of_one_key_travel_once_as_the_state_now() -> None:
     for i in range(10):
         world.put("a", "k", i)
     [[part]] = take(world, "a", "b")
-    assert isinstance(part, Slice)
+    assert isinstance(part, Delta)
     assert [item.entry[VALUE] for item in part.items] == [9]
 
 
@@ -65,7 +65,7 @@ def test_when_nothing_is_new_nothing_is_sent_until_a_sign_of_life_is_due() -> No
     assert take(world, "a", "b") == []
 
 
-def test_control_goes_before_slices_and_slices_before_sessions() -> None:
+def test_control_goes_before_deltas_and_deltas_before_sessions() -> None:
     world = World("ab", tuning=LONG)
     world.link_all()
     world.carry()
@@ -74,10 +74,10 @@ def test_control_goes_before_slices_and_slices_before_sessions() -> None:
     link.session = offering(world["a"].map)
     link.send(encode(Pull(A, 1)))
     kinds = [type(message) for messages in take(world, "a", "b") for message in messages]
-    assert kinds[:3] == [Pull, Slice, Offer]
+    assert kinds[:3] == [Pull, Delta, Offer]
 
 
-def test_a_slice_is_encoded_once_for_all_peers_at_the_same_cursor() -> None:
+def test_a_delta_is_encoded_once_for_all_peers_at_the_same_cursor() -> None:
     world = World("abcd", tuning=LONG)
     world.link_all()
     for value in "uv":  # from the first write on, all cursors are at one place
@@ -110,7 +110,7 @@ DEFAULT = Tuning()
 
 @pytest.mark.parametrize("kind", ["short", "texts", "packed", "touched by many", "clears", "dead", "deep keys"])
 def test_no_frame_is_larger_than_what_every_peer_accepts(kind: str) -> None:
-    """The size of a slice is estimated while it is made; this is how wrong the estimate may be."""
+    """The size of a delta is estimated while it is made; this is how wrong the estimate may be."""
     stored, rng = LWWMap(A, DEFAULT, 7), random.Random(1)
     at = WALL_MS << 16
     for i in range(30_000 if kind != "packed" else 300):
@@ -138,7 +138,7 @@ def test_no_frame_is_larger_than_what_every_peer_accepts(kind: str) -> None:
         stored.log.append(A, stamp + 1, key, base)  # type: ignore[arg-type]
     stored.context.advance(A, at + 100_000)
     budget = DEFAULT.frame_bytes - 80
-    part = make_slice(stored, A, 0, budget)
+    part = make_delta(stored, A, 0, budget)
     assert part is not None
     assert part.items or part.clears
     data = frame(1 << 50, [encode(part)])

@@ -10,12 +10,12 @@ import pytest
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING
 from crdtcache.core.map.bulk import take_new
-from crdtcache.core.map.delta_slices import apply_slice
+from crdtcache.core.map.deltas import apply_delta
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.core.wire.fields import FrameError, Limits
 from crdtcache.core.wire.frames import decode, encode, frame
-from crdtcache.core.wire.messages import ItemColumns, Offer, Slice
+from crdtcache.core.wire.messages import Delta, ItemColumns, Offer
 from crdtcache.tuning import Tuning
 from tests.tables import needs_native, same_size
 from tests.unit.native.table_pair import ODD_KEYS, START_MS
@@ -29,7 +29,7 @@ BYTES = [0, 1, 2, 4, 0x7F, 0x80, 0x90, 0x92, 0xA1, 0xC0, 0xC3, 0xC4, 0xCF, 0xD3,
 
 
 def next_message(rng, at):
-    """A slice of the writes after `at`, or an offer."""
+    """A delta of the writes after `at`, or an offer."""
     keys, is_plain = rng.sample(KEYS, rng.choice([1, 3, 12])), rng.random() < 0.5
     entries = []
     for stamp in range(at + 1, at + 1 + len(keys)):
@@ -39,7 +39,7 @@ def next_message(rng, at):
         entries.append((stamp, 1, *expiry, rng.choice([0, START_MS + 99]), stamp - (not is_plain), state, value))
     if rng.random() < 0.5:
         return Offer(1, 1, list(zip(keys, entries, strict=True)))
-    return Slice(1, 0, at + 16, at + len(keys), (0, 0), (), ItemColumns(keys, entries, {}))
+    return Delta(1, 0, at + 16, at + len(keys), (0, 0), (), ItemColumns(keys, entries, {}))
 
 
 def damaged(rng, data):
@@ -51,8 +51,8 @@ def damaged(rng, data):
 
 
 def apply(held, message):
-    if isinstance(message, Slice):
-        answer = apply_slice(held, message, NOW, None)
+    if isinstance(message, Delta):
+        answer = apply_delta(held, message, NOW, None)
     else:
         taken, others = take_new(held, message.entries, NOW)
         answer = taken, [held.offer(key, entry, NOW, None) for key, entry in others]
@@ -72,7 +72,7 @@ def test_both_tables_take_the_same(seed):
         except FrameError:
             continue
         for message in messages:
-            if isinstance(message, Slice | Offer):
+            if isinstance(message, Delta | Offer):
                 assert apply(maps[1], message) == apply(maps[0], message)
                 applied += 1
     assert applied > 20

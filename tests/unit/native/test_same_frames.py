@@ -8,7 +8,7 @@ import pytest
 from crdtcache import native
 from crdtcache.core.entry import COUNT, DEAD, LIVE, Packed, live_entry
 from crdtcache.core.wire import frames
-from crdtcache.core.wire.messages import Ack, Item, Slice
+from crdtcache.core.wire.messages import Ack, Delta, Item
 
 pytestmark = pytest.mark.skipif(native.extension is None, reason="it needs the extension")
 
@@ -29,7 +29,7 @@ def decoded(data):
         found = frames.decode(data, frames.Limits(64, 64))
     except frames.FrameError:
         return None
-    return repr(found), [type(item.entry[-1]) for part in found[1] if type(part) is Slice for item in part.items]
+    return repr(found), [type(item.entry[-1]) for part in found[1] if type(part) is Delta for item in part.items]
 
 
 @pytest.mark.sampled
@@ -46,11 +46,11 @@ def decoded(data):
     ids=["write", "packed", "overwrite", "touch", "increment", "delete"],
 )
 def test_with_any_field_or_byte_changed(monkeypatch, item, flags):
-    check_all_changes(monkeypatch, [Slice(ORIGIN, 5, 70_000, 6, (1, 300), (), [item], *flags)])
+    check_all_changes(monkeypatch, [Delta(ORIGIN, 5, 70_000, 6, (1, 300), (), [item], *flags)])
 
 
 def test_acks_and_writes_in_one_frame(monkeypatch):
-    write = Slice(9, 5, 7, 6, (0, 0), (), [Item(6, 6, None, "k", live_entry(6, 9, 0, 1))])
+    write = Delta(9, 5, 7, 6, (0, 0), (), [Item(6, 6, None, "k", live_entry(6, 9, 0, 1))])
     check_all_changes(monkeypatch, [Ack(ORIGIN, 7, 70_000, 0), write, write, Ack(1, 2, 3, 4)])
 
 

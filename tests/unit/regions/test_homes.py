@@ -4,14 +4,14 @@ import pytest
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, live_entry
 from crdtcache.core.wire.frames import encode
-from crdtcache.core.wire.messages import KINDS, Ahead, Answer, Item, List, Offer, Part, Push, Slice, WarmReply
+from crdtcache.core.wire.messages import KINDS, Ahead, Answer, Delta, Item, List, Offer, Part, Push, WarmReply
 from crdtcache.core.wire.regional import regional_key
 from sim.engine.manual import World
 
 KEY = regional_key("eu", "user:1")
 ENTRY = live_entry(64, 7, 0, "PRIVATE")
 CARRIERS = [
-    Slice(7, 0, 64, 64, (0, 0), (), [Item(64, 64, None, KEY, ENTRY)]),
+    Delta(7, 0, 64, 64, (0, 0), (), [Item(64, 64, None, KEY, ENTRY)]),
     Offer(1, 1, [(KEY, ENTRY)]),
     List(1, (1,), [(KEY, ENTRY)]),
     Answer(KEY, 1, False, [(KEY, ENTRY)]),

@@ -72,7 +72,7 @@ def test_a_ready_node_does_not_wait_for_a_backlog(cluster):
     assert len(ap) < 200
 
 
-def test_a_batch_leaves_in_one_slice():
+def test_a_batch_leaves_in_one_delta():
     with MemoryCluster(2) as cluster:
         node, items = cluster[0], {str(number): number for number in range(300)}
         for write in (node.set_many, node.update, node.namespace("n").update):

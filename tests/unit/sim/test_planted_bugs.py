@@ -22,7 +22,7 @@ FOUND_IN = {
     "c3-some-rows-only": ("answered-late", 1),
     "c8-each-origin-pulled": ("aged-cluster", 0),
     "c8-no-first-pull": ("aged-cluster", 0),
-    "cap-within-a-slice": ("full-logs", 1),
+    "cap-within-a-delta": ("full-logs", 1),
     "clear-mark-not-sent": ("kitchen-sink", 0),
     "collected-before-anybody-was-met": ("born-apart", 0),
     "correction-without-new-origin": ("wrong-clock", 2),

@@ -10,8 +10,8 @@ from crdtcache.core.entry import Key, live_entry
 from crdtcache.core.gc import origins
 from crdtcache.core.gc.origins import to_prune
 from crdtcache.core.map.causal_context import Context
-from crdtcache.core.map.delta_slices import apply_slice
-from crdtcache.core.wire.messages import Item, Slice
+from crdtcache.core.map.deltas import apply_delta
+from crdtcache.core.wire.messages import Delta, Item
 from crdtcache.errors import ConfigError
 from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, MS, WALL_MS, World
@@ -27,7 +27,7 @@ def wrote(world: World, name: str, origin: int, *keys: Key) -> int:
     stamp = (WALL_MS + world.now_ms) << 16
     items = [Item(stamp + i, stamp + i, None, key, live_entry(stamp + i, origin, 0, 1)) for i, key in enumerate(keys)]
     last = stamp + len(items) - 1
-    apply_slice(world[name].map, Slice(origin, 0, last, last, (0, 0), (), items), world.reading(name), None)
+    apply_delta(world[name].map, Delta(origin, 0, last, last, (0, 0), (), items), world.reading(name), None)
     return last
 
 
@@ -102,14 +102,14 @@ def test_a_node_that_says_something_else_of_it_or_nothing_keeps_it_from_being_pr
     assert to_prune(world["a"].map, [*used, C], [link], later_ms) == [], "it is waited for"
 
 
-def test_a_late_slice_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks_for_answers() -> None:
+def test_a_late_delta_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks_for_answers() -> None:
     """A cursor without a row stopped the node."""
     world = met("abc")
     for name in "abc":
         last = wrote(world, name, C, "k")
     world.run(BRIEF.forget_ms + 1_500)
     assert known(world, "b") == []
-    world.inject("a", "b", Slice(C, 0, last, last, (0, 0), (), [], ack=True, gateway=True))
+    world.inject("a", "b", Delta(C, 0, last, last, (0, 0), (), [], ack=True, gateway=True))
     world.run(100)
     assert known(world, "b") == []
     world.check()
@@ -410,7 +410,7 @@ def test_what_had_to_make_room_is_not_covered_by_the_prune_mark() -> None:
     entries = [live_entry(stamp + i, C, WALL_MS + 60_000, "x" * 200) for i in range(24)]
     items = [Item(stamp + i, stamp + i, None, i, entry) for i, entry in enumerate(entries)]
     for name in "ab":
-        apply_slice(world[name].map, Slice(C, 0, stamp + 23, stamp + 23, (0, 0), (), items), world.reading(name), None)
+        apply_delta(world[name].map, Delta(C, 0, stamp + 23, stamp + 23, (0, 0), (), items), world.reading(name), None)
     disk = Disk(world["a"])
     world.run(BRIEF.forget_ms + 2_000)
     assert known(world, "a") == known(world, "b") == []

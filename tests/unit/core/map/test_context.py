@@ -15,7 +15,7 @@ from crdtcache.core.map.causal_context import Context
 from crdtcache.core.map.replication_log import Column, Log
 from crdtcache.core.spread.catch_up import Gaps
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import ContextMessage, Item, Pull, Slice, TooOld
+from crdtcache.core.wire.messages import ContextMessage, Delta, Item, Pull, TooOld
 from sim.engine.manual import FAST, WALL_MS, World
 
 A, B = 0xA1B2C3D4E5F60718, 0xB1B2C3D4E5F60718
@@ -127,7 +127,7 @@ def test_c2_what_lies_behind_a_gap_is_taken_at_once_and_the_gap_is_pulled_after_
     assert world.get("b", "one") is None
     assert world["b"].map.context.frontier[origin] < first.stamp < second.stamp
     pulls = [m for m in sent(world, "b", "a") if isinstance(m, Pull)]
-    assert pulls == []  # the missing slice may be on its way
+    assert pulls == []  # the missing delta may be on its way
     world.step(FAST.graft_delay_ms + 1)
     pulls = [m for m in sent(world, "b", "a") if isinstance(m, Pull)]
     assert [(p.origin, p.lo) for p in pulls] == [(origin, world["b"].map.context.frontier[origin])]
@@ -141,7 +141,7 @@ def test_c2_what_lies_behind_a_gap_is_taken_at_once_and_the_gap_is_pulled_after_
     assert world["b"].map.context.frontier[origin] >= second.stamp
 
 
-def test_c2_a_slice_is_applied_again_without_harm_and_an_overlapping_one_extends_it() -> None:
+def test_c2_a_delta_is_applied_again_without_harm_and_an_overlapping_one_extends_it() -> None:
     world = World("ab", tuning=LONG)
     world.link_all()
     world.put("a", "k", 1)
@@ -153,7 +153,7 @@ def test_c2_a_slice_is_applied_again_without_harm_and_an_overlapping_one_extends
     origin, frontier = world["a"].origin, world["b"].map.context.frontier[world["a"].origin]
     entry = live_entry(frontier + 5, origin, 0, 2)
     item = Item(frontier - 3, frontier + 5, None, "l", entry)
-    world.inject("a", "b", Slice(origin, frontier - 9, frontier + 9, frontier + 5, (0, 0), (), [item]))
+    world.inject("a", "b", Delta(origin, frontier - 9, frontier + 9, frontier + 5, (0, 0), (), [item]))
     assert world["b"].map.context.frontier[origin] == frontier + 9
     world.check()
 
@@ -190,7 +190,7 @@ def test_a_rejected_item_that_a_relay_brings_does_not_cost_the_relay_its_link() 
     far = (world.wall_ms("b") + FAST.reject_ms + 100) << 16
     good = Item(5, 5, None, "good", live_entry(5, B, 0, 1))
     bad = Item(9, 9, None, "bad", live_entry(far, B, 0, 1))
-    world.inject("a", "b", Slice(B, 0, 20, 20, (0, 0), (), [good, bad]))
+    world.inject("a", "b", Delta(B, 0, 20, 20, (0, 0), (), [good, bad]))
     assert ("a", "b") in world.pipes
     assert world["b"].map.context.frontier[B] == 8
     assert world.get("b", "good") == 1
@@ -214,7 +214,7 @@ def test_a_write_reaches_a_node_that_is_not_connected_to_its_writer() -> None:
 # ---- what a pull is answered ----------------------------------------------------------------------------------------
 
 
-def test_a_pull_is_answered_by_the_slice_or_by_too_old() -> None:
+def test_a_pull_is_answered_by_the_delta_or_by_too_old() -> None:
     world = World("ab", tuning=LONG)
     world.link_all()
     world.run(60)
@@ -223,10 +223,10 @@ def test_a_pull_is_answered_by_the_slice_or_by_too_old() -> None:
     sent(world, "a", "b")
     origin = world["a"].origin
     world.inject("b", "a", Pull(origin, versions[1].stamp))
-    [empty] = [m for m in sent(world, "a", "b") if isinstance(m, Slice)]
+    [empty] = [m for m in sent(world, "a", "b") if isinstance(m, Delta)]
     assert not empty.items  # X2: these writes may still be in flight
     world.inject("b", "a", Pull(origin, versions[1].stamp))
-    [part] = [m for m in sent(world, "a", "b") if isinstance(m, Slice)]
+    [part] = [m for m in sent(world, "a", "b") if isinstance(m, Delta)]
     assert [item.key for item in part.items] == [2, 3, 4]
     world["a"].map.log.cut(origin, versions[2].stamp)
     world.inject("b", "a", Pull(origin, versions[1].stamp), Pull(0xDEAD, 0))
@@ -243,11 +243,11 @@ def test_a_pull_is_answered_even_where_nothing_was_written_since() -> None:
     world.run(300)
     sent(world, "b", "c")
     world.inject("c", "b", Pull(world["a"].origin, version.stamp))
-    answers = [m for m in sent(world, "b", "c") if isinstance(m, Slice)]
+    answers = [m for m in sent(world, "b", "c") if isinstance(m, Delta)]
     assert [(m.lo, m.items) for m in answers] == [(version.stamp, [])]
 
 
-def test_a_log_that_was_trimmed_while_a_slice_was_due_is_answered_too_old() -> None:
+def test_a_log_that_was_trimmed_while_a_delta_was_due_is_answered_too_old() -> None:
     world = World("ab")
     world.link_all()
     world.run(60)

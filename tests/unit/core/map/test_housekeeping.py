@@ -89,7 +89,7 @@ def test_only_the_latest_loads_are_watched():
     assert list(loads.loaded) == list(range(76, 1_100))
 
 
-def test_a_value_is_not_expected_from_a_slice_that_has_come():
+def test_a_value_is_not_expected_from_a_delta_that_has_come():
     world = World("a", seeded=True)
     lwwmap, now = world["a"].map, world.reading("a")
     early = Early(world.put("a", "k", 1), None, now.mono_ns)

@@ -134,7 +134,7 @@ def converse(one: Replica, other: Replica, link: int, now: Reading) -> Reading:
 @pytest.mark.long
 @pytest.mark.slow
 def test_wherever_a_frame_is_ended_the_next_link_brings_the_rest() -> None:
-    """What a slice had logged before it was accounted for was logged twice by the next one."""
+    """What a delta had logged before it was accounted for was logged twice by the next one."""
     line = 0
     while True:
         replica, now = filled()

@@ -12,7 +12,7 @@ from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Entry, dead
 from crdtcache.core.repair.session import EXPECTED, Comparison, Phase
 from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Busy, Equal, InSession, List, Message, Nodes, Offer, Open, Slice, Turn, Want
+from crdtcache.core.wire.messages import Busy, Delta, Equal, InSession, List, Message, Nodes, Offer, Open, Turn, Want
 from sim.engine.manual import FAST, HOUR_MS, World
 
 QUIET = replace(FAST, compare_ms=HOUR_MS, compare_remote_ms=HOUR_MS, log_records=4_000)
@@ -456,7 +456,7 @@ def test_a_replica_of_another_digest_is_not_compared_with_but_filled_all_the_sam
     sent = messages_of(world)
     world.carry()
     assert (1,) in [message.streams for _, message in sent if isinstance(message, Turn)]
-    assert Slice not in kinds(sent)
+    assert Delta not in kinds(sent)
     assert world.visible("a") == world.visible("b")
 
 

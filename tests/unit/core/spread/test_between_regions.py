@@ -9,11 +9,11 @@ import pytest
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import VALUE
 from crdtcache.core.inbox import _ENOUGH
-from crdtcache.core.map.delta_slices import make_slice
+from crdtcache.core.map.deltas import make_delta
 from crdtcache.core.map.log_stretch import without_value
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Ahead, Fetch, Pull, Push, Slice
+from crdtcache.core.wire.messages import Ahead, Delta, Fetch, Pull, Push
 from crdtcache.core.wire.regional import regional_key
 from sim.engine.manual import FAST, World
 
@@ -86,7 +86,7 @@ def test_a_member_that_is_no_longer_the_gateway_is_not_asked_for_an_ack(world):
     assert feed.cursors == feed.asks == {}
 
 
-def test_deletes_earn_a_bounded_share_of_the_slices(world):
+def test_deletes_earn_a_bounded_share_of_the_deltas(world):
     far = link(world, "a", "c")
     versions_ahead.earn(far, 1_000)
     assert far.feed.delete_credit == 500
@@ -98,7 +98,7 @@ def test_deletes_earn_a_bounded_share_of_the_slices(world):
 def test_a_touch_leaves_out_only_a_long_value(world, value, crosses):
     stamp, origin = world.put("a", "k", value)
     world.touch("a", "k", 60_000)
-    assert [item.entry[VALUE] for item in make_slice(world["a"].map, origin, stamp, 4_000, 0).items] == [crosses]
+    assert [item.entry[VALUE] for item in make_delta(world["a"].map, origin, stamp, 4_000, 0).items] == [crosses]
 
 
 def test_a_large_value_follows_its_overtaken_version_at_once(world):
@@ -118,7 +118,7 @@ def test_other_regions_acknowledge_an_announced_load_only_if_they_are_asked(worl
     operations.announce("k", world.wall_ms("a") + 1_000, world.reading("a"))
     world.carry(("a", "near"), ("near", "a"))
     assert operations.is_announced("k")
-    assert [message.ack for message in sent(world, "a", "b") if isinstance(message, Slice)] == [False]
+    assert [message.ack for message in sent(world, "a", "b") if isinstance(message, Delta)] == [False]
     have_answered = operations.ask_regions(1_000, world.reading("a"))
     assert not have_answered()
     world.carry()

@@ -1,4 +1,4 @@
-"""A joiner far away: one pull is answered by many slices, and none of them travels twice."""
+"""A joiner far away: one pull is answered by many deltas, and none of them travels twice."""
 
 from __future__ import annotations
 

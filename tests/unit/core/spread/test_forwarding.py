@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Ack, Slice
+from crdtcache.core.wire.messages import Ack, Delta
 from sim.engine.manual import FAST, World
 
 TREE = replace(FAST, star_members=3, fan_out=2, context_ms=10_000)
@@ -46,7 +46,7 @@ def test_a_write_is_sent_once_to_everybody_and_crosses_once_to_each_region(sizes
 
     def watch(source: str, target: str, data: bytes) -> None:
         messages = decode(data, Limits(1_024, TREE.inline_bytes))[1]
-        if source[:2] != target[:2] and any(isinstance(message, Slice) and message.items for message in messages):
+        if source[:2] != target[:2] and any(isinstance(message, Delta) and message.items for message in messages):
             crossed.append(target)
 
     world.watch = watch
@@ -102,7 +102,7 @@ def test_what_lies_behind_a_gap_is_not_passed_on() -> None:
     assert world.get(first, "lost") is None
     assert not world.get(second, "k")
     assert not world.get(third, "k")
-    for _ in range(3):  # X2: the first pull is answered by an empty slice
+    for _ in range(3):  # X2: the first pull is answered by an empty delta
         world.step(TREE.graft_delay_ms)
         world.carry()
     assert all(world.get(name, key) == "v" for name in (first, second, third) for key in ("lost", "k"))
@@ -256,7 +256,7 @@ def test_two_members_that_both_take_the_other_for_the_asker_do_not_send_an_ack_t
     world.watch = watch
     stamp = world["a"].map.clock.last
     for source, target in ("ab", "ba"):
-        world.inject(source, target, Slice(77, 0, stamp, 0, (0, 0), (), [], ack=True))
+        world.inject(source, target, Delta(77, 0, stamp, 0, (0, 0), (), [], ack=True))
     world.inject("a", "b", Ack(5, 77, stamp))
     world.run(200)
     assert acks
@@ -276,7 +276,7 @@ def test_an_ack_does_not_go_round_for_ever_in_a_ring_of_members_that_have_lost_t
     world.watch = watch
     stamp = world["a"].map.clock.last
     for number, (source, target) in enumerate(("ba", "cb", "ac")):
-        world.inject(source, target, Slice(77, 0, stamp + number, 0, (0, 0), (), [], ack=True))
+        world.inject(source, target, Delta(77, 0, stamp + number, 0, (0, 0), (), [], ack=True))
     world.inject("d", "a", Ack(world["d"].origin, 77, stamp))
     world.run(200)
     assert acks

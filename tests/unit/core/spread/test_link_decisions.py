@@ -74,7 +74,7 @@ def test_a_session_waits_for_a_full_window():
     assert link.session.sent_bytes == 0
 
 
-def test_a_full_slice_is_encoded_once_for_all_links():
+def test_a_full_delta_is_encoded_once_for_all_links():
     made = []
     for names in ("ab", "abc"):
         world = World(names, tuning=replace(FAST, log_records=1_000))
@@ -147,7 +147,7 @@ def test_clocks_are_compared_once_for_contexts_that_come_together(monkeypatch):
     assert len(compared) == 1
 
 
-def test_slices_and_conflicts_are_counted():
+def test_deltas_and_conflicts_are_counted():
     world = linked()
     for number in range(3):
         world.put("a", number, 1)
@@ -173,7 +173,7 @@ def test_a_member_whose_clock_is_unknown_has_no_lag():
     assert [peer.lag_ms for peer in world["a"].report.peers()] == [None]
 
 
-def test_an_old_slice_does_not_make_later_writes_unsent():
+def test_an_old_delta_does_not_make_later_writes_unsent():
     world = linked()
     versions = [world.put("a", number, "x" * 100) for number in range(8)]
     world.carry()

@@ -51,7 +51,7 @@ def test_what_a_node_evicts_itself_is_not_brought_back() -> None:
     assert stored[STATE] == GHOST
 
 
-def test_a_value_is_fetched_although_two_of_its_versions_have_waited_for_slices_in_vain() -> None:
+def test_a_value_is_fetched_although_two_of_its_versions_have_waited_for_deltas_in_vain() -> None:
     world = World("ab")
     lwwmap, refetch = world["b"].map, world["b"]._state.refetch
     for value in ("first", "second"):

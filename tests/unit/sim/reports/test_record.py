@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.wire.messages import Slice
+from crdtcache.core.wire.messages import Delta
 from sim.engine import faults
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
@@ -64,7 +64,7 @@ def test_what_was_in_flight_at_a_reset_never_arrives():
     deaf = Fault("swallow", 3_000, 3_000, pairs=((0, 1),))
     plan = small([Op(3_100_000, 0, "put", "a", "v0")], [deaf])
     lost = [p for p in record(plan).passages if p.arrived < 0 and 3_000_000_000 < p.sent < 3_200_000_000]
-    said = [m for p in lost for m in p.messages(plan) if isinstance(m, Slice)]
+    said = [m for p in lost for m in p.messages(plan) if isinstance(m, Delta)]
     assert [item.key for m in said for item in m.items] == ["a"]
 
 

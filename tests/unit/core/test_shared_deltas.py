@@ -1,4 +1,4 @@
-"""One encoded slice serves all regions, unless it has a regional value."""
+"""One encoded delta serves all regions, unless it has a regional value."""
 
 from __future__ import annotations
 

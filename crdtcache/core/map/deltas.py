@@ -1,19 +1,19 @@
-"""Slices carry the recent writes of one origin. This module makes and applies them (C2).
+"""Makes and applies deltas (C2), which carry the recent writes of one origin, as in a delta-state CRDT.
 
-A slice has the log of an origin after a stamp, as current entries. Ten overwrites of a key are sent as one entry, and a
-key that was removed since is sent as a tombstone. Writes that a clear covers are left out, because the slice has the
+A delta has the log of an origin after a stamp, as current entries. Ten overwrites of a key are sent as one entry, and a
+key that was removed since is sent as a tombstone. Writes that a clear covers are left out, because the delta has the
 clear mark.
 
-The receiver applies a slice up to the first item that must wait: one that is parked, rejected, or has no room for its
-dot. The frontier moves exactly as far. If there is a gap before the slice, its items are plain offers, and no frontier
+The receiver applies a delta up to the first item that must wait: one that is parked, rejected, or has no room for its
+dot. The frontier moves exactly as far. If there is a gap before the delta, its items are plain offers, and no frontier
 moves.
 
-A slice begins at the last write before its first item, not at the cursor of the sender. The frontier of an idle origin
+A delta begins at the last write before its first item, not at the cursor of the sender. The frontier of an idle origin
 rises at different times on different members. A member whose frontier is still below the cursor would otherwise see a
 gap, although it lacks no write.
 
-Decision: an item that must wait ends the slice. Refused: to skip it, because the frontier would pass a write that is
-not here. If an item stands for several writes, the slice ends before the first of them. Otherwise the receiver would
+Decision: an item that must wait ends the delta. Refused: to skip it, because the frontier would pass a write that is
+not here. If an item stands for several writes, the delta ends before the first of them. Otherwise the receiver would
 account for an overwrite and still show the old value.
 """
 
@@ -28,13 +28,13 @@ from crdtcache.core.map.log_stretch import ABSENT, UNLIMITED, Stretch
 from crdtcache.core.map.lwwmap import UNSETTLED, LWWMap, MergeResult
 from crdtcache.core.map.replication_log import Log, Record
 from crdtcache.core.value_bytes import wire_size
-from crdtcache.core.wire.messages import ItemColumns, Slice, span_of
+from crdtcache.core.wire.messages import Delta, ItemColumns, span_of
 
 
 class Applied(NamedTuple):
-    """The result of applying a slice."""
+    """The result of applying a delta."""
 
-    contiguous: bool  # whether the slice began at or below the frontier, so that no write is missing before it
+    contiguous: bool  # whether the delta began at or below the frontier, so that no write is missing before it
     whole: bool  # every item was applied
     taken: list[Key]  # keys with a new entry
     # The offered versions that were already removed here; the sender is told so by GONE.
@@ -44,14 +44,14 @@ class Applied(NamedTuple):
     rejected: int  # the number of rejected items
 
 
-def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None = None) -> Slice | None:
+def make_delta(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None = None) -> Delta | None:
     """The log of `origin` after `lo`, up to about `budget` bytes; None where the log begins above `lo`.
 
     `Stretch` explains `overtaken`.
     """
     if lo < lwwmap.log.floor(origin):
         return None
-    single = _slice_of_one_write(lwwmap, origin, lo)
+    single = _delta_of_one_write(lwwmap, origin, lo)
     if single is not None:
         return single
     context = lwwmap.context
@@ -61,20 +61,20 @@ def make_slice(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
         if seam != part.hi:
             part = Stretch(lwwmap, origin, lo, UNLIMITED, overtaken).collect(upto=seam)
             if part.size > max(budget, 2 * lwwmap.tuning.frame_bytes):
-                # These writes arrived as one slice and cannot be split, but their current entries no longer fit a
+                # These writes arrived as one delta and cannot be split, but their current entries no longer fit a
                 # frame. Drop them from the log, so that the peer is answered TOO_OLD and gets them in a session.
                 lwwmap.log.cut(origin, seam)
                 return None
     hi = part.hi if part.cut else max(part.hi, context.frontier.get(origin, 0))
     last = min(context.last.get(origin, 0), hi)
     if part.since > lo:
-        # Begin the slice at the origin's previous write, so that a peer whose frontier is below `lo` sees no gap.
+        # Begin the delta at the origin's previous write, so that a peer whose frontier is below `lo` sees no gap.
         lo = lwwmap.log.back(origin, lo)
-    return Slice(origin, lo, hi, last, context.clear_mark, tuple(part.clears), part.items)
+    return Delta(origin, lo, hi, last, context.clear_mark, tuple(part.clears), part.items)
 
 
-def _slice_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Slice | None:
-    """The fast path of a quiet link: the slice if all that follows `lo` is one small write that is still current."""
+def _delta_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Delta | None:
+    """The fast path of a quiet link: the delta if all that follows `lo` is one small write that is still current."""
     context = lwwmap.context
     stamps, keys, bases, sinces = lwwmap.log.records(origin)
     if len(stamps) < 2 or not stamps[-2] <= lo < stamps[-1]:
@@ -89,13 +89,13 @@ def _slice_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Slice | None:
         return None
     hi = max(stamp, context.frontier.get(origin, 0))
     last = min(context.last.get(origin, 0), hi)
-    return Slice(origin, stamps[-2], hi, last, context.clear_mark, (), ItemColumns([key], [entry], {}))
+    return Delta(origin, stamps[-2], hi, last, context.clear_mark, (), ItemColumns([key], [entry], {}))
 
 
-def apply_slice(lwwmap: LWWMap, part: Slice, reading: Reading, cutoff_ms: int | None) -> Applied:
-    """C2: store the entries of a slice, and raise the frontier up to its first parked or rejected item.
+def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | None) -> Applied:
+    """C2: store the entries of a delta, and raise the frontier up to its first parked or rejected item.
 
-    If writes are missing before the slice, its entries are still offered to the map, but the frontier stays.
+    If writes are missing before the delta, its entries are still offered to the map, but the frontier stays.
     """
     context, origin = lwwmap.context, part.origin
     items = ItemColumns.of(part.items)
@@ -141,11 +141,11 @@ def has_ended(lwwmap: LWWMap, key: Key, entry: Entry) -> bool:
     return entry[STATE] != DEAD == mine[STATE] and mine[AS_OF] == entry[AS_OF] and mine[TOUCH] < entry[TOUCH]
 
 
-def _log(log: Log, part: Slice, items: ItemColumns, frontier: int, hi: int) -> int:
-    """Log a slice's writes in `(frontier, hi]`, in their order. Returns the stamp of the last one."""
+def _log(log: Log, part: Delta, items: ItemColumns, frontier: int, hi: int) -> int:
+    """Log a delta's writes in `(frontier, hi]`, in their order. Returns the stamp of the last one."""
     stamps = [entry[STAMP] for entry in items.entries]
     plain = stamps and not items.odd and not part.clears and frontier < stamps[0] and stamps[-1] <= hi
-    if plain and [entry[AS_OF] for entry in items.entries] == stamps == sorted({*stamps}):  # nearly all slices
+    if plain and [entry[AS_OF] for entry in items.entries] == stamps == sorted({*stamps}):  # nearly all deltas
         log.extend_plain(part.origin, stamps, items.keys)
         return stamps[-1]
     records: list[Record] = [(stamp, None, None, stamp) for stamp in part.clears]
@@ -159,7 +159,7 @@ def _log(log: Log, part: Slice, items: ItemColumns, frontier: int, hi: int) -> i
 
 
 def _usable(
-    lwwmap: LWWMap, part: Slice, items: ItemColumns, reading: Reading, *, contiguous: bool
+    lwwmap: LWWMap, part: Delta, items: ItemColumns, reading: Reading, *, contiguous: bool
 ) -> tuple[int, int, int]:
     """Returns the new frontier, when the first parked item is due (Unix ms; 0: none), and how many are rejected."""
     limit = lwwmap.clock.limit(reading.wall_ms)
