@@ -21,6 +21,7 @@ from crdtcache.core.wire.messages import (
     Doubts,
     Drain,
     DrainReply,
+    Echo,
     End,
     Equal,
     Fence,
@@ -36,7 +37,6 @@ from crdtcache.core.wire.messages import (
     Late,
     Leaving,
     List,
-    Mark,
     MemberRow,
     Nodes,
     Offer,
@@ -105,7 +105,7 @@ def entries(draw: st.DrawFn, versions: st.SearchStrategy[tuple[int, int]] | None
 
 
 rows = st.builds(lambda origin, last, more: (origin, last, min(last + more, (1 << 64) - 1)), origins, words64, words64)
-marks = st.tuples(words64, words64)
+clear_versions = st.tuples(words64, words64)
 texts = st.text(max_size=10)
 members = st.builds(MemberRow, origins, words64, texts, texts, texts, texts, words64)
 
@@ -122,7 +122,7 @@ def deltas(draw: st.DrawFn) -> Delta:
         base = draw(st.one_of(st.none(), touched.map(lambda version: (version[0], *version))))
         items.append(Item(first, latest, base, key, entry))
     clears = draw(st.lists(st.integers(lo + 1, hi), max_size=2, unique=True)) if hi > lo else []
-    return Delta(draw(origins), lo, hi, draw(st.integers(0, hi)), draw(marks), tuple(sorted(clears)), items)
+    return Delta(draw(origins), lo, hi, draw(st.integers(0, hi)), draw(clear_versions), tuple(sorted(clears)), items)
 
 
 offered = st.lists(st.tuples(keys, entries()), max_size=4, unique_by=itemgetter(0))
@@ -150,17 +150,24 @@ messages = st.one_of(
         ContextMessage,
         st.lists(rows, max_size=4),
         words64,
-        marks,
+        clear_versions,
         st.lists(members, max_size=2),
         words64,
         *[words64] * 4,
     ),
     st.builds(Pull, origins, words64),
     st.builds(TooOld, origins, words64),
-    st.builds(Open, sessions, words64, words64, marks, words64, words64),
+    st.builds(Open, sessions, words64, words64, clear_versions, words64, words64),
     st.builds(Equal, sessions),
     st.builds(
-        Ready, sessions, st.lists(rows, max_size=4), words64, marks, words64, st.lists(origins).map(tuple), words64
+        Ready,
+        sessions,
+        st.lists(rows, max_size=4),
+        words64,
+        clear_versions,
+        words64,
+        st.lists(origins).map(tuple),
+        words64,
     ),
     st.builds(Busy, sessions, st.integers(0, 3_600_000)),
     sums(),
@@ -197,7 +204,7 @@ messages = st.one_of(
     st.builds(GoneSeeds, _regions),
     st.builds(DrainReply, st.lists(keys, max_size=3, unique=True), words64, st.booleans()),
     st.builds(Forgotten, words64, words64, words64, *[st.lists(words64).map(tuple)] * 3),
-    st.builds(Mark, words64, words64, words64, st.booleans(), words64),
+    st.builds(Echo, words64, words64, words64, st.booleans(), words64),
     st.builds(Routes, _regions, st.lists(words64, max_size=3).map(tuple), _regions),
     st.builds(Push, keys, stamps, origins, words64, words64, words64, st.binary(max_size=20)),
     st.builds(Ahead, origins, stamps, offered, st.booleans()),

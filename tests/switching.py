@@ -6,9 +6,9 @@ import sys
 
 from tests.waiting import eventually
 
-_LONGEST_MARK_S = 0.000_105
+_LONGEST_SENTINEL_S = 0.000_105
 
 
 def usual_switch_interval() -> float:
     """The interval between two turns of a node. AssertionError if it stays short."""
-    return eventually(lambda: (seconds := sys.getswitchinterval()) > _LONGEST_MARK_S and seconds)
+    return eventually(lambda: (seconds := sys.getswitchinterval()) > _LONGEST_SENTINEL_S and seconds)

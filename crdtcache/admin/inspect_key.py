@@ -18,7 +18,7 @@ _DELETED_SOON_MS = 1_000
 def sentence(
     key: object,
     entry: Entry | None,
-    mark: Version,
+    clear_version: Version,
     seen: int,
     peers: list[Peer],
     *,
@@ -35,11 +35,11 @@ def sentence(
 ) -> str:
     """One sentence that explains why `key` is here, or is missing.
 
-    `mark` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and `region`
-    describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in transit
-    have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value cannot be
-    read, or "". `bootstrapping` means that the node is bootstrapping, so peers may have entries that are not here yet.
-    `refused` is when and why this node could not store the last result.
+    `clear_version` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and
+    `region` describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in
+    transit have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value
+    cannot be read, or "". `bootstrapping` means that the node is bootstrapping, so peers may have entries that are not
+    here yet. `refused` is when and why this node could not store the last result.
     """
 
     def written(version: tuple[int, int]) -> str:
@@ -51,8 +51,8 @@ def sentence(
         return f"{key!r} is not here, perhaps not yet: this node does not have all entries of its peers"
     if entry is None:
         causes = [f"never written in cluster {cluster!r}", "deleted so long ago that it is forgotten"]
-        if mark[0]:
-            causes.append(f"cleared with all else {written(mark)}")
+        if clear_version[0]:
+            causes.append(f"cleared with all else {written(clear_version)}")
         if evicted:
             causes.append("evicted, and then forgotten to make room for other keys")
         if peers and (apart := _out_of_reach(region, peers)):
@@ -61,8 +61,8 @@ def sentence(
     version = version_of(entry)
     others = _seen_by(seen, region, peers)
     ago = now_ms - entry[EXPIRES]
-    if version <= mark:
-        return f"{key!r} is not here: all was cleared {written(mark)}"
+    if version <= clear_version:
+        return f"{key!r} is not here: all was cleared {written(clear_version)}"
     if entry[STATE] == DEAD and not entry[EXPIRES]:
         return f"{key!r} is not here: deleted {written(version)}, {others}"
     if entry[EXPIRES] and ago >= 0:

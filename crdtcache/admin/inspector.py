@@ -47,7 +47,7 @@ class Inspector:
         own_key = self._loads.converter.as_key(key)
         self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
-        entry, mark, seen, peers, evicted, here = self._state.cluster.trace(own_key)
+        entry, clear_version, seen, peers, evicted, here = self._state.cluster.trace(own_key)
         if entry is None and self._state.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
         bootstrapping = not self._state.cluster.can_serve()
@@ -67,7 +67,7 @@ class Inspector:
         return sentence(
             key,
             entry,
-            mark,
+            clear_version,
             seen,
             peers,
             own=self._state.backend.origin,

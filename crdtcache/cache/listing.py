@@ -12,12 +12,12 @@ from typing import Final, TypeAlias, TypeVar
 
 from crdtcache.cache.interfaces.backend import Backend
 from crdtcache.cache.presence import accept_all
-from crdtcache.cache.special_marks import is_shared
+from crdtcache.cache.special_tag_versions import is_shared
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.wire.regional import home_of
-from crdtcache.values.tag_envelope import Marks, marks_in
+from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
 
 T = TypeVar("T")
 
@@ -91,25 +91,26 @@ class Listing:
     def _invalid(self, keys: list[Key]) -> _Steps[set[Key]]:
         """Check the tags of the values of `keys`, and return the keys whose values are invalidated or gone."""
         invalid: set[Key] = set()
-        # Remember whether each combination of marks is valid, because many values have the same tags.
-        verdicts: dict[Marks, bool] = {}
+        # Remember whether each combination of tag versions is valid, because many values have the same tags.
+        verdicts: dict[TagVersions, bool] = {}
         opened, max_drift_ms = 0, self._backend.tuning.max_drift_ms
         for key in keys:
             if opened > _OPENED_BYTES:
                 yield
                 opened, verdicts = 0, {}
             entry = self._table.shown(key)
-            marks = marks_in(entry)
-            if (is_valid := verdicts.get(marks)) is None or home_of(key) is not None:
-                shared, own = tuple(filter(is_shared, marks)), tuple(filterfalse(is_shared, marks))
-                # Check the shared marks separately, and only once. All results of a batch have the same ones, even if
-                # their own tags differ.
+            tag_versions = tag_versions_in(entry)
+            if (is_valid := verdicts.get(tag_versions)) is None or home_of(key) is not None:
+                shared, own = tuple(filter(is_shared, tag_versions)), tuple(filterfalse(is_shared, tag_versions))
+                # Check the shared tag versions separately, and only once. All results of a batch have the same ones,
+                # even if their own tags differ.
                 if shared not in verdicts:
                     verdicts[shared] = accept_all(self._entry_of, key, shared, max_drift_ms, self._reading)
                 is_valid = verdicts[shared] and accept_all(self._entry_of, key, own, max_drift_ms, self._reading)
-                # Do not reuse the result for a regional value, because its guard may accept a mark for one key only.
+                # Do not reuse the result for a regional value, because its guard may accept a tag version for one key
+                # only.
                 if home_of(key) is None:
-                    verdicts[marks] = is_valid
+                    verdicts[tag_versions] = is_valid
             if entry is None or not is_valid:
                 invalid.add(key)
             opened += _OPENING_BYTES + (len(value) if entry and isinstance(value := entry[VALUE], bytes) else 0)

@@ -18,7 +18,7 @@ from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.waiting_reads import Lookups, WaitPolicy
 from crdtcache.config.times_and_sizes import Default, Seconds, seconds
 from crdtcache.core.clock import Reading
-from crdtcache.core.entry import Key, Value, Version, lacks_marks, version_of
+from crdtcache.core.entry import Key, Value, Version, lacks_tag_versions, version_of
 from crdtcache.core.table.budget import weight
 from crdtcache.core.waits import Done, Wait, cancel
 from crdtcache.errors import ArgumentTypeError, ConfigError
@@ -377,7 +377,7 @@ class BlockingCalls:
         state = self._state
         yield prefetch
         state.fetch_entry(key)
-        if lacks_marks(state.table.entries.get(key)) and state.begin_fetch(key, inf) and waits:
+        if lacks_tag_versions(state.table.entries.get(key)) and state.begin_fetch(key, inf) and waits:
             yield self._until(lambda: not state.is_fetching(key, inf), TIMEOUTS.evicted_value_s)
             yield prefetch  # a follower needs the entries of the fetched value's tags to tell if it is valid
 
@@ -407,7 +407,7 @@ class BlockingCalls:
 
         if state.remote.exists and state.decide(is_present, tagged=key, refills=False):
             return True
-        return lacks_marks(state.table.entries.get(key)) and state.decide(is_open, tagged=key, refills=False)
+        return lacks_tag_versions(state.table.entries.get(key)) and state.decide(is_open, tagged=key, refills=False)
 
     def _add_here(self, key: Key, stored: Value, expires_at: int, *, counter: bool, pin: bool) -> Wait[bool]:
         """An `add` that this node decides alone, without confirmation by other members."""

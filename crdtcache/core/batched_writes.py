@@ -139,7 +139,7 @@ class Batches:
     def _least_as_of(self) -> int:
         """The time of the latest clear or forgotten change. A load that began earlier may have been invalidated."""
         lwwmap = self._map
-        return max(lwwmap.loads.latest_forgotten, lwwmap.clears.latest, lwwmap.context.clear_mark[0])
+        return max(lwwmap.loads.latest_forgotten, lwwmap.clears.latest, lwwmap.context.clear_version[0])
 
     @recovering
     def keep(self, reading: Reading) -> None:

@@ -87,8 +87,8 @@ def verdict_lines(checks: list[Finding], *, colour: bool = False) -> list[str]:
     """The verdict, one aligned line per check and one for all."""
     lines = [_paint("verdict", _BOLD if colour else "")]
     for check in checks:
-        mark, style = ("ok", _GREEN) if check.ok else ("FAILED", _RED)
-        lines.append(f"  {_paint(f'{mark:<7}', style if colour else '')} {check.name:<10} {check.text}")
+        verdict, style = ("ok", _GREEN) if check.ok else ("FAILED", _RED)
+        lines.append(f"  {_paint(f'{verdict:<7}', style if colour else '')} {check.name:<10} {check.text}")
     failed = [check.name for check in checks if not check.ok]
     text = f"  does not hold: {', '.join(failed)}" if failed else "  everything holds"
     lines.append(_paint(text, (_RED if failed else _GREEN) if colour else ""))

@@ -22,7 +22,7 @@ from crdtcache.process.steps import StepsTo
 from crdtcache.process.wait import Waiters, await_until, wait_until
 from crdtcache.telemetry.log import span
 from crdtcache.telemetry.usage.span_names import span_name
-from crdtcache.values.tag_envelope import Marks
+from crdtcache.values.tag_envelope import TagVersions
 
 _POLL_S: Final = 0.02  # a wait checks its condition at least this often, even if nothing wakes it
 
@@ -65,10 +65,10 @@ class Run:
     #: It is set before any call in a `finally`, so a signal handler cannot leave its thread inside the run.
     ended = False
     has_returned = False
-    #: The marks that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
+    #: The tag versions that the run has inherited from cached calls or got from `add_tags`, as an ordered set.
     learned: dict[Any, None] | None = None
-    #: The marks that this run already has, by the key of their tag, so that `add_tags` need not look them up. They are
-    #: the learned ones, and those of the previous result's tags, which were read before the run began.
+    #: The tag versions that this run already has, by the key of their tag, so that `add_tags` need not look them up.
+    #: They are the learned ones, and those of the previous result's tags, which were read before the run began.
     known: dict[Any, Any] | None = None
     #: The `transactions.Failures` of the run, if there is an old value to fall back on. That value is not served if the
     #: run has broken the caller's transaction.
@@ -146,7 +146,7 @@ class Run:
     def add_tags(self, keys: list[str]) -> None:
         """Make the result depend on the tags with these keys.
 
-        If one may have been invalidated since the run began, the result gets a void mark, and is not stored.
+        If one may have been invalidated since the run began, the result gets a void tag version, and is not stored.
         """
         cache, known = self.cache, self.known or {}
         new = [key for key in keys if key not in known]
@@ -157,7 +157,7 @@ class Run:
             self._learn_unchanged(new)
 
     def _learn_unchanged(self, keys: list[str]) -> None:
-        self.learn(self.cache.marks_since(keys, self.began))
+        self.learn(self.cache.tag_versions_since(keys, self.began))
 
     def _leave(self) -> None:
         # Free the arguments. A task that the function has started may keep this run alive through its context.
@@ -167,21 +167,21 @@ class Run:
         if runs and runs[-1] is self:
             assign(inside, runs[:-1])
 
-    def learn(self, marks: Marks) -> None:
-        """Make the result depend on `marks`.
+    def learn(self, tag_versions: TagVersions) -> None:
+        """Make the result depend on `tag_versions`.
 
         If it gets two versions of the same tag, one of them is outdated, and the result will not be stored.
         """
         if self.learned is None:
             self.learned = {}
-        self.learned.update(dict.fromkeys(marks))
-        self.know(marks)
+        self.learned.update(dict.fromkeys(tag_versions))
+        self.know(tag_versions)
 
-    def know(self, marks: Marks) -> None:
-        """Remember `marks`, so that a later `add_tags` of the same tags uses these versions."""
+    def know(self, tag_versions: TagVersions) -> None:
+        """Remember `tag_versions`, so that a later `add_tags` of the same tags uses these versions."""
         if self.known is None:
             self.known = {}
-        self.known.update({mark[0]: mark for mark in marks})
+        self.known.update({tag_version[0]: tag_version for tag_version in tag_versions})
 
 
 def running() -> tuple[Run, ...]:
@@ -205,13 +205,13 @@ def _innermost(cache: LoaderApi) -> Run | None:
     return next((run for run in reversed(running()) if run.cache is cache), None)
 
 
-def inherit(cache: LoaderApi, marks: Marks, until_ms: float) -> None:
+def inherit(cache: LoaderApi, tag_versions: TagVersions, until_ms: float) -> None:
     """Pass the tags and the expiry limit of a cached value on to the running cached function that has used it.
 
-    The result of that function then ends when one of `marks` is invalidated, and at `until_ms` at the latest.
+    The result of that function then ends when one of `tag_versions` is invalidated, and at `until_ms` at the latest.
     """
     if (run := _innermost(cache)) is not None:
-        run.learn(marks)
+        run.learn(tag_versions)
         if until_ms < run.until_ms:
             run.until_ms = until_ms
 

@@ -45,28 +45,28 @@ static bool claim(Input *input, uint64_t count, int depth)
     return true;
 }
 
-/* The container or object that an array of `items` and a mark stands for. */
-static PyObject *build(Input *input, int mark, PyObject *items)
+/* The container or object that an array of `items` and a trailer stands for. */
+static PyObject *build(Input *input, int trailer, PyObject *items)
 {
-    if (mark == TUPLE_MARK)
+    if (trailer == TUPLE_TRAILER)
         return PyList_AsTuple(items);
-    if (mark == SET_MARK || mark == FROZENSET_MARK)
-        return mark == SET_MARK ? PySet_New(items) : PyFrozenSet_New(items);
+    if (trailer == SET_TRAILER || trailer == FROZENSET_TRAILER)
+        return trailer == SET_TRAILER ? PySet_New(items) : PyFrozenSet_New(items);
     if (input->data_only == NULL && PyContextVar_Get(input->format->data_only, NULL, &input->data_only) < 0)
         return NULL;
     PyObject *object = input->data_only == Py_False && PyList_GET_SIZE(items) == 2
                            ? object_build(input->format, PyList_GET_ITEM(items, 0), PyList_GET_ITEM(items, 1))
                            : NULL;
-    return object != NULL || PyErr_Occurred() ? object : call_reader(input->format, mark, items);
+    return object != NULL || PyErr_Occurred() ? object : call_reader(input->format, trailer, items);
 }
 
-/* Skip the mark that comes next, and return it. 0 if something else comes. */
-static int take_mark(Input *input)
+/* Skip the trailer that comes next, and return it. 0 if something else comes. */
+static int take_trailer(Input *input)
 {
     const uint8_t *next = input->next;
-    bool is_mark = input->is_rich && input->end - next >= 3 && next[0] == 0xc7 && next[1] == 0 && next[2] >= TUPLE_MARK
-                   && next[2] <= LIKE_MARK;
-    return is_mark ? take(input, 3)[2] : 0;
+    bool is_trailer = input->is_rich && input->end - next >= 3 && next[0] == 0xc7 && next[1] == 0
+                      && next[2] >= TUPLE_TRAILER && next[2] <= LIKE_TRAILER;
+    return is_trailer ? take(input, 3)[2] : 0;
 }
 
 static PyObject *read_list(Input *input, uint64_t count, int depth)
@@ -75,8 +75,8 @@ static PyObject *read_list(Input *input, uint64_t count, int depth)
     if (list == NULL)
         return NULL;
     PyObject_GC_UnTrack(list); /* until it is full, `gc.get_objects()` in a finalizer must not find it */
-    int mark = 0;
-    for (uint64_t i = 0; i < count && (i + 1 < count || !(mark = take_mark(input))); i++) {
+    int trailer = 0;
+    for (uint64_t i = 0; i < count && (i + 1 < count || !(trailer = take_trailer(input))); i++) {
         PyObject *item = read_value(input, depth + 1, input->is_rich && count == 3 && i == 0); /* perhaps a class */
         if (item == NULL) {
             Py_DECREF(list);
@@ -84,17 +84,17 @@ static PyObject *read_list(Input *input, uint64_t count, int depth)
         }
         PyList_SET_ITEM(list, i, item);
     }
-    Py_SET_SIZE(list, count - (mark != 0));
+    Py_SET_SIZE(list, count - (trailer != 0));
     PyObject_GC_Track(list);
-    if (mark != 0)
-        Py_SETREF(list, build(input, mark, list));
+    if (trailer != 0)
+        Py_SETREF(list, build(input, trailer, list));
     return list;
 }
 
 static PyObject *read_atom(Input *input, uint64_t size)
 {
     const uint8_t *code = input->is_rich ? (const uint8_t *)take(input, 1 + size) : NULL;
-    return code != NULL && *code > LIKE_MARK ? atom_read(input->format, &input->zone, *code, code + 1, size) : NULL;
+    return code != NULL && *code > LIKE_TRAILER ? atom_read(input->format, &input->zone, *code, code + 1, size) : NULL;
 }
 
 static PyObject *read_dict(Input *input, uint64_t count, int depth)
@@ -199,7 +199,7 @@ PyObject *format_decode(Format *format, PyObject *packed)
 }
 
 /* [tag, stamp, origin]. Nearly always, both numbers take eight bytes. */
-static bool read_mark(Input *input, MarkCheck is_valid, void *context)
+static bool read_tag_version(Input *input, TagCheck is_valid, void *context)
 {
     uint64_t stamp, origin;
     PyObject *tag = skip(input, 0x93) ? read_value(input, DEEPEST, true) : NULL;
@@ -209,8 +209,8 @@ static bool read_mark(Input *input, MarkCheck is_valid, void *context)
     return holds;
 }
 
-/* After the format: [value, whether it is packed, [mark, ...]]. Returns the value as it is stored. */
-static PyObject *read_envelope(Format *format, PyObject *envelope, MarkCheck is_valid, void *context, bool *is_packed)
+/* After the format: [value, whether it is packed, [tag version, ...]]. Returns the value as it is stored. */
+static PyObject *read_envelope(Format *format, PyObject *envelope, TagCheck is_valid, void *context, bool *is_packed)
 {
     const uint8_t *bytes = (const uint8_t *)PyBytes_AS_STRING(envelope);
     Input input = {format, bytes, bytes + PyBytes_GET_SIZE(envelope), 0};
@@ -219,7 +219,7 @@ static PyObject *read_envelope(Format *format, PyObject *envelope, MarkCheck is_
     *is_packed = value != NULL && PyBytes_CheckExact(value) && skip(&input, 0xc3);
     bool holds = value != NULL && (*is_packed || skip(&input, 0xc2)) && read_number(&input, 1, &head) && head >> 4 == 9;
     for (uint64_t i = 0; holds && i < (head & 0x0f); i++)
-        holds = read_mark(&input, is_valid, context);
+        holds = read_tag_version(&input, is_valid, context);
     if (!holds && PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_UnicodeDecodeError))
         PyErr_Clear();
     if (!holds || input.next != input.end)
@@ -227,7 +227,7 @@ static PyObject *read_envelope(Format *format, PyObject *envelope, MarkCheck is_
     return value;
 }
 
-bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
+bool format_has_valid_tags(Format *format, PyObject *envelope, TagCheck is_valid, void *context)
 {
     bool is_packed;
     PyObject *value = read_envelope(format, envelope, is_valid, context, &is_packed);
@@ -235,7 +235,7 @@ bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_val
     return value != NULL;
 }
 
-PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context)
+PyObject *format_decode_tagged(Format *format, PyObject *envelope, TagCheck is_valid, void *context)
 {
     bool is_packed;
     PyObject *value = read_envelope(format, envelope, is_valid, context, &is_packed);

@@ -99,14 +99,14 @@ static bool write_part(Output *output, PyObject *part, int depth)
     return is_written;
 }
 
-/* A list or tuple, and after its items the `mark`, if that is not 0. */
-static bool write_array(Output *output, PyObject *items, int mark, int depth)
+/* A list or tuple, and after its items the `trailer`, if that is not 0. */
+static bool write_array(Output *output, PyObject *items, int trailer, int depth)
 {
     Py_ssize_t count = Py_SIZE(items);
-    bool fits = write_count(output, 0x90, 0xdc, count + (mark != 0));
+    bool fits = write_count(output, 0x90, 0xdc, count + (trailer != 0));
     for (Py_ssize_t i = 0; fits && i < count; i++)
         fits = Py_SIZE(items) == count && write_part(output, PySequence_Fast_GET_ITEM(items, i), depth);
-    return fits && (mark == 0 || write_extension(output, mark, "", 0));
+    return fits && (trailer == 0 || write_extension(output, trailer, "", 0));
 }
 
 static bool write_dict(Output *output, PyObject *dict, int depth)
@@ -164,13 +164,13 @@ static bool write_rich(Output *output, PyObject *value, int depth, bool may_subs
     if (depth >= DEEPEST)
         return false;
     if (PyTuple_CheckExact(value))
-        return write_array(output, value, TUPLE_MARK, depth);
+        return write_array(output, value, TUPLE_TRAILER, depth);
     bool is_set = PyAnySet_CheckExact(value), fits;
     PyObject *name = NULL, *parts = is_set ? sorted_items(value) : object_state(output->format, value, &name, &code);
     if (parts == NULL)
         return !PyErr_Occurred() && may_substitute && output->keeps_classes && write_substitute(output, value, depth);
     if (is_set)
-        fits = write_array(output, parts, PySet_CheckExact(value) ? SET_MARK : FROZENSET_MARK, depth);
+        fits = write_array(output, parts, PySet_CheckExact(value) ? SET_TRAILER : FROZENSET_TRAILER, depth);
     else
         fits = write_number(output, 0x93, 0, 0) && write_part(output, name, depth) && write_part(output, parts, depth)
                && write_extension(output, code, "", 0);

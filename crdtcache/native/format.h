@@ -17,8 +17,8 @@
 
 enum { PLAIN_FORMAT = 1, RICH_FORMAT };
 
-/* The codes of extensions. A mark has no payload, and ends the array that stands for another container. */
-enum { TUPLE_MARK = 1, SET_MARK, FROZENSET_MARK, NAMED_MARK, LIKE_MARK };
+/* The codes of extensions. A trailer has no payload, and ends the array that stands for another container. */
+enum { TUPLE_TRAILER = 1, SET_TRAILER, FROZENSET_TRAILER, NAMED_TRAILER, LIKE_TRAILER };
 enum { DECIMAL_ATOM = 17, DATETIME_ATOM, DATE_ATOM, TIME_ATOM, TIMEDELTA_ATOM, UUID_ATOM };
 
 /* The arguments of `Format` are described where Python passes them. It lives as long as the process. */
@@ -37,10 +37,10 @@ extern PyTypeObject FormatType;
 /* A fresh copy of the value in the bytes object `packed`. Code of the application may run. */
 PyObject *format_decode(Format *format, PyObject *packed);
 
-/* The same for the envelope of `crdtcache.values.tag_envelope`, if `is_valid` accepts each of its marks. */
-typedef bool (*MarkCheck)(void *context, PyObject *tag, uint64_t stamp, uint64_t origin);
-PyObject *format_decode_tagged(Format *format, PyObject *envelope, MarkCheck is_valid, void *context);
-bool format_has_valid_marks(Format *format, PyObject *envelope, MarkCheck is_valid, void *context);
+/* The same for the envelope of `crdtcache.values.tag_envelope`, if `is_valid` accepts each of its tag versions. */
+typedef bool (*TagCheck)(void *context, PyObject *tag, uint64_t stamp, uint64_t origin);
+PyObject *format_decode_tagged(Format *format, PyObject *envelope, TagCheck is_valid, void *context);
+bool format_has_valid_tags(Format *format, PyObject *envelope, TagCheck is_valid, void *context);
 
 /* `value`, encoded in at most `limit` bytes. `*keeps_classes` becomes false if a part will come back as an object of
  * another class. If `keeps_classes` is NULL, a value that needs `substitute` is declined: no `encode=` runs then. */
@@ -62,7 +62,8 @@ int atom_write(Format *format, Zone *zone, PyObject *value, uint8_t payload[LONG
 
 /* objects.c: objects of registered classes, by their `crdtcache.values.attributes.Layout`. Both may decline. */
 PyObject *object_build(Format *format, PyObject *name, PyObject *state);
-PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *mark); /* `*name` is a new reference */
+/* `*name` is a new reference. */
+PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *trailer);
 
 /* `readers[code](argument)`. It declines an unknown code. */
 PyObject *call_reader(Format *format, int code, PyObject *argument);

@@ -4,7 +4,7 @@
  *
  *     frame:   [ms, ack or delta, ...]
  *     ack:     [ACK, member, origin, upto, last]
- *     delta:   [DELTA, origin, lo, hi, last, [clear mark], [], [key], columns, [span, if any], up to three flags]
+ *     delta:   [DELTA, origin, lo, hi, last, [clear version], [], [key], columns, [span, if any], up to three flags]
  *     columns: [[writer], nil, stamp, expiry or nil, touch or nil, state or nil, is packed, [value], [load time] if any]
  *     touch:   [[0, stamp, toucher]]
  *     span:    [0, first, latest, nil or [as of, stamp, writer]]

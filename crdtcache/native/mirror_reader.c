@@ -47,8 +47,8 @@ static bool find_own_write(const Mirror *mirror, PyObject *key, Entry *own)
             PyObject *entry = attribute(write, ENTRY);
             return entry != NULL && entry_parse(entry, own) == 0 && (own->state == LIVE || own->state == DEAD);
         }
-        bool only_marks_a_session = PyLong_AsLong(code) == TOUCH && attribute(write, IS_UNCACHED) == Py_True;
-        if (!only_marks_a_session)
+        bool only_flags_a_session = PyLong_AsLong(code) == TOUCH && attribute(write, IS_UNCACHED) == Py_True;
+        if (!only_flags_a_session)
             return false;
     }
     return true;

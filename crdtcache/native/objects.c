@@ -100,7 +100,7 @@ static PyObject *build_named_tuple(PyObject *layout, PyObject *state)
     return tuple;
 }
 
-/* (name, mark, layout) of the class that this registered function writes or reads; NULL if it has no layout. */
+/* (name, trailer, layout) of the class that this registered function writes or reads; NULL if it has no layout. */
 static PyObject *described(Format *format, PyObject *function)
 {
     bool is_ours = function != NULL && PyFunction_Check(function); /* the application's callables may have no hash */
@@ -210,7 +210,7 @@ static PyObject *state_of_named_tuple(PyObject *layout, PyObject *tuple)
     return state;
 }
 
-PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *mark)
+PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *trailer)
 {
     PyObject *description = described(format, PyDict_GetItemWithError(format->writers, (PyObject *)Py_TYPE(object)));
     if (description == NULL)
@@ -231,7 +231,7 @@ PyObject *object_state(Format *format, PyObject *object, PyObject **name, int *m
             Py_SETREF(state, Py_XNewRef(PyDict_GetItemWithError(PART(layout, STATES), state)));
     }
     *name = state != NULL ? Py_NewRef(PyTuple_GET_ITEM(description, 0)) : NULL;
-    *mark = (int)PyLong_AsLong(PyTuple_GET_ITEM(description, 1));
+    *trailer = (int)PyLong_AsLong(PyTuple_GET_ITEM(description, 1));
     Py_DECREF(description);
     return state;
 }

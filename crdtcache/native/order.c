@@ -133,7 +133,7 @@ static void turn_hand(Table *table)
 }
 
 /* Put a record among the pins or the sessions if it is one. Returns false if it is left to the policy.
- * A new version of a session stays among the sessions, because its mark follows it. */
+ * A new version of a session stays among the sessions, because its flag follows it. */
 static bool set_apart(Table *table, Record *record)
 {
     Group group = HIDDEN;

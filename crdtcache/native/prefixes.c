@@ -135,7 +135,7 @@ static int hide_if_cleared(Table *table, Record *record, const Clear *clear, PyO
     return PyList_Append(hidden, record->key);
 }
 
-/* _hide_cleared(a dict of keys or None for all, name, mark): `Table.hide_cleared`. */
+/* _hide_cleared(a dict of keys or None for all, name, clear version): `Table.hide_cleared`. */
 PyObject *prefixes_hide_cleared(Table *table, PyObject *arguments)
 {
     Clear clear;
@@ -175,7 +175,7 @@ bool scans_will_hide(const Table *table, const Record *record)
     return false;
 }
 
-/* _begin_scan(name, mark). Returns the keys that it has hidden at once; None if too many scans are under way.
+/* _begin_scan(name, clear version). Returns the keys that it has hidden at once; None if too many scans are under way.
  *
  * Former values and the copies in the mirror are read without that check, so they go now. If there are many such copies,
  * the whole mirror is dropped, which takes no time. */

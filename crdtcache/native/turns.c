@@ -4,12 +4,12 @@
 
 /* -- the switch interval; `crdtcache.process.switch_interval` explains the design ------------------------------------ */
 
-/* The short intervals are FIRST_MARK_US + i, and each stands for the interval usual_us[i] of the application.
+/* The short intervals are FIRST_SENTINEL_US + i, and each stands for the interval usual_us[i] of the application.
  * These four survive `setswitchinterval(getswitchinterval())`, which rounds 100 and 105 down. */
-#define FIRST_MARK_US 101
-#define MARKS 4
+#define FIRST_SENTINEL_US 101
+#define SENTINELS 4
 
-static long long usual_us[MARKS], last_use[MARKS], uses;
+static long long usual_us[SENTINELS], last_use[SENTINELS], uses;
 static int turns;
 static PyObject *get_interval, *set_interval;
 
@@ -42,22 +42,23 @@ static bool write_us(long long us)
 
 static long long usual_of(long long us)
 {
-    bool is_mark = us >= FIRST_MARK_US && us < FIRST_MARK_US + MARKS && usual_us[us - FIRST_MARK_US];
-    return is_mark ? usual_us[us - FIRST_MARK_US] : us;
+    bool is_sentinel = us >= FIRST_SENTINEL_US && us < FIRST_SENTINEL_US + SENTINELS
+                       && usual_us[us - FIRST_SENTINEL_US];
+    return is_sentinel ? usual_us[us - FIRST_SENTINEL_US] : us;
 }
 
 static bool shorten(void)
 {
     long long us = read_us();
-    if (us < FIRST_MARK_US + MARKS)
+    if (us < FIRST_SENTINEL_US + SENTINELS)
         return us >= 0;
-    int mark = 0; /* that of this interval, or else the least recently used one */
-    for (int i = 1; i < MARKS && usual_us[mark] != us; i++)
-        if (usual_us[i] == us || last_use[i] < last_use[mark])
-            mark = i;
-    usual_us[mark] = us;
-    last_use[mark] = ++uses;
-    return write_us(FIRST_MARK_US + mark);
+    int sentinel = 0; /* that of this interval, or else the least recently used one */
+    for (int i = 1; i < SENTINELS && usual_us[sentinel] != us; i++)
+        if (usual_us[i] == us || last_use[i] < last_use[sentinel])
+            sentinel = i;
+    usual_us[sentinel] = us;
+    last_use[sentinel] = ++uses;
+    return write_us(FIRST_SENTINEL_US + sentinel);
 }
 
 static bool restore(void)

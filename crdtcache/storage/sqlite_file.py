@@ -70,15 +70,15 @@ class SqliteFile:
 
     def claim(self, cluster: str) -> None:
         """Mark the file as that of `cluster`. Raises `Foreign` if it is that of another one."""
-        mark = _mark_of(cluster)
+        cluster_id = _id_of(cluster)
         [[found]] = self._run("PRAGMA application_id")
-        # A mark that differs in only one byte is taken to be ours, damaged. Another cluster's mark is that close once
+        # An id that differs in only one byte is taken to be ours, damaged. Another cluster's id is that close once
         # in 2 million.
-        if found and sum((found ^ mark) >> shift & 0xFF != 0 for shift in (0, 8, 16, 24)) > 1:
+        if found and sum((found ^ cluster_id) >> shift & 0xFF != 0 for shift in (0, 8, 16, 24)) > 1:
             raise Foreign("it has the entries of another `cluster=`; set another `path=`, or remove the folder")
-        if found != mark and self._file >= 0:  # write the mark if it is missing or damaged
-            with suppress(sqlite3.OperationalError):  # on a full disk, use the file without its mark
-                self._run(f"PRAGMA application_id = {mark}")
+        if found != cluster_id and self._file >= 0:  # write the id if it is missing or damaged
+            with suppress(sqlite3.OperationalError):  # on a full disk, use the file without its id
+                self._run(f"PRAGMA application_id = {cluster_id}")
 
     def close(self) -> None:
         """Close the file. SQLite moves its journal into it."""
@@ -96,15 +96,15 @@ class SqliteFile:
             return self._connection.execute(statement, values).fetchall()
 
 
-def _mark_of(cluster: str) -> int:
+def _id_of(cluster: str) -> int:
     """A hash of the cluster's name, cut to 31 bits to fit SQLite's signed `application_id`."""
     return xxh32_intdigest(cluster.encode("utf-8", "surrogatepass")) & 0x7FFF_FFFF
 
 
 def is_of_cluster(path: Path, cluster: str) -> bool:
-    """Whether the closed file at `path` has the mark of `cluster`, which SQLite keeps at byte 68 of its header."""
+    """Whether the closed file at `path` has the id of `cluster`, which SQLite keeps at byte 68 of its header."""
     with path.open("rb") as file:
-        return file.read(72)[68:] == _mark_of(cluster).to_bytes(4)
+        return file.read(72)[68:] == _id_of(cluster).to_bytes(4)
 
 
 def is_damage(error: Exception) -> bool:

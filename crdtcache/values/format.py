@@ -12,7 +12,7 @@ The formats, by their first byte:
 1 plain   MessagePack of None, bool, int, float, str, bytes, list and dict (with any key).
 2 rich    the same, with extensions. An atom that MessagePack lacks (Decimal, datetime, ...) is an extension with a
           payload. A container that it lacks (tuple, set, an object of a registered class, ...) is an array whose last
-          element is an empty extension, its mark. So decoding is one pass, and nesting copies nothing.
+          element is an empty extension, its trailer. So decoding is one pass, and nesting copies nothing.
 
 A value of a later format, or of a class that is not registered here, cannot be read: `decode` raises `EncodeError`, and
 a lookup is a miss. So the old release in a rolling deploy loads such a value by itself.
@@ -535,7 +535,7 @@ def _parts(value: Any) -> Iterator[tuple[object, object]]:
 # -- reading ---------------------------------------------------------------------------------------------------------
 
 
-class _Mark:
+class _Trailer:
     """The last element of an array that encodes another container, such as a set. `build` makes that container."""
 
     __slots__ = ("build",)
@@ -547,35 +547,36 @@ class _Mark:
 class _Reader:
     """Decodes one value that uses extension types, such as tuples, dates or registered classes.
 
-    A `_Mark` is valid only at the end of an array. `open_marks` counts those not yet found there, to detect damage.
+    A `_Trailer` is valid only at the end of an array. `open_trailers` counts those not yet found there, to detect
+    damage.
     """
 
-    __slots__ = ("open_marks",)
+    __slots__ = ("open_trailers",)
 
     def __init__(self) -> None:
-        self.open_marks = 0
+        self.open_trailers = 0
 
     def read(self, body: bytes) -> object:
         found = msgpack.unpackb(
             body, strict_map_key=False, unicode_errors=HALVES, ext_hook=self.extension, list_hook=self.array
         )
-        if self.open_marks:
-            raise EncodeError(f"a packed value holds {self.open_marks} marks that end no array")
+        if self.open_trailers:
+            raise EncodeError(f"a packed value holds {self.open_trailers} trailers that end no array")
         return found
 
     def extension(self, code: int, payload: bytes) -> object:
-        mark = _MARKS.get(code)
-        if mark is not None and not payload:
-            self.open_marks += 1
-            return mark
+        trailer = _TRAILERS.get(code)
+        if trailer is not None and not payload:
+            self.open_trailers += 1
+            return trailer
         reader = ATOM_READERS.get(code)
         if reader is None:
             raise EncodeError(f"extension {code} of {len(payload)} bytes: a later release has written it")
         return reader(payload)
 
     def array(self, items: list[Any]) -> object:
-        if items and items[-1].__class__ is _Mark:
-            self.open_marks -= 1
+        if items and items[-1].__class__ is _Trailer:
+            self.open_trailers -= 1
             return items.pop().build(items)
         return items
 
@@ -589,12 +590,12 @@ def _is_readable(body: bytes) -> bool:
     return True
 
 
-_MARKS: Final = {
-    1: _Mark(tuple),
-    2: _Mark(set),
-    3: _Mark(frozenset),
-    4: _Mark(read_named),
-    5: _Mark(read_like),
+_TRAILERS: Final = {
+    1: _Trailer(tuple),
+    2: _Trailer(set),
+    3: _Trailer(frozenset),
+    4: _Trailer(read_named),
+    5: _Trailer(read_like),
 }
 _TUPLE_END, _SET_END, _FROZENSET_END = (msgpack.ExtType(code, b"") for code in (1, 2, 3))
 
@@ -619,7 +620,7 @@ def _in_c() -> compiled.Format:
     return new_format(
         substitute=substitute,  # the C code calls this for each type that it cannot encode
         # The C code calls these for the extension codes that it cannot decode.
-        readers=ATOM_READERS | {code: mark.build for code, mark in _MARKS.items()},
+        readers=ATOM_READERS | {code: trailer.build for code, trailer in _TRAILERS.items()},
         **for_extension(),
     )
 

@@ -18,9 +18,9 @@ from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
-__all__ = ["TAGGED", "Marks", "is_tagged", "marks_in", "overhead", "unwrap", "wrap"]
+__all__ = ["TAGGED", "TagVersions", "is_tagged", "overhead", "tag_versions_in", "unwrap", "wrap"]
 
-Marks: TypeAlias = tuple[tuple[Key, int, int], ...]
+TagVersions: TypeAlias = tuple[tuple[Key, int, int], ...]
 """For each tag, the key and the version of its entry."""
 
 
@@ -29,32 +29,32 @@ def overhead(keys: Iterable[Key]) -> int:
     return 16 + sum(len(key_bytes(key)) + 24 for key in keys)
 
 
-def wrap(stored: Value, marks: Marks) -> Value:
-    """`stored` in an envelope; `stored` itself if there are no marks."""
-    if not marks:
+def wrap(stored: Value, tag_versions: TagVersions) -> Value:
+    """`stored` in an envelope; `stored` itself if there are no tag versions."""
+    if not tag_versions:
         return stored
     is_packed = stored.__class__ is Packed
-    return Packed(b"\x03" + msgpack.packb([stored, is_packed, marks]))
+    return Packed(b"\x03" + msgpack.packb([stored, is_packed, tag_versions]))
 
 
-def unwrap(envelope: Packed) -> tuple[Value, Marks]:
-    """The stored value in an envelope, and its marks. Raises `EncodeError` if the bytes are no envelope."""
+def unwrap(envelope: Packed) -> tuple[Value, TagVersions]:
+    """The stored value in an envelope, and its tag versions. Raises `EncodeError` if the bytes are no envelope."""
     try:
         body = envelope[1:]
         check_heads(body)
-        stored, is_packed, marks = msgpack.unpackb(body, use_list=False)
+        stored, is_packed, tag_versions = msgpack.unpackb(body, use_list=False)
         is_valid = stored.__class__ is bytes if is_packed else stored.__class__ in _SCALARS
-        for key, stamp, origin in marks:
+        for key, stamp, origin in tag_versions:
             is_valid = is_valid and is_key(key) and stamp.__class__ is origin.__class__ is int
     except (ValueError, TypeError) as error:
         raise EncodeError(f"a value with tags of {len(envelope)} bytes cannot be decoded: {cause_of(error)}") from error
     if not is_valid or (is_packed and stored[:1] == b"\x03"):
         raise EncodeError(f"a value with tags of {len(envelope)} bytes has parts of the wrong types")
-    return (Packed(stored) if is_packed else stored), marks
+    return (Packed(stored) if is_packed else stored), tag_versions
 
 
-def marks_in(entry: Entry | None) -> Marks:
-    """The marks of the value of `entry`. There are none if it has no tags, is not in memory, or is damaged."""
+def tag_versions_in(entry: Entry | None) -> TagVersions:
+    """The tag versions of the value of `entry`. There are none if it has no tags, is not in memory, or is damaged."""
     if entry is None or not is_tagged(value := entry[VALUE]):
         return ()
     try:

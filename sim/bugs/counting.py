@@ -23,8 +23,8 @@ def i18_one_register_for_all() -> list[Patch]:
 def i18_removal_by_the_last_increment() -> list[Patch]:
     """I18: a delete removes what was last written before it, not what was begun before it."""
 
-    def broken(entry: Entry, mark: tuple[int, int]) -> bool:
-        return entry[:2] <= mark
+    def broken(entry: Entry, clear_version: tuple[int, int]) -> bool:
+        return entry[:2] <= clear_version
 
     return [Patch(counters, "cleared", broken), Patch(counter_value, "cleared", broken)]
 

@@ -69,7 +69,7 @@ def gone_below_a_clear() -> list[Patch]:
 
     def broken(self: LWWMap, key: Key, entry: Entry, *args: Any, **kw: Any) -> MergeResult:
         verdict = offer(self, key, entry, *args, **kw)
-        below = verdict is MergeResult.BEATEN and entry[STATE] != DEAD and cleared(entry, self.context.clear_mark)
+        below = verdict is MergeResult.BEATEN and entry[STATE] != DEAD and cleared(entry, self.context.clear_version)
         return MergeResult.GONE if below and key not in self.table.entries else verdict
 
     return [Patch(LWWMap, "offer", broken)]
@@ -114,7 +114,7 @@ def spaces_that_miss_what_comes_later() -> list[Patch]:
     def broken(self: Clears, key: Key) -> tuple[int, int]:  # noqa: ARG001
         return (0, 0)
 
-    return [Patch(Clears, "namespace_mark", broken)]
+    return [Patch(Clears, "namespace_version", broken)]
 
 
 @bug("counting")

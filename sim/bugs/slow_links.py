@@ -11,7 +11,7 @@ from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.forwarding import Forwarding
 from crdtcache.core.spread.topology import Delivery, Role
-from crdtcache.core.wire.messages import Mark
+from crdtcache.core.wire.messages import Echo
 from sim.bugs import Patch, bug
 
 
@@ -56,8 +56,8 @@ def window_never_grows() -> list[Patch]:
     """X1: a window that has shrunk stays that small, and leaves the bottleneck idle."""
     returned = Window.returned
 
-    def broken(self: Window, mark: Mark, reading: Reading, late_ms: int) -> None:
-        returned(self, mark, reading, late_ms)
+    def broken(self: Window, echo: Echo, reading: Reading, late_ms: int) -> None:
+        returned(self, echo, reading, late_ms)
         self.size = min(self.size, 4_096)
 
     return [Patch(Window, "returned", broken)]

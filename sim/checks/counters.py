@@ -60,7 +60,7 @@ class Counted(Check):
             clears += [clear.version for name, clear in world.oracle.namespaces if key.startswith(f"{name}:")]
             clears = [version for version in clears if _known(replicas, version)]
             left = [each for each in increments if self._has_left(replicas, each)]
-            # A prune mark may cover a delete that no node had heard of.
+            # A prune point may cover a delete that no node had heard of.
             deletes = [delete for delete in known if delete.version not in waived]
             ended = max([*clears, *(delete.version for delete in deletes)], default=(0, 0))
             expected = sum(not each.cleared_by(ended) for each in left)
@@ -102,7 +102,7 @@ class Counted(Check):
                 return True
             if entry is not None and entry[ORIGIN] != origin and entry[STATE] == COUNT:
                 return True  # its writer has stamped the whole register again, under a new origin (T5)
-        # A prune mark also covers writes that no node had heard of.
+        # A prune point also covers writes that no node had heard of.
         return increment.version not in self.world.oracle.waived and _known(replicas, increment.version)
 
 

@@ -163,14 +163,14 @@ class NothingLost(Check):
             return  # all nodes have left
         stored = {str(key): entry for key, entry in shown(node.replica)}
         replicas = [n.full for n in world.nodes if n.full and n.index in world.core]
-        mark = max([v for v, _, _ in world.oracle.clears if _knows(replicas, v)], default=(0, 0))
+        clear_version = max([v for v, _, _ in world.oracle.clears if _knows(replicas, v)], default=(0, 0))
         for key, writes in world.oracle.writes.items():
             entry = stored.get(key)
             shows = entry[:2] if entry is not None else None
             alive = [
                 w
                 for w in writes
-                if not w.cleared_by(mark)
+                if not w.cleared_by(clear_version)
                 and (w.version not in world.oracle.waived or w.version == shows)
                 and (self._holds_on(w) or _covered(replicas, w.version))
                 and not (world.is_unshared(w) and not any(_holds(r, w.version) for r in replicas))
@@ -360,7 +360,7 @@ class Quiet(Check):
                 continue
             collected = len(self._dead.get(node.index, set()) - left[0].intersection(*left))
             expired = node.replica.report.digest() != self._digests.get(node.index)
-            # A node adopts the prune mark of a peer in a session. Followers leave rows to prune until the very end.
+            # A node adopts the prune point of a peer in a session. Followers leave rows to prune until the very end.
             prunes = not same and isinstance(node.replica, Replica)  # 0.2.0 does not tell its gaps
             adopts = prunes and not any(map(node.replica.report.expected, self.world.oracle.last))
             if not (node.replica.report.caught_up() or collected or expired or adopts):
@@ -378,12 +378,12 @@ class Quiet(Check):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 
     def _rows_now(self) -> list[tuple[tuple[int, int], set[int]]]:
-        """For each node, its origin and prune mark, and the origins of its rows.
+        """For each node, its origin and prune point, and the origins of its rows.
 
-        The mark shows a row that came back and was pruned again.
+        The prune point shows a row that came back and was pruned again.
         """
         running = [node.replica for node in self.world.nodes if node.replica is not None]
-        return [((r.origin, r.map.context.prune_mark), set(r.map.context.frontier)) for r in running]
+        return [((r.origin, r.map.context.prune_point), set(r.map.context.frontier)) for r in running]
 
 
 class Arrived(Check):
@@ -431,9 +431,9 @@ def _covered(replicas: list[Replica], version: tuple[int, int]) -> bool:
 
 
 def _knows(replicas: list[Replica], clear: tuple[int, int]) -> bool:
-    """Whether any replica has heard of a clear. A prune mark may cover one that no replica has heard."""
+    """Whether any replica has heard of a clear. A prune point may cover one that no replica has heard."""
     contexts = [r.map.context for r in replicas]
-    return any(c.clear_mark == clear or (clear[1] in c.frontier and c.covers(*clear)) for c in contexts)
+    return any(c.clear_version == clear or (clear[1] in c.frontier and c.covers(*clear)) for c in contexts)
 
 
 def _holds(replica: Replica, version: tuple[int, int]) -> bool:

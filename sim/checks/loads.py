@@ -60,7 +60,7 @@ class FreshLoads(Check):
                 if load is None or entry is None or node.replica is None or entry[STATE] == DEAD:
                     continue
                 context = node.replica.map.context
-                if key in hidden(node.replica) or cleared(entry, node.replica.map.clears.mark_of(key)):
+                if key in hidden(node.replica) or cleared(entry, node.replica.map.clears.version_for(key)):
                     continue
                 for write in reversed(writes):
                     if write.kind in ("load", "claim") or write.at <= load.began or not context.covers(*write.version):

@@ -53,9 +53,9 @@ class Write:
         """Its order among the writes of its key. The greatest wins."""
         return (self.as_of or self.version[0], *self.version)
 
-    def cleared_by(self, mark: Version) -> bool:
+    def cleared_by(self, clear_version: Version) -> bool:
         """Whether a clear with this version removes it."""
-        return (self.order[0], self.order[2]) <= mark
+        return (self.order[0], self.order[2]) <= clear_version
 
     @property
     def removal(self) -> bool:
@@ -146,13 +146,13 @@ class Oracle:
         self,
         origin: int,
         above: int,
-        mark: Version,
+        clear_version: Version,
         believed: Callable[[Version], bool],
         stored: Collection[Version],
     ) -> None:
         """The writes of an origin above a stamp count as never made, except those that another node has believed.
 
-        `mark` is its clear mark from now on. `stored` has the versions that any replica still holds.
+        `clear_version` is its clear version from now on. `stored` has the versions that any replica still holds.
 
         The older writes that they had replaced may be lost. No correction brings them back.
         """
@@ -169,8 +169,8 @@ class Oracle:
                     lists[key] = kept
                 else:
                     del lists[key]
-        if mark not in [version for version, _, _ in self.clears]:
-            self._move_clears(origin, above, mark, stored)
+        if clear_version not in [version for version, _, _ in self.clears]:
+            self._move_clears(origin, above, clear_version, stored)
 
     def sent_again(self, version: Version) -> None:
         """A follower repeats a write under its old stamp (N1). If that was taken back, it is believed after all."""
@@ -179,17 +179,17 @@ class Oracle:
             self._add(write)
             self.waived.add(version)
 
-    def _move_clears(self, origin: int, above: int, mark: Version, stored: Collection[Version]) -> None:
-        """Replace the clears above a stamp by `mark`, also those of other nodes.
+    def _move_clears(self, origin: int, above: int, clear_version: Version, stored: Collection[Version]) -> None:
+        """Replace the clears above a stamp by `clear_version`, also those of other nodes.
 
         A clear of this origin keeps its stamp once another node believes it, because it may be on its way. Writes
-        between the mark and such a clear were cleared while it was believed. No correction brings them back.
+        between the clear version and such a clear were cleared while it was believed. No correction brings them back.
         """
         moved = [clear for clear in self.clears if clear[0][0] > above]
         self.taken_back += [version for version, _, _ in moved if version[1] == origin]
-        self.clears += [(mark, node, process) for _, node, process in moved]
-        latest = max([version for version, _, _ in moved], default=mark)
-        self.waived.update(v for v in self.by_version if mark < v <= latest and v not in stored)
+        self.clears += [(clear_version, node, process) for _, node, process in moved]
+        latest = max([version for version, _, _ in moved], default=clear_version)
+        self.waived.update(v for v in self.by_version if clear_version < v <= latest and v not in stored)
 
     def stamp_again(self, before: Version, entry: Entry, who: tuple[int, int], stored: Collection[Version]) -> None:
         """A write was stamped again. It continues as `entry`, with a new version or expiry, by `who`: (node, process).

@@ -44,15 +44,15 @@ class Prunes(Check):
         for node, replica in running:
             now = states[replica.origin]
             before = self._past[-1].get(replica.origin, _State(0, {}, now.linked, set()))
-            if now.mark > before.mark or before.frontier.keys() - now.frontier.keys():
+            if now.prune_point > before.prune_point or before.frontier.keys() - now.frontier.keys():
                 self._pruned(node, before, now)
         self._past.append(states)
 
     def wrote(self, node: SimNode, write: Write) -> None:
-        """A clock that is far behind stamps a write below a prune mark."""
+        """A clock that is far behind stamps a write below a prune point."""
         stamp, origin = write.version
         contexts = [other.replica.map.context for other in self.world.nodes if other.replica and other is not node]
-        if any(origin not in context.frontier and stamp <= context.prune_mark for context in contexts):
+        if any(origin not in context.frontier and stamp <= context.prune_point for context in contexts):
             self.world.oracle.waived.add(write.version)
 
     def final(self) -> None:
@@ -65,10 +65,10 @@ class Prunes(Check):
             raise self.fail(f"pruned the row of {missing[0]:016x}, which is connected", node=node.index)
         peers = [self._past[0][origin] for origin in linked if origin in self._past[0]]
         for stamp, origin in self.world.oracle.by_version:
-            # A dot may give a row back between two samples. Such a row begins at the new mark.
-            if origin in before.frontier and now.frontier.get(origin, now.mark) != now.mark:
+            # A dot may give a row back between two samples. Such a row begins at the new prune point.
+            if origin in before.frontier and now.frontier.get(origin, now.prune_point) != now.prune_point:
                 continue
-            unheard = before.frontier.get(origin, before.mark) < stamp <= now.mark
+            unheard = before.frontier.get(origin, before.prune_point) < stamp <= now.prune_point
             if unheard and not any(self._has_heard(peer, (stamp, origin)) for peer in peers):
                 self.world.oracle.waived.add((stamp, origin))
 
@@ -87,9 +87,9 @@ class Prunes(Check):
 
 
 class _State(NamedTuple):
-    """The prune mark, context, links and entries of one replica."""
+    """The prune point, context, links and entries of one replica."""
 
-    mark: int
+    prune_point: int
     frontier: dict[int, int]
     linked: set[int]
     stored: set[tuple[int, int]]
@@ -100,4 +100,4 @@ class _State(NamedTuple):
         linked = {member.row.origin for member in replica.members.known.values() if member.link is not None}
         stored = {entry[:2] for entry in replica.table.entries.values()}
         context, may_drop_rows = replica.map.context, bool(node.machine.disk or node.machine.max_bytes)
-        return cls(context.prune_mark, dict(context.frontier), linked, stored, may_drop_rows)
+        return cls(context.prune_point, dict(context.frontier), linked, stored, may_drop_rows)

@@ -101,7 +101,7 @@ class NoResurrection(Check):
                 shown_now = node.replica.table.entries.get(key)
                 if shown_now is None or shown_now[:2] != version or shown_now[STATE] == DEAD:
                     return  # an event from a moment ago, which a later step of the same call has repaired
-                if cleared(shown_now, node.replica.map.clears.mark_of(key)):
+                if cleared(shown_now, node.replica.map.clears.version_for(key)):
                     return  # the same, by a clear: no lookup finds it, and it is forgotten in steps
                 raise self.fail(
                     f"shows {text_of(version)}, which the delete {text_of(delete.version)} had seen, "
@@ -135,7 +135,7 @@ class Covered(Check):
                 if node.full is None and (stored is None or stored[STATE] in (DEAD, LOADING) or key in hidden(replica)):
                     continue  # a partial member may miss, but what it shows is the latest that it has heard of
                 covered = next((w for w in reversed(writes) if context.covers(*w.version)), None)
-                if covered is None or covered.removal or covered.cleared_by(replica.map.clears.mark_of(key)):
+                if covered is None or covered.removal or covered.cleared_by(replica.map.clears.version_for(key)):
                     continue
                 if covered.version in waived or (stored is not None and order_of(stored) >= covered.order):
                     continue
@@ -307,9 +307,9 @@ class Expiry(Check):
         for node in world.nodes:
             if node.replica is None:
                 continue
-            mark = node.replica.map.context.clear_mark  # covered entries are removed, in steps
+            clear_version = node.replica.map.context.clear_version  # covered entries are removed, in steps
             for key, entry in node.replica.table.entries.items():
-                if entry[STATE] != DEAD or cleared(entry, mark):
+                if entry[STATE] != DEAD or cleared(entry, clear_version):
                     continue
                 write = world.oracle.by_version.get(entry[:2])
                 if write is None or write.removal or write.kind == "incr":
@@ -487,6 +487,6 @@ SAFETY: tuple[type[Check], ...] = (
 
 def shown(replica: Replica) -> list[tuple[Key, Entry]]:
     """The visible entries, as the map holds them: all that are not dead and not cleared."""
-    mark_of, unseen = replica.map.clears.mark_of, hidden(replica)
-    visible = [(k, e) for k, e in replica.table.entries.items() if e[STATE] != DEAD and not cleared(e, mark_of(k))]
+    version_for, unseen = replica.map.clears.version_for, hidden(replica)
+    visible = [(k, e) for k, e in replica.table.entries.items() if e[STATE] != DEAD and not cleared(e, version_for(k))]
     return [(key, entry) for key, entry in visible if named(key) not in unseen] if unseen else visible

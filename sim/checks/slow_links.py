@@ -16,7 +16,7 @@ from sim.engine.adapter import SimNode
 
 __all__ = ["SLOW_LINKS", "CatchesUp", "CrossesOnce", "NotStale"]
 
-_WRITE_BYTES = 250  # besides the value: key and version, once more ahead of it, the frame, its mark, and rows
+_WRITE_BYTES = 250  # besides the value: key and version, once more ahead of it, the frame, its echo, and rows
 _IDLE_BYTES = 250  # a second, of one connection
 _TAKEOVER = 5 * SECOND  # until another member has taken the place of one that crashed
 
@@ -73,7 +73,7 @@ class CrossesOnce(_SlowLink):
         repeated = SECOND + len(self.crashes) * _TAKEOVER  # a comparison may repeat the writes that are in flight
         besides = (world.now + 10 * SECOND) * _IDLE_BYTES * connections + repeated * self.rate
         for (source, _), crossed in world.network.crossed.items() if self.rate else ():
-            # Marks and requests go the other way.
+            # Echoes and requests go the other way.
             allowed = self._allowed[source] + self._allowed[1 - source] // 16 + besides // SECOND
             if crossed > allowed:
                 raise self.fail(f"{crossed} bytes have left region {source}, and its writes allow {allowed}")

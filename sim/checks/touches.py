@@ -50,8 +50,10 @@ class Touched(Check):
 
     def _is_cleared(self, write: Write, replica: Replica) -> bool:
         """Whether a clear that was really made has removed it there. Its clock may have been wrong."""
-        mark = replica.map.context.clear_mark
-        return write.cleared_by(mark) and any(version == mark for version, _, _ in self.world.oracle.clears)
+        clear_version = replica.map.context.clear_version
+        return write.cleared_by(clear_version) and any(
+            version == clear_version for version, _, _ in self.world.oracle.clears
+        )
 
     def _exemption(self, write: Write, origins: list[int]) -> str:
         """The reason why a replica may have let `write` die at an expiry that a touch has replaced; "" if none."""

@@ -71,8 +71,8 @@ class SimDisk:
         replica.persistence.keep_evicted(self._evicted.add, ask)
         replica.persistence.track()
         saved = self._accounted
-        mark, stamp = (saved.clear_mark, saved.stamp) if saved is not None else ((0, 0), 0)
-        replica.persistence.restore(self._entries.items(), reading, mark, stamp)
+        clear_version, stamp = (saved.clear_version, saved.stamp) if saved is not None else ((0, 0), 0)
+        replica.persistence.restore(self._entries.items(), reading, clear_version, stamp)
         for piece in self._horizon:
             replica.persistence.restore_horizon(piece, stamp)
         if not replica.persistence.account(saved, whole=whole):

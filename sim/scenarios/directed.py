@@ -289,9 +289,10 @@ def clears(seed: int, nodes: int | None) -> Plan:
 def clear_amid_a_session(seed: int, nodes: int | None) -> Plan:
     """A session fills a node, and the donor clears the cache with a clock that runs ahead.
 
-    The receiver parks the clear mark, and the donor no longer offers the cleared entries. If the session continued, it
-    would end as if everything had been offered. Random faults rarely show this. The mark travels before everything else
-    in a frame. So only a parked mark, during the second that a session takes, makes a difference.
+    The receiver parks the clear version, and the donor no longer offers the cleared entries. If the session continued,
+    it would end as if everything had been offered. Random faults rarely show this. The clear version travels before
+    everything else in a frame. So only a parked clear version, during the second that a session takes, makes a
+    difference.
     """
     rng, count = rng_of("clear-amid-a-session", seed), nodes or 2
     ops, wrong = [], []

@@ -86,7 +86,7 @@ def sessions_among_rows(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def shared_reads(seed: int, nodes: int | None) -> Plan:
-    """The faults and operations of kitchen-sink, while each read marks its entry as a session."""
+    """The faults and operations of kitchen-sink, while each read flags its entry as a session."""
     plan = find("kitchen-sink").draw(seed, nodes)
     ops = tuple(op._replace(kind="share") if op.kind == "get" else op for op in plan.ops)
     return plan.but(scenario="shared-reads", ops=ops)

@@ -213,8 +213,8 @@ def older_than_the_mark(seed: int, nodes: int | None) -> Plan:
     """A node is away until its row is pruned, with those of processes that came and went meanwhile. It revives nothing.
 
     Others have deleted its earlier writes. It also holds writes of a process that is gone. It continues to write while
-    it is away, and its writes beyond the mark survive. A node that joins after the mark gets all writes of the
-    processes that are gone.
+    it is away, and its writes beyond the prune point survive. A node that joins after the prune point gets all writes
+    of the processes that are gone.
     """
     rng, count = rng_of("older-than-the-mark", seed), max(nodes or 4, 4)
     away, brief = count - 1, count - 2

@@ -31,7 +31,7 @@ from sim.engine.plan import PlanError
 from sim.engine.stage import TranscriptStage
 from sim.search.snapshots import Version, View, view_of
 
-__all__ = ["Prefix", "Step", "ExploredWrite", "read_prefix"]
+__all__ = ["ExploredWrite", "Prefix", "Step", "read_prefix"]
 
 _ACTS = {"link": 2, "cut": 2, "tick": 1, "crash": 1, "put": 2, "delete": 2, "clear": 1}
 _STEPS = _ACTS | {"deliver": 2, "wait": 1}
@@ -99,7 +99,7 @@ class Prefix(TranscriptStage):
         before = self._view(name)
         super().clear(name)
         self.writes.append(
-            ExploredWrite(self._view(name).context.clear_mark, None, removes=True, expires=False, before=before)
+            ExploredWrite(self._view(name).context.clear_version, None, removes=True, expires=False, before=before)
         )
 
     def may(self, *words: str) -> None:

@@ -231,7 +231,7 @@ class Space:
 
     def _wrote(self, made: int, step: Step, before: int, after: int) -> int:
         view, clears = self.snapshots.views[after], step.what == "clear"
-        version = view.context.clear_mark if clears else view.held[step.key]
+        version = view.context.clear_version if clears else view.held[step.key]
         write = ExploredWrite(
             version, None if clears else step.key, step.what != "put", False, self.snapshots.views[before]
         )

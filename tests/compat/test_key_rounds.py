@@ -49,7 +49,7 @@ def test_but_not_without_raising_its_horizon(monkeypatch):
 def test_and_no_value_that_is_in_use(monkeypatch):
     plan = find("sessions-among-rows").draw(0, None)
     old = replace(plan.machines[0], release="0.6.0", upgrade_ms=plan.calm_ms)
-    # The release marks no session, and evicts its copies of the others. Their keys must outlast its rounds.
+    # The release flags no session, and evicts its copies of the others. Their keys must outlast its rounds.
     ops = tuple(op for op in plan.ops if op.key != "session0" and not (op.node == 0 and op.key.startswith("session")))
     plan = plan.but(machines=(old, *plan.machines[1:]), ops=ops)
     # The simulator gives a release no limit of bytes, and no round begins beside a much larger member (F8).

@@ -85,19 +85,19 @@ def test_the_disk_of_a_partial_member_opens_whole():
     world = World("")
     old = world.add("p", **PARTIAL)
     old.persistence.track()
-    mark = old.operations.clear(world.reading("p"))
+    clear_version = old.operations.clear(world.reading("p"))
     world.put("p", "kept", 1), world.put("p", "deleted", 2), world.delete("p", "deleted")
     old.operations.add("hits", 3, 0, world.reading("p"))
     entries, accounted = old.persistence.checkpoint()
     new = world.add("p")
-    new.persistence.restore(list(entries.items()), world.reading("p"), accounted.clear_mark, accounted.stamp)
+    new.persistence.restore(list(entries.items()), world.reading("p"), accounted.clear_version, accounted.stamp)
     assert new.persistence.account(accounted, whole=True)
     world.add("b")
     world.calm()
     world.check()
     for name in "pb":
         assert [world.get(name, key) for key in ("kept", "deleted", "hits")] == [1, None, 3]
-        assert world[name].map.context.clear_mark == mark
+        assert world[name].map.context.clear_version == clear_version
 
 
 def test_it_asks_for_a_key_and_then_hears_of_each_change() -> None:

@@ -136,7 +136,9 @@ class Oracle:
             before = self.shown.get((name, key), (0, 0))
             # What expired is forgotten whether or not all were heard, so an older write, unseen by it, may come after
             # it. Whoever was told GONE while a clear is parked here may show what the clear is about to take.
-            parked = before in self.gone and any(before <= mark > context.clear_mark for mark in self.clears)
+            parked = before in self.gone and any(
+                before <= clear_version > context.clear_version for clear_version in self.clears
+            )
             assert shown >= before or parked or self._has_expired(before), (
                 f"I13: {name} shows {key} at {shown} after {before}"
             )
@@ -157,7 +159,7 @@ class Oracle:
         """Whether `version` is dominated by a removal that `name` knows of, or that somebody told of by GONE."""
         world = self.world
         context = world[name].map.context
-        if version <= context.clear_mark or self._has_expired(version):
+        if version <= context.clear_version or self._has_expired(version):
             return True
         reported = any(other in self.gone for other in self.writes[key] if other >= version)
         for later, write in self.writes[key].items():
@@ -165,7 +167,7 @@ class Oracle:
                 continue
             if reported or world.covers(name, later, key):
                 return True
-        return reported and any(version <= mark for mark in self.clears)
+        return reported and any(version <= clear_version for clear_version in self.clears)
 
     def _has_expired(self, version: Pair) -> bool:
         """Whether the shortest expiry that `version` ever had is over by the fastest clock."""
@@ -176,13 +178,13 @@ class Oracle:
 
     def check_final(self, timeless: list[Key]) -> None:
         """After a calm: of every key that never had an expiry, all show the greatest write, or nothing."""
-        mark = max(self.clears, default=(0, 0))
+        clear_version = max(self.clears, default=(0, 0))
         for key in timeless:
             writes = self.writes.get(key)
             if not writes:
                 continue
             last = max(writes)
-            expected = last if writes[last].kind == "set" and last > mark else None
+            expected = last if writes[last].kind == "set" and last > clear_version else None
             for name, replica in self.world.nodes.items():
                 if replica.map.journal.unsafe_gc:
                     return

@@ -35,10 +35,10 @@ def test_own_writes_are_above_a_clear_that_was_heard_even_with_a_slow_clock() ->
 
 
 def test_a_cleared_version_that_is_offered_later_is_ignored_and_not_answered() -> None:
-    """The mark travels by itself and each clock judges it; GONE would carry it around the drift guard."""
+    """The clear version travels by itself and each clock judges it; GONE would carry it around the drift guard."""
     world = World("ab")
     version = world.put("a", "k", 1)
-    world["b"].map.raise_clear_mark((version.stamp + 5, 1))
+    world["b"].map.raise_clear_version((version.stamp + 5, 1))
     reading = world.reading("b")
     assert world["b"].map.offer("k", live_entry(*version, 0, 1), reading, None) is MergeResult.BEATEN
 
@@ -70,9 +70,9 @@ def test_what_survives_a_clear_is_shown_again_also_where_its_key_was_overdue() -
     world.step(10)
     world["b"].operations.expire_step(world.reading("b"))
     world["b"].map.expired_entries.overdue["k"] = 0  # the members' clocks have not agreed yet
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.put("b", "k", "new")
-    world["b"].map.raise_clear_mark(mark)
+    world["b"].map.raise_clear_version(clear_version)
     while world["b"].map.clears.pending:
         world["b"].advance(world.reading("b"))
     assert world["b"].table.shown("k") is not None
@@ -83,10 +83,10 @@ def test_what_survives_a_clear_is_reported_again_because_it_was_missing_for_a_mo
     world = World("ab")
     world.link_all()
     world.run(60)
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.now_ms += 1
     world.put("b", "k", 1)
-    world["b"].map.raise_clear_mark(mark)
+    world["b"].map.raise_clear_version(clear_version)
     assert world["b"].table.shown("k") is None
     world.run(100)
     assert world["b"].table.shown("k") is not None
@@ -98,7 +98,7 @@ def test_gone_is_not_followed_by_an_entry_that_a_clear_has_still_to_take() -> No
     world.link_all()
     world.carry()
     old = world.put("b", "k", "old")
-    world["b"].map.context.clear_mark = old
+    world["b"].map.context.clear_version = old
     [link] = world["b"]._state.links.values()
     link.control.clear()
     link.send_gone([("k", old.stamp + 1, 5)], world["b"].table.entries)
@@ -138,22 +138,22 @@ def test_a_clear_far_ahead_is_parked_and_one_absurdly_far_ahead_breaks_the_link(
     world = World("ab", offsets={"a": FAST.max_drift_ms + 100})
     world.link_all()
     world.put("b", "k", 1)
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.run(50)
-    assert world["b"].map.context.clear_mark == (0, 0)
+    assert world["b"].map.context.clear_version == (0, 0)
     world.run(200)
-    assert world["b"].map.context.clear_mark == mark
+    assert world["b"].map.context.clear_version == clear_version
 
     world = World("ab", offsets={"a": FAST.reject_ms + 1_000})
     world.link_all()
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.put("b", "k", 1)
-    assert world["b"].map.clock.judge(mark.stamp, world.wall_ms("b")) is Guard.REJECT
+    assert world["b"].map.clock.judge(clear_version.stamp, world.wall_ms("b")) is Guard.REJECT
     world.carry(("b", "a"))
     world.run(50)
     assert world.get("b", "k") == 1
     assert world["b"].report.stats()["links_broken"] >= 1
-    assert world["b"].map.context.clear_mark == (0, 0)
+    assert world["b"].map.context.clear_version == (0, 0)
 
 
 def test_a_new_node_gets_nothing_of_what_was_cleared() -> None:

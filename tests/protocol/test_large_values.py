@@ -131,7 +131,7 @@ def test_a_clear_that_comes_in_the_same_frame_hides_the_old_value() -> None:
     world.put("a", "page:1", LARGE)
     for _ in range(100):
         world.run(1)
-        assert not world["b"].map.clears.marks or shown(world, "b", "page:1") in (None, LARGE)
+        assert not world["b"].map.clears.versions or shown(world, "b", "page:1") in (None, LARGE)
     assert shown(world, "b", "page:1") == LARGE
     world.check()
 

@@ -126,7 +126,7 @@ def test_so_is_a_value_that_comes_behind_a_gap() -> None:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("late_ms", [0, 30, 60])
-def test_so_is_a_value_that_only_the_prune_mark_covers(late_ms: int) -> None:
+def test_so_is_a_value_that_only_the_prune_point_covers(late_ms: int) -> None:
     """Its writer ended long ago, and p has pruned the row of that process."""
     tuning = replace(AWAY, forget_ms=3_000, dots_per_origin=64, compare_ms=4_000, compare_remote_ms=4_000)
     world = Returns("pqyb", tuning=tuning)

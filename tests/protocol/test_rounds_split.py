@@ -192,7 +192,7 @@ def test_evicted_sessions_and_their_tags_wait_for_an_absent_member(seems_ended):
         session = f"session:{user}"
         keys += [session, TAG + session, f"{TAG}session-user:{user}"]
         world.write("a", keys[-3:])
-        world["a"].operations.mark_session(session, world.reading("a"))
+        world["a"].operations.flag_session(session, world.reading("a"))
     world.stream("a", 60)
     world.cut_off("c")
     if seems_ended:

@@ -309,7 +309,7 @@ def test_a_route_that_becomes_longer_is_filled_again():
     assert ocean.until(ocean.has(1_500, 1)) < 1.25 * 18_000 + 15_000  # the route is measured every 10 s
 
 
-def test_a_link_has_a_window_before_its_first_mark_returns():
+def test_a_link_has_a_window_before_its_first_echo_returns():
     window = Window(16_384)
     window.sent(16_384, 0)
     assert window.full
@@ -320,9 +320,9 @@ def test_a_window_does_not_grow_to_cover_a_long_queue_on_the_way_back():
     """At 100 bytes a millisecond, the route and the covered queues hold 91 kB. With that queue it would be 241 kB."""
     window, now_ms = Window(16_384), 0
     for size, late_ms in ((100, 0), (216_000, 2_000)):
-        mark = window.sent(size, now_ms * MS)
+        echo = window.sent(size, now_ms * MS)
         now_ms += 160 + late_ms
-        window.returned(mark, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), late_ms)
+        window.returned(echo, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), late_ms)
     assert 90_000 < window.size < 95_000
 
 
@@ -330,9 +330,9 @@ def test_a_window_does_not_grow_to_cover_a_long_queue_on_the_way_back():
 def test_a_window_drains_only_until_the_former_route_is_confirmed(round_trip_ms, drains):
     window, now_ms = Window(16_384), 9_100
     for took_ms in (160, 400, 400, round_trip_ms):  # a queue forms, and the third one ends in a new epoch
-        mark = window.sent(4_096, now_ms * MS)
+        echo = window.sent(4_096, now_ms * MS)
         now_ms += took_ms
-        window.returned(mark, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), 0)
+        window.returned(echo, Reading(wall_ms=now_ms, mono_ns=now_ms * MS), 0)
     window.sent(window.size // 2, now_ms * MS)
     assert window.full is drains
 

@@ -111,7 +111,7 @@ BUGS = {
         suited.forgets_keys_in_a_cut,
     ),
     "survivor-evicts-sessions": Bug(
-        "crdtcache.core.full_cache.session_marks.SessionMarks.mark",
+        "crdtcache.core.full_cache.session_flags.SessionFlags.flag",
         lambda *_: None,
         _LOSSES,
         suited.crashes_beside_a_reader,

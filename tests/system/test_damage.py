@@ -56,7 +56,7 @@ def test_no_damaged_byte_of_the_header_or_the_schema_stops_the_saving(tmp_path):
         with node(folder) as cache:
             assert "new" in cache, place
             kept |= {place} if "old" in cache else set()
-    assert {18, 68, 71} <= kept  # the write version and the mark of the cluster cost no entry
+    assert {18, 68, 71} <= kept  # the write version and the id of the cluster cost no entry
 
 
 @pytest.mark.parametrize("place", [0, 8, 11, 18, 35, 36, -1])

@@ -95,7 +95,7 @@ class Trace(NamedTuple):
     """The state of one key in a replica. The fields are those of `inspect_key.sentence`."""
 
     entry: Entry | None
-    mark: Version
+    clear_version: Version
     seen: int
     peers: list[Peer]
     evicted: int

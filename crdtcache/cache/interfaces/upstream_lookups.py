@@ -55,7 +55,7 @@ class UpstreamLookups:
         """Add `keys`, `tagged` and the tags of its value to `held`, and keep them cached until `release`.
 
         Returns those of them that have to be fetched. Callers hold the lock.
-        `lists`: also add the list of a shared mark, and the tags in it.
+        `lists`: also add the list of a shared tag version, and the tags in it.
         """
         return ()
 

@@ -31,7 +31,7 @@ from crdtcache.cache.state.use_after_close import UseAfterClose
 from crdtcache.config.times_and_sizes import Missing
 from crdtcache.core.batched_writes import Batches
 from crdtcache.core.clock import NEVER, Reading
-from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, Entry, Key, Packed, Value, Version, lacks_marks
+from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, Entry, Key, Packed, Value, Version, lacks_tag_versions
 from crdtcache.core.events import Dial
 from crdtcache.core.operations import OverflowLookup
 from crdtcache.core.replica import Replica
@@ -46,7 +46,7 @@ from crdtcache.process.wait import StartOnUse, Waiters, Wakeable, wait_until
 from crdtcache.telemetry.log import span
 from crdtcache.telemetry.usage.report import Usage
 from crdtcache.timeouts import TIMEOUTS
-from crdtcache.values.tag_envelope import marks_in
+from crdtcache.values.tag_envelope import tag_versions_in
 
 T = TypeVar("T")
 
@@ -355,7 +355,7 @@ class NodeState:
                 rounds -= 1
                 if evicted is not None:
                     self._refill(evicted)
-                    refills = not lacks_marks(self.table.entries.get(evicted))
+                    refills = not lacks_tag_versions(self.table.entries.get(evicted))
                 elif not remote.fetch(unknown, full_wait=full_wait):
                     rounds = 0
         finally:
@@ -390,7 +390,7 @@ class NodeState:
         That is so if the upstream has not answered for the key or for a tag of its value, and while the entries of a
         former replica are on their way. Call it in a decision that names the key as `tagged`.
         """
-        tags = [mark[0] for mark in marks_in(self.table.entries.get(key))]
+        tags = [tag_version[0] for tag_version in tag_versions_in(self.table.entries.get(key))]
         return any(map(self.remote.is_unanswered, (key, *tags))) or not self.is_settled()
 
     def is_settled(self) -> bool:
@@ -419,7 +419,7 @@ class NodeState:
         A follower must have fetched the entry. Values with tags are left out, because each decision fetches those.
         """
         ghost = self.table.entries.get(key)
-        if not may_be_lost(ghost) or lacks_marks(ghost) or self.interrupts():
+        if not may_be_lost(ghost) or lacks_tag_versions(ghost) or self.interrupts():
             return False
         if not self.lost.has(key, ghost):
             self._refill(key)

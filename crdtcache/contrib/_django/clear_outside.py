@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from crdtcache import Node
-from crdtcache.cache.special_marks import SHARED
+from crdtcache.cache.special_tag_versions import SHARED
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.entry import key_bytes
 from crdtcache.core.map.excluding_clears import excluding_name

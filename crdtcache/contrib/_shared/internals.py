@@ -14,12 +14,12 @@ from crdtcache.cache.waiting_reads import Lookups, WaitPolicy
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.settings import Settings
 from crdtcache.config.times_and_sizes import Default, Seconds
-from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Value, Version, may_mark
+from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Value, Version, may_flag
 from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.loading.namespaces.sliding_reads import ReadExtension
 from crdtcache.node import Node, assembly_of
-from crdtcache.values.tag_envelope import marks_in
+from crdtcache.values.tag_envelope import tag_versions_in
 
 T = TypeVar("T")
 
@@ -132,7 +132,7 @@ class Internals:
         entry = self._parts.reader.shown(key)
         if entry is None:
             return None
-        return {str(tag).removeprefix(TAG): stamp for tag, stamp, _ in marks_in(entry)}
+        return {str(tag).removeprefix(TAG): stamp for tag, stamp, _ in tag_versions_in(entry)}
 
     def read_extension(self, ttl: Seconds) -> ReadExtension:
         """What extends an entry after a read, as in a sliding namespace with this `ttl`."""
@@ -181,14 +181,14 @@ class Internals:
             # A follower's `written` includes increments and touches, which keep no version of its own.
             return getattr(state.backend, "logged", state.backend.written)
 
-    def mark_session(self, key: Any) -> None:
+    def flag_session(self, key: Any) -> None:
         """Have all replicas keep the value that was just stored as a session."""
-        self._loads.sliding.mark_saved(key)
+        self._loads.sliding.flag_saved(key)
 
     def note_session_read(self, key: Any, entry: Entry | None = None) -> None:
         """Note that `key` was just read as a session. Its `entry`, if the caller has it, can save a lookup."""
-        if entry is not None and self._loads.follows and not may_mark(entry):
-            return  # only a replica acts on the read of a marked session
+        if entry is not None and self._loads.follows and not may_flag(entry):
+            return  # only a replica acts on the read of a flagged session
         self._loads.sliding.note_read(key)
 
     def begin_load(self, key: Any) -> int:

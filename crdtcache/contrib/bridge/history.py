@@ -84,8 +84,8 @@ class History:
             since = trace.entry[STAMP]
         elif began is None:
             return "no copy is on record"
-        elif trace.mark.stamp > int(began):  # a clear has removed the canary, and all other keys on purpose
-            since = trace.mark.stamp
+        elif trace.clear_version.stamp > int(began):  # a clear has removed the canary, and all other keys on purpose
+            since = trace.clear_version.stamp
         else:
             return "it has restarted empty since the copy, or has forgotten keys for lack of memory"
         later = [Version(stamp, origin) for origin, stamp in self.writers().items() if stamp > since]

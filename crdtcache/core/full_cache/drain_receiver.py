@@ -30,7 +30,7 @@ from crdtcache.core.wire.messages import Drain, DrainReply
 
 _POLL_NS: Final = 5 * MS
 _FIRST_STEPS: Final = 32  # after so many steps of used values, the receiver begins to answer
-_MARKS: Final = 512  # so many of the sorted values keep their time
+_USE_TIMES: Final = 512  # so many of the sorted values keep their time
 
 
 @dataclass(slots=True)
@@ -296,20 +296,20 @@ class DrainReceiver:
             runs.append(LastUses(keys, times).sorted(latest_first=False))
             yield 0
         order: list[Key] = []
-        marks: dict[Key, int] = {}
+        use_times: dict[Key, int] = {}
         count = sum(len(run.keys) for run in runs)
         for batch in uses.batches(merged(runs, latest_first=False)):
             order += [key for key, _ in batch]
-            marks.update(batch[:: count // _MARKS + 1])
+            use_times.update(batch[:: count // _USE_TIMES + 1])
             yield 0
         yield from self._reorder(order, fresh)
         for keys in uses.batches(iter(list(fresh))):
             for key in keys:
                 self._map.table.promote(key)
-                marks.pop(key, None)
-            marks[keys[0]] = fresh[keys[0]]
+                use_times.pop(key, None)
+            use_times[keys[0]] = fresh[keys[0]]
             yield 0
-        return marks
+        return use_times
 
     def _reorder(self, order: list[Key], fresh: dict[Key, int]) -> Iterator[int]:
         """Give the table this order, by moving each value to the head, the least recently used first.

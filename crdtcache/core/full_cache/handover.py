@@ -321,4 +321,4 @@ def _has(link: Link, last: dict[int, int]) -> bool:
 
 def _reach(link: Link, origin: int) -> int:
     """The stamp up to which the peer accounts for the writes of `origin`."""
-    return link.rows.get(origin, link.prune_mark)
+    return link.rows.get(origin, link.prune_point)

@@ -1,7 +1,7 @@
 """When each value of a replica was last used, which a drain needs to rank the values of two replicas (V5).
 
 Decision: no entry stores the time of its last use, so a hit costs nothing more. The order of use is the clock: a value
-was used no earlier than any value behind it, and a few values are marked with a time.
+was used no earlier than any value behind it, and a few values have a recorded use time.
 
 A hit on a young value does not move it (`table.lru`). Among many members, a value may stay young for longer than one
 cache would keep it, and a hot value would look cold. So values also age with the evictions that others' writes cause,
@@ -28,8 +28,8 @@ _ROOMY_VALUES: Final = 10_000
 _ROOMY_BYTES: Final = 32_000_000
 _HEAD: Final = 16  # a sample consists of so many of the most recently used keys
 _AGING_NS: Final = 500 * MS  # the interval at which young values age with time
-_MOST_MARKS: Final = 2_048
-_RESOLUTION: Final = 64  # marks are thinned out until their distance is this fraction of their age
+_MOST_USE_TIMES: Final = 2_048
+_RESOLUTION: Final = 64  # use times are thinned out until their distance is this fraction of their age
 _T = TypeVar("_T")
 
 
@@ -65,7 +65,7 @@ class LastUse:
         self._table, self._journal, self._links = state.map.table, state.map.journal, state.links
         self._origin = state.map.origin
         self.step = 2 * state.tuning.step_entries  # the keys that a drain handles each time it holds the lock
-        self._marks: dict[Key, int] = {}  # each key was used at or after its time; the earliest time comes first
+        self._use_times: dict[Key, int] = {}  # each key was used at or after its time; the earliest time comes first
         self._head: list[Key] = []  # the last sample
         self._sampled_ms = self._evicted = 0  # the time, and the count of evictions, at the last sample
         self._promotions = self._table.promotions  # at the last sample
@@ -74,21 +74,21 @@ class LastUse:
         self.due_ns = 0
 
     def sample(self, reading: Reading) -> None:
-        """Mark values that have come to the head of the order since the last sample, with the time of that sample.
+        """Give the time of the last sample to the values that have come to the head of the order since then.
 
-        Each gets a mark, because a value that is used again moves, and takes its mark along.
+        Each gets its own, because a value that is used again moves, and takes its time along.
         """
         head = self._table.recent(_HEAD)
         if (back_ms := self._sampled_ms - reading.wall_ms) > 0:  # the clock was set back
-            self._marks = {key: max(0, time - back_ms) for key, time in self._marks.items()}
+            self._use_times = {key: max(0, time - back_ms) for key, time in self._use_times.items()}
             self._sampled_ms = reading.wall_ms
         if promoted := self._table.promotions - self._promotions:
             self._promotions += promoted
-            self._mark_promoted(promoted, head, reading)
+            self._record_promoted(promoted, head, reading)
         # Most frames of peers leave the head as it was. Equality would compare text with bytes, which `-bb` forbids.
         if len(head) != len(self._head) or not all(map(is_, head, self._head)):
-            self._mark(head)
-        self._limit_marks(reading.wall_ms)
+            self._record_head(head)
+        self._limit_use_times(reading.wall_ms)
         self._head = head
         self._sampled_ms = reading.wall_ms
         self.due_ns = reading.mono_ns + (_ROOMY_SAMPLE_NS if self._is_far_from_full() else _SAMPLE_NS)
@@ -108,10 +108,10 @@ class LastUse:
             return False
         return budget.max_bytes is None or budget.max_bytes - budget.bytes >= _ROOMY_BYTES
 
-    def _mark_promoted(self, count: int, head: list[Key], reading: Reading) -> None:
-        """Mark some of the `count` values that have moved to the head, which may look just as before.
+    def _record_promoted(self, count: int, head: list[Key], reading: Reading) -> None:
+        """Give a use time to some of the `count` values that have moved to the head, which may look just as before.
 
-        The first one of a burst matters most. Without a mark it would inherit the time of a much earlier use.
+        The first one of a burst matters most. Without a use time it would inherit the time of a much earlier use.
         """
         keys = head[:count]
         if count > _HEAD and reading.mono_ns >= self._burst_ns:
@@ -119,24 +119,24 @@ class LastUse:
             keys = self._table.recent(min(count, len(self._table.young) + len(self._table.old)))
         for key in keys[:: -max(1, len(keys) // _HEAD)]:
             if self._table.is_used(key):
-                self._marks.pop(key, None)
-                self._marks[key] = self._sampled_ms
+                self._use_times.pop(key, None)
+                self._use_times[key] = self._sampled_ms
 
-    def _mark(self, head: list[Key]) -> None:
+    def _record_head(self, head: list[Key]) -> None:
         places, foremost = dict(zip(self._head, range(_HEAD), strict=False)), _HEAD
         for key in reversed(head):
             place = places.get(key, _HEAD)
             if place < foremost:
                 foremost = place
             elif self._is_own_use(key):  # it is new in the sample, or has overtaken another value there
-                self._marks.pop(key, None)
-                self._marks[key] = self._sampled_ms
+                self._use_times.pop(key, None)
+                self._use_times[key] = self._sampled_ms
 
-    def _limit_marks(self, now_ms: int) -> None:
-        if len(self._marks) > _MOST_MARKS:
+    def _limit_use_times(self, now_ms: int) -> None:
+        if len(self._use_times) > _MOST_USE_TIMES:
             self._thin_out(now_ms)
-        elif len(self._marks) > 2 * self._table.budget.live + _HEAD:  # most marks are those of evicted values
-            self._marks = {key: time for key, time in self._marks.items() if self._table.is_used(key)}
+        elif len(self._use_times) > 2 * self._table.budget.live + _HEAD:  # most use times are those of evicted values
+            self._use_times = {key: time for key, time in self._use_times.items() if self._table.is_used(key)}
 
     def _is_own_use(self, key: Key) -> bool:
         """Whether a use has brought `key` to the head. In a new table, the copies of a bootstrap are there, too."""
@@ -151,11 +151,11 @@ class LastUse:
 
     def _thin_out(self, now_ms: int) -> None:
         kept, next_ms = [], 0
-        for key, time in self._marks.items():
+        for key, time in self._use_times.items():
             if time >= next_ms and self._table.is_used(key):
                 kept.append((key, time))
                 next_ms = time + 1 + (now_ms - time) // _RESOLUTION if time else 1
-        self._marks = dict(kept[-3 * _MOST_MARKS // 4 :])
+        self._use_times = dict(kept[-3 * _MOST_USE_TIMES // 4 :])
 
     def catch_up(self, reading: Reading) -> None:
         """Take a sample even if none is due, because a drain is about to rank the values."""
@@ -166,9 +166,9 @@ class LastUse:
         """Take no samples until `resume`, because values are about to be moved that were not used just now."""
         self.due_ns = NEVER
 
-    def resume(self, marks: dict[Key, int] | None = None) -> None:
-        """Take samples again. `marks` replace the former ones, if the values have a new order."""
-        self._marks = self._marks if marks is None else marks
+    def resume(self, use_times: dict[Key, int] | None = None) -> None:
+        """Take samples again. `use_times` replace the former ones, if the values have a new order."""
+        self._use_times = self._use_times if use_times is None else use_times
         self._head = self._table.recent(_HEAD)
         self._promotions = self._table.promotions
         self.due_ns = 0
@@ -185,15 +185,15 @@ class LastUse:
         """
         since = 0
         for keys in self.used():
-            times = list(accumulate(map(self._marks.get, keys, repeat(0)), max, initial=since))
+            times = list(accumulate(map(self._use_times.get, keys, repeat(0)), max, initial=since))
             since = times[-1]
             yield LastUses(keys, times[1:])
 
     def walk_back(self) -> Iterator[LastUses]:
-        """Yield the batches of `walk` in reverse order. A value's time is that of the latest mark not yet passed."""
+        """Yield the batches of `walk` in reverse order. A value's time is the latest recorded one not yet passed."""
         is_used = self._table.is_used
-        marks = sorted([pair for pair in self._marks.items() if is_used(pair[0])], key=itemgetter(1))
-        ahead = dict(marks)
+        use_times = sorted([pair for pair in self._use_times.items() if is_used(pair[0])], key=itemgetter(1))
+        ahead = dict(use_times)
         for batch in self.batches(self._table.snapshot(by_use=True, latest_first=True)):
             batch.reverse()
             passed = list(map(ahead.pop, batch, repeat(0)))

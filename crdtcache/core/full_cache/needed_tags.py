@@ -2,7 +2,7 @@
 
 A lookup uses a value together with its tags. But an idle session (V6) stays in memory while its tags are evicted.
 
-Decision: tags are not marked as sessions. They would take two thirds of that share, and keep it long after their
+Decision: tags are not flagged as sessions. They would take two thirds of that share, and keep it long after their
 sessions have ended. An evicted tag works as well, and does not count towards `maxsize`.
 """
 
@@ -24,7 +24,7 @@ def evicted_tags(entries: Mapping[Key, Entry], keys: Iterable[Key]) -> list[Key]
 
 
 def _tags_in(envelope: Packed) -> list[Key]:
-    r"""The keys of the marks in an envelope (`values.tag_envelope`). Damage is left for a lookup to report.
+    r"""The keys of the tag versions in an envelope (`values.tag_envelope`). Damage is left for a lookup to report.
 
     >>> _tags_in(Packed(b"\x03damaged"))
     []
@@ -32,7 +32,7 @@ def _tags_in(envelope: Packed) -> list[Key]:
     body = envelope[1:]
     try:
         check_heads(body)
-        _, _, marks = msgpack.unpackb(body, use_list=False)
-        return [key for key, _, _ in marks if is_key(key)]
+        _, _, tag_versions = msgpack.unpackb(body, use_list=False)
+        return [key for key, _, _ in tag_versions if is_key(key)]
     except (ValueError, TypeError):
         return []

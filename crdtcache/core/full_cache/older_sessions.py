@@ -1,6 +1,6 @@
-"""V6 in an upgrade: marks the idle sessions that releases up to 0.8.0 have stored, on a peer or on this disk.
+"""V6 in an upgrade: flags the idle sessions that releases up to 0.8.0 have stored, on a peer or on this disk.
 
-They are recognized by the default keys of the adapters. A session under another name is marked by its next request.
+They are recognized by the default keys of the adapters. A session under another name is flagged by its next request.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import EXPIRES, Key
-from crdtcache.core.full_cache.session_marks import SessionMarks
+from crdtcache.core.full_cache.session_flags import SessionFlags
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.lwwmap import LWWMap
 
@@ -23,9 +23,9 @@ _SESSION: Final = re.compile(r":django\.contrib\.sessions\.cache|^(?:[^:]+:)?ses
 class OlderSessions:
     """One pass over the values in memory. Call `step` while it `is_due`, once the replica has its peers' entries."""
 
-    def __init__(self, lwwmap: LWWMap, marks: SessionMarks) -> None:
+    def __init__(self, lwwmap: LWWMap, flags: SessionFlags) -> None:
         self._map = lwwmap
-        self._marks = marks
+        self._flags = flags
         self._keys: Iterator[Key] | None = None
         self.is_due = False
 
@@ -34,12 +34,12 @@ class OlderSessions:
         self.is_due = True
 
     def step(self, reading: Reading) -> None:
-        """Mark the sessions among the next values, the least recently used first."""
+        """Flag the sessions among the next values, the least recently used first."""
         if self._keys is None:
             self._keys = self._map.table.snapshot(by_use=True)
         keys = list(islice(self._keys, self._map.tuning.step_entries))
         for key in filter(self._is_session, keys):
-            self._marks.mark(key, reading)
+            self._flags.flag(key, reading)
         if not keys:
             self._keys = None
             self.is_due = False

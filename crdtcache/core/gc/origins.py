@@ -18,9 +18,9 @@ def to_prune(
     A row may go once it is older than `forget_ms`. If there are more rows than `tuning.origins`, the oldest may go
     earlier. A replica without peers prunes nothing, because no peer could restore the rows.
 
-    Nothing is pruned while a peer has a greater prune mark. This replica may lack writes whose rows that peer has
-    pruned, and raising our mark over them would make them count as deleted (GONE). For the same reason, the first mark
-    is set only after a session with each region (D7, S1 and T5 drop rows).
+    Nothing is pruned while a peer has a greater prune point. This replica may lack writes whose rows that peer has
+    pruned, and raising our prune point over them would make them count as deleted (GONE). For the same reason, the
+    first prune point is set only after a session with each region (D7, S1 and T5 drop rows).
 
     `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
     service on one host would gain a row for each worker that ends.
@@ -29,9 +29,9 @@ def to_prune(
     tuning = lwwmap.tuning
     least = youngest(lwwmap, wall_ms)
     full = full_links(links)
-    if not (full or only) or _may_lack_pruned_writes(context.prune_mark, least, full):
+    if not (full or only) or _may_lack_pruned_writes(context.prune_point, least, full):
         return []
-    old = max((wall_ms - tuning.forget_ms) << COUNTER_BITS, context.prune_mark + 1)
+    old = max((wall_ms - tuning.forget_ms) << COUNTER_BITS, context.prune_point + 1)
     excess = len(context.frontier) - tuning.origins
     if excess > 0:
         most = excess + tuning.origins // 16  # some extra, so that the next new origin does not trigger this again
@@ -43,11 +43,11 @@ def to_prune(
     return [origin for number, (end, origin) in enumerate(gone) if number < most or end < old]
 
 
-def _may_lack_pruned_writes(mark: int, least: int, links: Collection[Link]) -> bool:
-    if any(mark < link.prune_mark <= least for link in links):
+def _may_lack_pruned_writes(prune_point: int, least: int, links: Collection[Link]) -> bool:
+    if any(prune_point < link.prune_point <= least for link in links):
         return True
     compared = {link.hello.region for link in links if link.repairs.compared}
-    return not mark and any(link.hello.region not in compared for link in links)
+    return not prune_point and any(link.hello.region not in compared for link in links)
 
 
 def _may_go(lwwmap: LWWMap, origin: int, least: int, links: Collection[Link]) -> bool:
@@ -57,11 +57,11 @@ def _may_go(lwwmap: LWWMap, origin: int, least: int, links: Collection[Link]) ->
     if origin == lwwmap.origin or end >= least:
         return False
     now = context.frontier[origin] if origin in context.last else 0
-    return all(_agrees(link, origin, now, end <= context.prune_mark) for link in links)
+    return all(_agrees(link, origin, now, end <= context.prune_point) for link in links)
 
 
 def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
-    """The greatest prune mark that any node can have at `wall_ms`. Rows with later writes still exist everywhere."""
+    """The greatest prune point that any node can have at `wall_ms`. Rows with later writes still exist everywhere."""
     return (wall_ms - lwwmap.tuning.least_prune_ms()) << COUNTER_BITS
 
 
@@ -74,16 +74,16 @@ def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
     return lwwmap.context.lasts(youngest(lwwmap, wall_ms))
 
 
-def adopt(lwwmap: LWWMap, mark: int, reading: Reading) -> None:
-    """Raise the prune mark to that of a peer, after a session in which all its entries were taken over."""
-    if lwwmap.context.prune_mark < mark <= youngest(lwwmap, reading.wall_ms):
-        prune(lwwmap, [], mark, ())
+def adopt(lwwmap: LWWMap, prune_point: int, reading: Reading) -> None:
+    """Raise the prune point to that of a peer, after a session in which all its entries were taken over."""
+    if lwwmap.context.prune_point < prune_point <= youngest(lwwmap, reading.wall_ms):
+        prune(lwwmap, [], prune_point, ())
 
 
 def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     """Whether the peer's frontier for `origin` equals ours, `now`. Only then may the row be pruned.
 
-    A peer without a row for `origin` also agrees if our prune mark covers the row already (`pruned`). A peer that
+    A peer without a row for `origin` also agrees if our prune point covers the row already (`pruned`). A peer that
     joined after the others had pruned the row never gets it, and would otherwise block the pruning for good.
     """
     reported = link.rows.get(origin, 0)
@@ -91,17 +91,17 @@ def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
     return bool(link.rows) and (reported == now or (pruned and not reported))
 
 
-def prune(lwwmap: LWWMap, origins: list[int], mark: int, links: Collection[Link]) -> None:
-    """Forget these origins: from now on, a process without a row here is accounted for up to `mark`.
+def prune(lwwmap: LWWMap, origins: list[int], prune_point: int, links: Collection[Link]) -> None:
+    """Forget these origins: from now on, a process without a row here is accounted for up to `prune_point`.
 
-    The cost: a process may be away until its row is pruned. Then its writes up to the mark are lost if no other node
-    had heard of them, and the entries that they had replaced are lost as well. After a partition of that length, this
-    also holds for processes that began on the other side, even if all nodes there have their writes. Refused: to let
-    such a process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a
+    The cost: a process may be away until its row is pruned. Then its writes up to the prune point are lost if no other
+    node had heard of them, and the entries that they had replaced are lost as well. After a partition of that length,
+    this also holds for processes that began on the other side, even if all nodes there have their writes. Refused: to
+    let such a process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a
     miss does less harm.
     """
-    lwwmap.context.prune(origins, mark)
-    lwwmap.log.prune(origins, mark)
+    lwwmap.context.prune(origins, prune_point)
+    lwwmap.log.prune(origins, prune_point)
     for link in links:
         feed = link.feed
         notes = feed.cursors, feed.runs, feed.doubted, feed.pulled, feed.ahead, feed.deletes

@@ -29,13 +29,13 @@ Otherwise a member could invent them until memory is full.
 class Context:
     """The context of one replica: the writes that it has accounted for."""
 
-    __slots__ = ("_dots", "cap", "clear_mark", "frontier", "last", "prune_mark", "uncovered")
+    __slots__ = ("_dots", "cap", "clear_version", "frontier", "last", "prune_point", "uncovered")
 
     def __init__(self, dots_per_origin: int) -> None:
         self.frontier: dict[int, int] = {}  # origin -> the stamp up to which it is accounted for
         self.last: dict[int, int] = {}  # origin -> the stamp of its last write within the frontier
-        self.clear_mark: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
-        self.prune_mark = 0  # an origin without a row counts as accounted for up to this stamp (C6)
+        self.clear_version: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
+        self.prune_point = 0  # an origin without a row counts as accounted for up to this stamp (C6)
         self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
         # Whether this replica has dropped entries that a context saved on disk may still cover. Such a context must
@@ -44,7 +44,7 @@ class Context:
 
     def covers(self, stamp: int, origin: int) -> bool:
         """Whether the context accounts for the version, even if the map does not store it."""
-        if stamp <= self.frontier.get(origin, self.prune_mark) or (stamp, origin) <= self.clear_mark:
+        if stamp <= self.frontier.get(origin, self.prune_point) or (stamp, origin) <= self.clear_version:
             return True
         dots = self._dots.get(origin)
         return dots is not None and stamp in dots
@@ -64,11 +64,11 @@ class Context:
             self.know(origin)
 
     def reach(self, origin: int) -> int:
-        """The stamp up to which `origin` is accounted for: its frontier, or the prune mark if it has no row.
+        """The stamp up to which `origin` is accounted for: its frontier, or the prune point if it has no row.
 
-        The prune mark keeps old writes of a pruned origin from being taken as new.
+        The prune point keeps old writes of a pruned origin from being taken as new.
         """
-        return self.frontier.get(origin, self.prune_mark)
+        return self.frontier.get(origin, self.prune_point)
 
     def is_full(self, origin: int) -> bool:
         """Whether `origin` is unknown and the limit on the number of origins is reached.
@@ -80,25 +80,25 @@ class Context:
     def know(self, origin: int) -> None:
         """Give `origin` a row if it has none.
 
-        Both its frontier and its last write start at the prune mark. The origin's row may have been pruned earlier, so
+        Both its frontier and its last write start at the prune point. The origin's row may have been pruned earlier, so
         this replica must assume that the origin wrote up to that stamp.
         """
         if origin not in self.frontier:
-            self.frontier[origin] = self.prune_mark
-            if self.prune_mark:
-                self.last[origin] = self.prune_mark
+            self.frontier[origin] = self.prune_point
+            if self.prune_point:
+                self.last[origin] = self.prune_point
 
     def ends(self, origin: int) -> int:
         """The greatest stamp of `origin` that is accounted for, dots included."""
         return max(self.frontier[origin], *self._dots.get(origin, ()), 0)
 
-    def prune(self, origins: Iterable[int], mark: int) -> None:
-        """Drop the rows of these ended origins, and raise the prune mark to `mark`, which covers all their writes."""
+    def prune(self, origins: Iterable[int], prune_point: int) -> None:
+        """Drop the rows of these ended origins, and advance to `prune_point`, which covers all their writes."""
         for origin in origins:
             del self.frontier[origin]
             self.last.pop(origin, None)
             self._dots.pop(origin, None)
-        self.prune_mark = max(self.prune_mark, mark)
+        self.prune_point = max(self.prune_point, prune_point)
 
     def advance(self, origin: int, to: int) -> None:
         """Raise the frontier of `origin`, and drop the dots that it passes."""
@@ -116,10 +116,10 @@ class Context:
     def uncover(self, origin: int) -> None:
         """Remove all writes of `origin` from the context, so that they are accepted again when peers offer them.
 
-        The prune mark is reset too, because it would cover these writes again as soon as the origin's row is pruned.
-        The replica adopts a peer's prune mark after the next session (C6).
+        The prune point is reset too, because it would cover these writes again as soon as the origin's row is pruned.
+        The replica adopts a peer's prune point after the next session (C6).
         """
-        self.frontier[origin] = self.prune_mark = 0
+        self.frontier[origin] = self.prune_point = 0
         self.last.pop(origin, None)
         self._dots.pop(origin, None)
         self.uncovered = True
@@ -130,7 +130,7 @@ class Context:
             self.frontier[origin] = 0
         self.last.clear()
         self._dots.clear()
-        self.prune_mark = 0
+        self.prune_point = 0
 
     def note_last(self, origin: int, last: int) -> None:
         """Record `last` as the stamp of the latest write of `origin`, but never beyond its frontier."""
@@ -148,7 +148,7 @@ class Context:
         """
         origin, last, now = row
         if origin not in self.frontier:
-            if self.prune_mark and now <= self.prune_mark:
+            if self.prune_point and now <= self.prune_point:
                 return True  # this replica has pruned the origin's row, and must not create it again
             if self.is_full(origin):
                 return True

@@ -27,8 +27,8 @@ class Accounted(NamedTuple):
     """The context of a replica, as a disk stores it."""
 
     stamp: int  # the greatest stamp that the replica has seen
-    clear_mark: tuple[int, int]  # the version of the latest clear (D5)
-    prune_mark: int  # origins without a row are accounted for up to this stamp (C6)
+    clear_version: tuple[int, int]  # the version of the latest clear (D5)
+    prune_point: int  # origins without a row are accounted for up to this stamp (C6)
     rows: list[Row]  # the frontier of each origin
     dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
     isolated: bool = False  # no other node has ever heard of an entry of this replica
@@ -57,20 +57,22 @@ def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = 
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
-    known = context.prune_mark, context.rows(), context.dots()
-    accounted = Accounted(lwwmap.clock.last, context.clear_mark, *known, lwwmap.isolated, lwwmap.horizon.since, hosts)
+    known = context.prune_point, context.rows(), context.dots()
+    accounted = Accounted(
+        lwwmap.clock.last, context.clear_version, *known, lwwmap.isolated, lwwmap.horizon.since, hosts
+    )
     return Checkpoint(changed, accounted._replace(doubted=doubted, origin=lwwmap.origin))
 
 
-def restore(lwwmap: LWWMap, entries: EntryColumns, mark: tuple[int, int], stamp: int, now: Reading) -> None:
+def restore(lwwmap: LWWMap, entries: EntryColumns, clear_version: tuple[int, int], stamp: int, now: Reading) -> None:
     """Merge one batch of entries from a disk into the map, by the same rules as entries from a peer.
 
-    `mark` is the checkpoint's clear mark and `stamp` its greatest stamp; both may be zero. Entries up to `stamp` are
-    accepted even if the clock has been set back since, because a running replica would keep them too. Peers correct the
-    clock later (T5).
+    `clear_version` is the checkpoint's clear version and `stamp` its greatest stamp; both may be zero. Entries up to
+    `stamp` are accepted even if the clock has been set back since, because a running replica would keep them too. Peers
+    correct the clock later (T5).
     """
-    if mark > lwwmap.context.clear_mark:
-        lwwmap.raise_clear_mark(mark)
+    if clear_version > lwwmap.context.clear_version:
+        lwwmap.raise_clear_version(clear_version)
     if not lwwmap.isolated:
         lwwmap.expired_entries.begin(now.mono_ns, met=False)
     reading = Reading(max(now.wall_ms, stamp_ms(stamp)), now.mono_ns)
@@ -136,15 +138,15 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     """
     context = lwwmap.context
     others = any(now for origin, now in context.frontier.items() if origin != lwwmap.origin)
-    if saved is None or not whole or others or context.prune_mark or context.uncovered:
+    if saved is None or not whole or others or context.prune_point or context.uncovered:
         return False
     for origin, last, now in saved.rows:
         context.know(origin)
         context.advance(origin, now)
         context.note_last(origin, last)
         lwwmap.log.cut(origin, now)
-    context.prune([], saved.prune_mark)
-    lwwmap.log.prune([], saved.prune_mark)
+    context.prune([], saved.prune_point)
+    lwwmap.log.prune([], saved.prune_point)
     for version in saved.dots:
         context.leave_dot(*version)
     lwwmap.clock.accept(saved.stamp)

@@ -1,6 +1,6 @@
 """Clears of the whole map (D5) and of namespaces. Each removes every older key, even one that arrives after it.
 
-The clear of the whole map is a mark in the context. That of a namespace is a delete of its name: the map stores a
+The clear of the whole map is a version in the context. That of a namespace is a delete of its name: the map stores a
 tombstone under a key of its own. So it is logged, sent, compared and collected like any delete.
 
     cache["page:1"], cache[("page", 1)]      keys of the namespace "page"
@@ -40,9 +40,9 @@ class Clears:
     def __init__(self, table: Table, context: Context) -> None:
         self._table = table
         self._context = context
-        self.marks: dict[str, tuple[int, int]] = {}
-        self.excluding: dict[str, None] = {}  # the names in `marks` that stand for all but some namespaces (D8)
-        self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `marks`
+        self.versions: dict[str, tuple[int, int]] = {}
+        self.excluding: dict[str, None] = {}  # the names in `versions` that stand for all but some namespaces (D8)
+        self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `versions`
         self.fresh: dict[str, None] = {}  # the namespaces that were just cleared, and whose keys `hide` has yet to hide
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
         # Whether a namespace was cleared while the table was large. More such clears are then likely, so the next one
@@ -52,33 +52,33 @@ class Clears:
         # The rest of the snapshot of all keys, from which `upcoming` refills `pending`.
         self._unlisted: Iterator[Key] | None = None
 
-    def mark_of(self, key: Key) -> tuple[int, int]:
+    def version_for(self, key: Key) -> tuple[int, int]:
         """The version of the latest clear that concerns `key`. Entries at or below it are removed."""
-        mark = self._context.clear_mark
-        return max(mark, self.namespace_mark(key)) if self.marks else mark
+        clear_version = self._context.clear_version
+        return max(clear_version, self.namespace_version(key)) if self.versions else clear_version
 
-    def namespace_mark(self, key: Key) -> tuple[int, int]:
+    def namespace_version(self, key: Key) -> tuple[int, int]:
         """The version of the latest namespace clear that concerns `key`; (0, 0) if there is none."""
-        marks = self.marks
+        versions = self.versions
         if key.__class__ is str:
             found, end = (0, 0), key.find(":")
             while end >= 0:  # "a:b:c" is in "a" and in "a:b"
-                found, end = max(found, marks.get(key[:end], (0, 0))), key.find(":", end + 1)
+                found, end = max(found, versions.get(key[:end], (0, 0))), key.find(":", end + 1)
             return found
         counter = counter_of(key)
-        return marks.get(_first_of(key), (0, 0)) if counter is None else self.namespace_mark(counter)
+        return versions.get(_first_of(key), (0, 0)) if counter is None else self.namespace_version(counter)
 
     def has_missed(self, key: Key, entry: Entry, load_ms: int) -> bool:
         """D8: whether `entry` has arrived after a clear of all but some namespaces that should have removed it."""
-        return any(is_late(key, entry, name, self.marks[name][0], load_ms) for name in self.excluding)
+        return any(is_late(key, entry, name, self.versions[name][0], load_ms) for name in self.excluding)
 
     def clears_of(self, key: Key) -> list[Key]:
         """The keys under which the clears that concern `key` are stored."""
-        if not self.marks:
+        if not self.versions:
             return []
         key = named(key)
         names = [key[:end] for end, each in enumerate(key) if each == ":"] if key.__class__ is str else [_first_of(key)]
-        return [namespace_clear_key(name) for name in names if name in self.marks]
+        return [namespace_clear_key(name) for name in names if name in self.versions]
 
     def removers(self, key: Key) -> list[Key]:
         """The keys of the stored entries that may explain why `key` is absent.
@@ -86,21 +86,23 @@ class Clears:
         These are the latest clear of its namespace and, for a register, its counter's own entry and the register that
         holds the sum of the idle ones.
         """
-        counter, mark = counter_of(key), self.namespace_mark(key)
+        counter, clear_version = counter_of(key), self.namespace_version(key)
         relatives = () if counter is None else (counter, register_key(counter, FOLDED))
         found = [each for each in relatives if each in self._table.entries]
-        return found + [namespace_clear_key(name) for name, version in self.marks.items() if version == mark]
+        return found + [
+            namespace_clear_key(name) for name, version in self.versions.items() if version == clear_version
+        ]
 
     def on_replace(self, key: Key, entry: Entry | None) -> None:
-        """Update the marks after a tombstone was stored or replaced: it may be the clear of a namespace."""
+        """Update `versions` after a tombstone was stored or replaced: it may be the clear of a namespace."""
         name = cleared_namespace_of(key)
         if name is None:
             return
         if entry is None or entry[STATE] != DEAD:
-            self.marks.pop(name, None)
+            self.versions.pop(name, None)
             self.excluding.pop(name, None)
             return
-        self.marks[name] = entry[:2]
+        self.versions[name] = entry[:2]
         if name.startswith(EXCLUDING):
             self.excluding[name] = None
         self.latest = max(self.latest, entry[0])
@@ -115,7 +117,7 @@ class Clears:
         Without the prefix index, each clear scans all keys. A peer may send a thousand clears at once, so the index is
         built first if there are many. `registers` has the keys of the registers of each counter.
         """
-        table, names, self.fresh = self._table, [name for name in self.fresh if name in self.marks], {}
+        table, names, self.fresh = self._table, [name for name in self.fresh if name in self.versions], {}
         is_large = len(table.entries) > table.scans_above
         are_many = len(names) + table.scans > (_MOST_STEPPED_SCANS if is_large else _MOST_SCANS)
         if are_many or self._has_scanned or not is_large:
@@ -128,7 +130,7 @@ class Clears:
         for name in names:
             belongs = partial(_belongs, name)
             counted = (key for each in filter(belongs, table.sums) for key in (each, *registers.get(each, ())))
-            hidden = table.hide_cleared(name, self.marks[name], belongs, counted)
+            hidden = table.hide_cleared(name, self.versions[name], belongs, counted)
             if table.sums:
                 counters += [counter for key in hidden if (counter := named(key)) in table.sums]
             self.pending += hidden
@@ -141,7 +143,7 @@ class Clears:
 
     def hide_all(self) -> None:
         """Hide all keys. They are listed only later, by `upcoming`, so that a burst of clears costs one list."""
-        self._table.share_clear(self._context.clear_mark[0])
+        self._table.share_clear(self._context.clear_version[0])
         self._table.hide_all()
         # The placeholder keeps `pending` non-empty until `upcoming` lists the real keys.
         self.pending, self._all = [""] if self._table.entries else [], True
@@ -164,13 +166,13 @@ class Clears:
             self.pending.append("")
 
     def rebuild(self) -> None:
-        """Compute the marks from the entries. If there is any clear, all keys are checked again."""
+        """Compute `versions` from the entries. If there is any clear, all keys are checked again."""
         entries = self._table.entries
         dead = ((cleared_namespace_of(key), entry) for key, entry in entries.items() if entry[STATE] == DEAD)
-        self.marks = {name: entry[:2] for name, entry in dead if name is not None}
-        self.excluding = {name: None for name in self.marks if name.startswith(EXCLUDING)}
-        self.latest = max(self.marks.values(), default=(0, 0))[0]
-        if self.marks or self._context.clear_mark > (0, 0):
+        self.versions = {name: entry[:2] for name, entry in dead if name is not None}
+        self.excluding = {name: None for name in self.versions if name.startswith(EXCLUDING)}
+        self.latest = max(self.versions.values(), default=(0, 0))[0]
+        if self.versions or self._context.clear_version > (0, 0):
             self.pending = list(entries)
 
 

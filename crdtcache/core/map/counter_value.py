@@ -1,4 +1,4 @@
-"""K1 to K5: the value of a counter, as a pure function of its number, its registers, its clear mark and the time.
+"""K1 to K5: the value of a counter, as a pure function of its number, its registers, its clear version and the time.
 
     cache["hits"] = 5; cache.incr("hits")    the key "hits" holds 5
     (b"count", "hits", 7261...)              holds 1; the number is at random, one for each register
@@ -47,19 +47,19 @@ _version, _expiry, _as_of = itemgetter(STAMP, ORIGIN), itemgetter(TOUCH, TOUCHER
 
 
 class Tally(NamedTuple):
-    """The entries and the clear mark from which the value of one counter is computed.
+    """The entries and the clear version from which the value of one counter is computed.
 
     >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)
-    >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(0, 0)).value(now_ms=0)[VALUE]
+    >>> Tally("hits", five, {register_key("hits", 2): one}, clear_version=(0, 0)).value(now_ms=0)[VALUE]
     6
-    >>> Tally("hits", five, {register_key("hits", 2): one}, mark=(8, 1)).value(now_ms=0)[VALUE]
+    >>> Tally("hits", five, {register_key("hits", 2): one}, clear_version=(8, 1)).value(now_ms=0)[VALUE]
     1
     """
 
     key: Key
     number: Entry | None  # the entry under the counter's own key, such as a starting number from `set`
     registers: Mapping[Key, Entry]  # the counter's registers by their internal keys, including dead ones
-    mark: tuple[int, int]  # the version of the latest clear that concerns the key
+    clear_version: tuple[int, int]  # the version of the latest clear that concerns the key
 
     def value(self, now_ms: int) -> Entry | None:
         """The entry that lookups find at `now_ms`, with the sum as its value. None if no register counts."""
@@ -71,28 +71,32 @@ class Tally(NamedTuple):
         since, number = self.last_removal(), self.number
         folded, ended = self.folded(since), None
         found: dict[Key, Entry] = {}
-        is_set = number is not None and number[STATE] in (LIVE, GHOST) and not cleared(number, self.mark)
+        is_set = number is not None and number[STATE] in (LIVE, GHOST) and not cleared(number, self.clear_version)
         if number is not None and is_set and not 0 < number[EXPIRES] <= now_ms:
             found[self.key] = number
         for register, entry in self.registers.items():
             rests = entry[STAMP] <= folded and register[2] != FOLDED  # type: ignore[index]
             if entry[STATE] != COUNT or rests or 0 < entry[EXPIRES] <= now_ms:
                 continue
-            mark = since
+            removed_upto = since
             # A register without an expiry stops counting once another entry of the counter expires after the register
             # was begun. Its writer may have missed that the counter was given a TTL (K3).
             if not entry[EXPIRES]:
-                mark = ended = ended or max(since, self.last_expiry(since, now_ms))
-            if not cleared(entry, mark):
+                removed_upto = ended = ended or max(since, self.last_expiry(since, now_ms))
+            if not cleared(entry, removed_upto):
                 found[register] = entry
         return found
 
     def last_removal(self) -> tuple[int, int]:
         """The last clear, delete or set of the key. Registers that were begun before it do not count."""
-        return self.mark if self.number is None else max(self.mark, (self.number[AS_OF], self.number[ORIGIN]))
+        return (
+            self.clear_version
+            if self.number is None
+            else max(self.clear_version, (self.number[AS_OF], self.number[ORIGIN]))
+        )
 
     def last_expiry(self, since: tuple[int, int], now_ms: int) -> tuple[int, int]:
-        """The latest time at which an entry of this counter has expired, in the form of a clear mark.
+        """The latest time at which an entry of this counter has expired, in the form of a clear version.
 
         Registers without an expiry that were begun before that time no longer count.
 
@@ -101,7 +105,7 @@ class Tally(NamedTuple):
         ignored. While a number stored by `set` is still valid, the result is (0, 0).
         """
         number, found = self.number, [entry for entry in self.registers.values() if not cleared(entry, since)]
-        if number is not None and number[STATE] != LOADING and not cleared(number, self.mark):
+        if number is not None and number[STATE] != LOADING and not cleared(number, self.clear_version):
             if number[STATE] in (LIVE, GHOST) and not 0 < number[EXPIRES] <= now_ms:
                 return (0, 0)
             found.append(number)

@@ -2,7 +2,7 @@
 
 A delta has the log of an origin after a stamp, as current entries. Ten overwrites of a key are sent as one entry, and a
 key that was removed since is sent as a tombstone. Writes that a clear covers are left out, because the delta has the
-clear mark.
+clear version.
 
 The receiver applies a delta up to the first item that must wait: one that is parked, rejected, or has no room for its
 dot. The frontier moves exactly as far. If there is a gap before the delta, its items are plain offers, and no frontier
@@ -70,7 +70,7 @@ def make_delta(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
     if part.since > lo:
         # Begin the delta at the origin's previous write, so that a peer whose frontier is below `lo` sees no gap.
         lo = lwwmap.log.back(origin, lo)
-    return Delta(origin, lo, hi, last, context.clear_mark, tuple(part.clears), part.items)
+    return Delta(origin, lo, hi, last, context.clear_version, tuple(part.clears), part.items)
 
 
 def _delta_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Delta | None:
@@ -81,7 +81,7 @@ def _delta_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Delta | None:
         return None
     stamp = stamps[-1]
     key = keys[-1]
-    if key is None or stamp in sinces or (stamp, origin) <= context.clear_mark:
+    if key is None or stamp in sinces or (stamp, origin) <= context.clear_version:
         return None
     entry = lwwmap.table.entries.get(key, ABSENT)
     is_current = entry[:2] == (stamp, origin) and bases.get(stamp) == span_of(entry)[2]
@@ -89,7 +89,7 @@ def _delta_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Delta | None:
         return None
     hi = max(stamp, context.frontier.get(origin, 0))
     last = min(context.last.get(origin, 0), hi)
-    return Delta(origin, stamps[-2], hi, last, context.clear_mark, (), ItemColumns([key], [entry], {}))
+    return Delta(origin, stamps[-2], hi, last, context.clear_version, (), ItemColumns([key], [entry], {}))
 
 
 def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | None) -> Applied:

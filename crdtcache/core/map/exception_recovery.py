@@ -25,15 +25,15 @@ def recover(lwwmap: LWWMap, mono_ns: int) -> None:
     A tombstone that the interrupted change had not yet queued for collection is treated as created at `mono_ns`.
     """
     _log(lwwmap)
-    table, journal, mark_of, overdue = (
+    table, journal, version_for, overdue = (
         lwwmap.table,
         lwwmap.journal,
-        lwwmap.clears.mark_of,
+        lwwmap.clears.version_for,
         lwwmap.expired_entries.overdue,
     )
     sums = dict(table.sums)
     lwwmap.clears.rebuild()
-    _rebuild_in_order(table, lambda key, entry: not cleared(entry, mark_of(key)) and key not in overdue)
+    _rebuild_in_order(table, lambda key, entry: not cleared(entry, version_for(key)) and key not in overdue)
     table.budget.reserve(lwwmap.horizon.bytes)
     # Sum the counters as of the latest stamp, so that parts which had expired by then are left out.
     lwwmap.counters.rebuild(sums, Reading(stamp_ms(lwwmap.clock.last), mono_ns))
@@ -83,6 +83,6 @@ def _log(lwwmap: LWWMap) -> None:
         known = stamp
     clears = [stamp for stamp, key, _, _ in log.after(origin, log.floor(origin)) if key is None]
     if clears:
-        lwwmap.raise_clear_mark((clears[-1], origin))
+        lwwmap.raise_clear_version((clears[-1], origin))
     if known > lwwmap.context.frontier[origin]:
         lwwmap.context.frontier[origin] = lwwmap.context.last[origin] = known

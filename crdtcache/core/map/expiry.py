@@ -238,7 +238,7 @@ def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None
     table.schedule(key)
     if named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
         return
-    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.mark_of(key)):
+    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.version_for(key)):
         table.show(key, entry)
         lwwmap.journal.emit("set", key, entry)
     elif entry[STATE] == GHOST:  # its value may have been dropped while it was hidden, so fetch it again

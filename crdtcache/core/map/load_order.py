@@ -96,7 +96,7 @@ class LoadOrder:
     def latest(self, key: Key) -> int:
         """The `as_of` of the latest change of `key` that is stored here, clears included; 0 for none."""
         entry = self._table.entries.get(key)
-        return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0])
+        return max(entry[AS_OF] if entry is not None else 0, self._clears.version_for(key)[0])
 
     def changed(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes."""
@@ -105,7 +105,7 @@ class LoadOrder:
             forgotten = self._of_tags
         elif forgotten is None:
             forgotten = self._forgotten(key)
-        return max(entry[AS_OF] if entry is not None else 0, self._clears.mark_of(key)[0], forgotten, self._of_all)
+        return max(entry[AS_OF] if entry is not None else 0, self._clears.version_for(key)[0], forgotten, self._of_all)
 
     def known(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes and increments."""

@@ -55,7 +55,7 @@ class Stretch:
         """Add records in their order, until the log ends, the budget is spent, or the stamp `upto` is passed."""
         origin = self._origin
         entries = self._map.table.entries
-        clear_mark = self._map.context.clear_mark
+        clear_version = self._map.context.clear_version
         # By stamp, `bases` has the entry that a touch or a load concerns, and `sinces` the first of merged overwrites.
         stamps, keys, bases, sinces = self._map.log.records(origin)
         only_plain_writes = not bases and not sinces
@@ -71,8 +71,8 @@ class Stretch:
                 self.since = since
             if key is None:
                 fits = self._add_clear(stamp)
-            elif (stamp, origin) <= clear_mark and stamp not in bases:
-                self.size += 1  # the delta's clear mark stands for this write, which counts as one byte
+            elif (stamp, origin) <= clear_version and stamp not in bases:
+                self.size += 1  # the delta's clear version stands for this write, which counts as one byte
                 fits = True
             else:
                 entry = entries.get(key, ABSENT)

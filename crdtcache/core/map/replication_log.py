@@ -72,12 +72,12 @@ class Log:
         self.on_logged: Callable[[Sequence[Key | None]], None] | None = None
         self._columns: dict[int, Column] = {}
         self.count = 0
-        self.least = 0  # the prune mark, which is where the log of a newly seen origin begins
+        self.least = 0  # the prune point, which is where the log of a newly seen origin begins
 
     def column(self, origin: int, floor: int | None = None) -> Column:
         """The log of `origin`, which is created on first use.
 
-        A new log starts at the prune mark, or at `floor` if that is lower.
+        A new log starts at the prune point, or at `floor` if that is lower.
         """
         column = self._columns.get(origin)
         if column is None:
@@ -190,13 +190,13 @@ class Log:
         self._columns.clear()
         self.count, self.least, self._trim_at = 0, 0, self.cap
 
-    def prune(self, origins: Iterable[int], mark: int) -> None:
-        """Forget these origins. If one of them returns, its log begins at `mark`."""
+    def prune(self, origins: Iterable[int], prune_point: int) -> None:
+        """Forget these origins. If one of them returns, its log begins at `prune_point`."""
         for origin in origins:
             column = self._columns.pop(origin, None)
             if column is not None:
                 self.count -= len(column.stamps)
-        self.least = max(self.least, mark)
+        self.least = max(self.least, prune_point)
 
     def rebuild(self, origin: int, frontier: Mapping[int, int]) -> int:
         """Repair the log after an interruption: drop incomplete records, and count again.

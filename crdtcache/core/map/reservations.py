@@ -110,10 +110,10 @@ class Reservations:
     def of(self, key: Key, reading: Reading) -> list[Reservation]:
         """The reservations that keep `key` taken."""
         found = []
-        for winner, mark in self._winners.get(key, {}).items():
+        for winner, hashed in self._winners.get(key, {}).items():
             entry = self._entry_of(winner)
             if entry is not None and not _has_expired(entry, reading) and not self._was_changed(key, winner):
-                found.append(Reservation(*winner, mark, entry[EXPIRES]))
+                found.append(Reservation(*winner, hashed, entry[EXPIRES]))
         return found
 
     def touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> bool:
@@ -232,7 +232,7 @@ class Reservations:
 
     def _was_changed(self, key: Key, winner: Version) -> bool:
         """Whether `key` was set, deleted or cleared after `winner` was added."""
-        if self._map.clears.mark_of(key) > winner:
+        if self._map.clears.version_for(key) > winner:
             return True
         entry = self._map.table.entries.get(key)
         if entry is None:
@@ -252,8 +252,8 @@ class Reservations:
         except (ValueError, TypeError):
             return
         match name, content:
-            case (_, int(stamp), int(origin)), (key, int(mark), *_) if is_key(key):
-                self._winners.setdefault(key, {})[Version(stamp, origin)] = mark
+            case (_, int(stamp), int(origin)), (key, int(hashed), *_) if is_key(key):
+                self._winners.setdefault(key, {})[Version(stamp, origin)] = hashed
                 if self.due_ns == NEVER:
                     self.due_ns = 0
 

@@ -122,7 +122,7 @@ class Member:
     # Whether this replica has itself found the member silent, and no peer that it asked hears the member. Only such a
     # first-hand suspicion shortens the countdown to "down".
     witness: bool = False
-    # Its release is 0.8.0 or earlier. Nothing marks its sessions, so key GC could take them for any other keys.
+    # Its release is 0.8.0 or earlier. Nothing flags its sessions, so key GC could take them for any other keys.
     is_of_earlier_release: bool = False
     has_hung_up: bool = False  # its last link ended before it had fallen silent
     # While it is down: the origins of the members that have seen its link end, and find its port closed (M4).

@@ -92,11 +92,11 @@ def offer_of(
     """
     entries: list[tuple[Key, Entry]] = []
     get, inline, most = lwwmap.table.entries.get, lwwmap.tuning.inline_bytes, lwwmap.tuning.window_entries
-    clears = lwwmap.clears.marks or lwwmap.context.clear_mark > (0, 0)
+    clears = lwwmap.clears.versions or lwwmap.context.clear_version > (0, 0)
     size = 0
     for i, key in enumerate(keys):
         entry = get(key)
-        if entry is None or (clears and cleared(entry, lwwmap.clears.mark_of(key))):
+        if entry is None or (clears and cleared(entry, lwwmap.clears.version_for(key))):
             continue
         if known and entry[:2] == known.get(key) and entry[STATE] != DEAD:
             entry = (*entry[:STATE], GHOST, None)

@@ -36,7 +36,7 @@ class AwaitedWrites:
         if late:
             return True
         # A peer that has pruned the row of a writer does not name its writes. They come with the first session.
-        if any(link.hello.origin not in context.frontier or link.prune_mark > context.prune_mark for link in full):
+        if any(link.hello.origin not in context.frontier or link.prune_point > context.prune_point for link in full):
             return False
         started = (self._state.detector.own.generation + 1 << COUNTER_BITS) - 1
         return not self._fetches_large_value(started, reading.mono_ns)

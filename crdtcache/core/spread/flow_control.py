@@ -1,11 +1,11 @@
 """X1: limits the bytes in flight to another region, so that an urgent message waits behind few of them.
 
-The sender puts a MARK into some frames, and the peer returns it. So the limit also holds behind a proxy or a deep
+The sender puts an ECHO into some frames, and the peer returns it. So the limit also holds behind a proxy or a deep
 queue, of which the own kernel knows nothing. It counts the bytes of frames and assumes no rate, so it holds with
-compression, too. Releases up to 0.3.0 return no marks, so a link to them has no limit.
+compression, too. Releases up to 0.3.0 return no echoes, so a link to them has no limit.
 
 Source: FAST TCP (Wei, Jin, Low and Hegde, 2006), whose constant step gives equal shares to links with a common
-bottleneck. As in BBR, the best recent sample counts: a busy host delays some marks, and a queue delays all.
+bottleneck. As in BBR, the best recent sample counts: a busy host delays some echoes, and a queue delays all.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from __future__ import annotations
 from collections import deque
 
 from crdtcache.core.clock import MS, Reading
-from crdtcache.core.wire.messages import Mark
+from crdtcache.core.wire.messages import Echo
 
 __all__ = ["Window"]
 
 _QUEUE_MS = 250  # the queueing delay that the window allows on top of the round trip
 _RETURN_QUEUE_MS = 2 * _QUEUE_MS  # the longest queueing delay on the way back that the window grows to cover
 _JITTER_MS = 25  # round trips that differ by less have taken the same route
-# A MARK is a message that the peer returns to confirm the bytes before it. This many are sent within one window of the
+# An ECHO is a message that the peer returns to confirm the bytes before it. This many are sent within one window of the
 # initial size.
 _STEPS = 16
 _LEAST_STEPS = 4
 _GROWTH = 4  # the window is at most this many times the bytes that were in flight
-# The most MARK messages that are tracked until the peer returns them. For an older one, the delivery rate is estimated
+# The most ECHO messages that are tracked until the peer returns them. For an older one, the delivery rate is estimated
 # from its round trip alone.
-_MOST_MARKS = 4_096
+_MOST_ECHOES = 4_096
 _EPOCH_MS = 10_000  # how long a measurement of the route stays valid
 
 
@@ -37,22 +37,22 @@ class Window:
     def __init__(self, first: int) -> None:
         self.size = first
         self._first, self._step = first, first // _STEPS
-        self._sent = self._marked = self._arrived = 0
-        # When the peer last confirmed bytes by returning a MARK, or when sending began with no MARK outstanding.
+        self._sent = self._last_echo_at = self._arrived = 0
+        # When the peer last confirmed bytes by returning an ECHO, or when sending began with no ECHO outstanding.
         self._arrived_ns = 0
-        # The MARK messages that the peer has yet to return, each as the values of `_sent` and `_arrived_ns` when it was
+        # The ECHO messages that the peer has yet to return, each as the values of `_sent` and `_arrived_ns` when it was
         # sent. They give the time that its bytes took to arrive.
-        self._marks: deque[tuple[int, int]] = deque(maxlen=_MOST_MARKS)
+        self._echoes: deque[tuple[int, int]] = deque(maxlen=_MOST_ECHOES)
         self._least_ms = 0  # the shortest round trip, which is taken as that of the route without queues
-        self._is_queued = False  # whether the last mark was delayed by a queue
-        # Each returned MARK gives an estimate of the window that the link can carry. These are the largest estimates of
-        # the previous period and of this one. A delayed MARK does not shrink the window below them.
+        self._is_queued = False  # whether the last echo was delayed by a queue
+        # Each returned ECHO gives an estimate of the window that the link can carry. These are the largest estimates of
+        # the previous period and of this one. A delayed ECHO does not shrink the window below them.
         self._fits = [0, 0]
         self._period_ns = 0  # when the current period of `_fits` began
         # When the bytes in flight last reached 1/_GROWTH of the window. A window that stays idle shrinks.
         self._used_ns = 0
         self._excess = 0  # the bytes that were sent since the window became full
-        # The number of the wall-clock interval of `_EPOCH_MS` in which the last MARK returned. The route is measured
+        # The number of the wall-clock interval of `_EPOCH_MS` in which the last ECHO returned. The route is measured
         # again in each new interval.
         self._epoch = 0
         # Until this time only a third of the window is used, so that queues drain and the route can be measured. It is
@@ -76,59 +76,59 @@ class Window:
     def frame_bytes(self) -> int:
         """The most bytes for the next frame.
 
-        Frames are kept short while the link is congested. A MARK can only travel with a frame, so long frames would
+        Frames are kept short while the link is congested. An ECHO can only travel with a frame, so long frames would
         delay the confirmations that free the window.
         """
         free = self.size - (self._sent - self._arrived)
         return max(2 * self._step, min(free, self.size // 4) if self._is_queued else free)
 
-    def sent(self, size: int, now_ns: int) -> Mark | None:
-        """Count a frame of `size` bytes as in flight, and return a MARK to put into it if one is due.
+    def sent(self, size: int, now_ns: int) -> Echo | None:
+        """Count a frame of `size` bytes as in flight, and return an ECHO to put into it if one is due.
 
-        The peer sends the MARK back, which confirms that all bytes up to this frame have arrived.
+        The peer sends the ECHO back, which confirms that all bytes up to this frame have arrived.
         """
-        if self._marked == self._arrived:
+        if self._last_echo_at == self._arrived:
             self._arrived_ns = now_ns
             if now_ns - self._used_ns > _EPOCH_MS * MS:
                 self.size = min(self.size, _GROWTH * self._first)
         self._excess = self._excess + size if self.full else 0
         self._sent += size
-        # Each MARK wakes both sides once more, so a link that uses at most half of its window sends fewer.
+        # Each ECHO wakes both sides once more, so a link that uses at most half of its window sends fewer.
         is_calm = 2 * (self._sent - self._arrived) <= self.size
         step = min(self.size, self._first) // _GROWTH if is_calm else self._step
-        if self._marked and not (self.full or self._sent - self._marked >= step):
+        if self._last_echo_at and not (self.full or self._sent - self._last_echo_at >= step):
             return None
-        self._marked = self._sent
-        self._marks.append((self._sent, self._arrived_ns))
-        return Mark(self._sent, self._sent - self._arrived, now_ns // MS, returned=False, window=self.size)
+        self._last_echo_at = self._sent
+        self._echoes.append((self._sent, self._arrived_ns))
+        return Echo(self._sent, self._sent - self._arrived, now_ns // MS, returned=False, window=self.size)
 
-    def returned(self, mark: Mark, reading: Reading, late_ms: int) -> None:
-        """Free the bytes sent before `mark`, and resize the window. `late_ms` is the queueing delay on the way back."""
-        self._arrived = min(self._sent, max(self._arrived, mark.upto))
+    def returned(self, echo: Echo, reading: Reading, late_ms: int) -> None:
+        """Free the bytes sent before `echo`, and resize the window. `late_ms` is the queueing delay on the way back."""
+        self._arrived = min(self._sent, max(self._arrived, echo.upto))
         now_ns = reading.mono_ns
-        took_ms = max(1, now_ns // MS - mark.sent_ms)
+        took_ms = max(1, now_ns // MS - echo.sent_ms)
         self._measure(max(1, took_ms - late_ms), reading)
         allowed_ms = self._least_ms + late_ms + _QUEUE_MS
         self._is_queued = took_ms > allowed_ms - _QUEUE_MS // 2
         if now_ns - self._period_ns > allowed_ms * MS:
             self._fits, self._period_ns = [self._fits[1], 0], now_ns
         since_ns, self._arrived_ns = now_ns, now_ns
-        while self._marks and self._marks[0][0] <= mark.upto:
-            since_ns = self._marks.popleft()[1]
+        while self._echoes and self._echoes[0][0] <= echo.upto:
+            since_ns = self._echoes.popleft()[1]
         span_ms = max(took_ms, (now_ns - since_ns) // MS)  # the time in which the bytes in flight were delivered
         # The window covers only a limited delay on the way back. Otherwise the two sides would each grow their window
         # to cover the other's queue, in ever longer swings.
         covered_ms = self._least_ms + min(late_ms, _RETURN_QUEUE_MS) + _QUEUE_MS
-        fits = min(mark.flying * covered_ms // span_ms + self._step, _GROWTH * mark.flying)
+        fits = min(echo.flying * covered_ms // span_ms + self._step, _GROWTH * echo.flying)
         self._fits[1] = max(self._fits[1], fits)
         least = _LEAST_STEPS * self._step
         if took_ms <= allowed_ms:
             self.size = max(self.size, fits)
-        elif mark.flying >= least and not self._drain_ns:
+        elif echo.flying >= least and not self._drain_ns:
             # The round trip was too long, so shrink the window. A link that had less than `least` bytes in flight
             # cannot have caused the delay, and keeps its window.
             self.size = min(self.size, max(least, *self._fits))
-        if _GROWTH * mark.flying >= self.size:
+        if _GROWTH * echo.flying >= self.size:
             self._used_ns = now_ns
 
     def _measure(self, took_ms: int, reading: Reading) -> None:

@@ -80,7 +80,7 @@ class Reminders:
     def _request(self, origin: int, link: Link) -> None:
         context = self._state.map.context
         last, now = context.last.get(origin, 0), context.frontier[origin]
-        self._state.send(link, Delta(origin, last, now, last, context.clear_mark, (), [], ack=True, near=True))
+        self._state.send(link, Delta(origin, last, now, last, context.clear_version, (), [], ack=True, near=True))
 
     def compare_rows(self, members: Sequence[MemberRow], reading: Reading) -> None:
         """Gossip with one of these members now. If it has writes that are missing here, they are pulled from it."""

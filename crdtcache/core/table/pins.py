@@ -8,8 +8,8 @@ A node writes pins until they take half of one of its limits (`Budget.admits_pin
 they take three quarters (`Budget.evicts_pins`). The difference is room for nodes that write at the same time, and for
 nodes with somewhat different limits.
 
-Decision: a mark in the stamp. Neither the wire nor the disk changes, and a node of an earlier release reads the value
-and passes the mark on, although it may evict its own copy. Refused: a state of the entry, or an envelope around the
+Decision: a flag in the stamp. Neither the wire nor the disk changes, and a node of an earlier release reads the value
+and passes the flag on, although it may evict its own copy. Refused: a state of the entry, or an envelope around the
 value. Such a node would show neither, so it would grant a lock that is held.
 """
 

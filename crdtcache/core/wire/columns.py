@@ -194,12 +194,12 @@ def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:
     """Wrap in `Packed` each value that the column `packed` flags; True flags all. The column is checked first."""
     if packed is None:
         return values
-    marks = b"\1" * len(values) if packed is True else packed
-    if marks.__class__ is not bytes or len(marks) != len(values):
+    flags = b"\1" * len(values) if packed is True else packed
+    if flags.__class__ is not bytes or len(flags) != len(values):
         raise FrameError("a column of codecs of the wrong length")
-    if {value.__class__ for value, mark in zip(values, marks, strict=True) if mark} - {bytes}:
+    if {value.__class__ for value, flag in zip(values, flags, strict=True) if flag} - {bytes}:
         raise FrameError("an encoded value that is not of bytes")
-    return [Packed(value) if mark else value for value, mark in zip(values, marks, strict=True)]
+    return [Packed(value) if flag else value for value, flag in zip(values, flags, strict=True)]
 
 
 def _load_times(spans: list[object], stamps: list[int]) -> Sequence[int]:
@@ -231,7 +231,7 @@ def decode_column(column: object, count: int) -> array[int]:
 
 def decode_delta(part: tuple[Any, ...], limits: Limits) -> Delta:
     """Build a `Delta` from the unpacked fields of its message. Raises `FrameError` if they are inconsistent."""
-    _, origin, lo, hi, last, mark, clears, keys, columns, odd, *more = part
+    _, origin, lo, hi, last, clear_version, clears, keys, columns, odd, *more = part
     origin, lo, hi = as_origin(origin), as_number(lo), as_number(hi)
     if lo > hi:
         raise FrameError("a delta that ends before it begins")
@@ -254,4 +254,4 @@ def decode_delta(part: tuple[Any, ...], limits: Limits) -> Delta:
         raise FrameError("an item outside its delta")
     items = ItemColumns(names, entries, spans)
     gateway, ack, near, *_ = *(flag is True for flag in more), False, False, False
-    return Delta(origin, lo, hi, as_number(last, hi), as_pair(mark), stamps, items, gateway, ack, near)
+    return Delta(origin, lo, hi, as_number(last, hi), as_pair(clear_version), stamps, items, gateway, ack, near)

@@ -26,12 +26,12 @@ from crdtcache.core.wire.messages import Delta, ItemColumns, Message, Part, Push
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
 
-_MARK: Final = b"@region"
+_MAGIC: Final = b"@region"
 
 
 def regional_key(region: str, key: Any) -> Key:
     """The key under which `region` keeps its own value of `key`."""
-    return (_MARK, region, key)
+    return (_MAGIC, region, key)
 
 
 def plain_key_of(key: Any) -> Any:
@@ -41,7 +41,7 @@ def plain_key_of(key: Any) -> Any:
 
 def home_of(key: object) -> str | None:
     """The region that the value of `key` must not leave; None for an ordinary key."""
-    if key.__class__ is tuple and len(key) == 3 and key[0].__class__ is bytes and key[0] == _MARK:
+    if key.__class__ is tuple and len(key) == 3 and key[0].__class__ is bytes and key[0] == _MAGIC:
         return key[1] if key[1].__class__ is str else None
     return None
 

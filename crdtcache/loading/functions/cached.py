@@ -253,19 +253,21 @@ class Cached(functools.partial[Any], Generic[P, R]):
             ttl = cache.partition.shortened(self.rule.with_stale_time(cache, ttl), self.rule.partition_ms)
             return self._put_now(key, value, ttl, tags)
         check_times(ttl=ttl)
-        marks = cache.writer.marks(tags)
-        stored = cache.converter.encoded(value, key=key, marks=marks)
-        Saving(cache, self.rule.name, key, marks).finish(stored, *self.rule.times_now(cache, ttl), transactions)
+        tag_versions = cache.writer.tag_versions(tags)
+        stored = cache.converter.encoded(value, key=key, tag_versions=tag_versions)
+        Saving(cache, self.rule.name, key, tag_versions).finish(stored, *self.rule.times_now(cache, ttl), transactions)
         return cast("Version", None)
 
     def _put_now(self, key: Hashable, value: object, ttl: Seconds | Default | None, tags: list[str]) -> Version:
         """Store `value`. If the function may yet turn out to learn tags, `Source.rejects` can recognize the value."""
         cache = self._cache
         if self.rule.home is None and self._loader.trust is Trust.UNTIL_ANY_INVALIDATION:
-            marks = cache.writer.marks(tags)
-            stored = cache.converter.encoded(value, key=key, marks=marks)
+            tag_versions = cache.writer.tag_versions(tags)
+            stored = cache.converter.encoded(value, key=key, tag_versions=tag_versions)
             as_of = cache.began(key, writes=True)
-            if marks is not None and (version := cache.put_loaded(key, stored, ttl, as_of, writes=True, marks=marks)):
+            if tag_versions is not None and (
+                version := cache.put_loaded(key, stored, ttl, as_of, writes=True, tag_versions=tag_versions)
+            ):
                 return version
         return cast("Version", cache.mapping.set(key, value, ttl, tags=tags))
 

@@ -40,5 +40,5 @@ def result_of(load: Load, now_ms: int) -> CallResult[Any]:
     if not load.stamp:
         return loaded(load.value)
     # The writer's clock may be ahead of this one.
-    age = None if VOID in load.marks else max(0, now_ms - stamp_ms(load.stamp)) / 1_000
+    age = None if VOID in load.tag_versions else max(0, now_ms - stamp_ms(load.stamp)) / 1_000
     return CallResult(load.value, "stale" if load.is_overdue else "hit", age)

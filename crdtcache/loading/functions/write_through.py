@@ -27,9 +27,9 @@ from contextvars import copy_context
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
-from crdtcache.cache.special_marks import with_learned
+from crdtcache.cache.special_tag_versions import with_learned
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, Default, Seconds, milliseconds
-from crdtcache.core.entry import lacks_marks
+from crdtcache.core.entry import lacks_tag_versions
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.functions.cached import Cached, check_function
@@ -95,7 +95,7 @@ def writing(
         except BaseException:
             cache.without_waiting(doubt)
             raise
-        keys = [*reads(call, begun), *(mark[0] for mark in run.learned or ())]
+        keys = [*reads(call, begun), *(tag_version[0] for tag_version in run.learned or ())]
         await make(cache, key_of.name, keys, functools.partial(store, call, result, begun, run), doubt)
         return result
 
@@ -185,38 +185,38 @@ def _begin_at(
             else:
                 each.function.note_learning()
     if cache.is_guard(at) or any(each.rule.home is not None for each in found):
-        marks = None  # delete instead of storing: a value under the plain key would reach all regions
+        tag_versions = None  # delete instead of storing: a value under the plain key would reach all regions
     elif replaced.learns_tags or any(each.learns_tags or each.rule.name in cache.learning for each in found):
         # Delete instead of storing. The tags depend on the data, and those of the replaced value may be wrong now, as
         # for a user who has changed teams.
-        marks = None
+        tag_versions = None
     elif tags_of is not None:
-        marks = cache.writer.marks(tags_of(*call))
+        tag_versions = cache.writer.tag_versions(tags_of(*call))
     elif any(each.tags is None for each in found):
         # Delete instead of storing: without its reader's tags, the value would outlive their invalidation.
-        marks = None
+        tag_versions = None
     else:
-        marks = cache.writer.marks([tag for each in (*found, replaced) for tag in each.tags or ()])
+        tag_versions = cache.writer.tag_versions([tag for each in (*found, replaced) for tag in each.tags or ()])
     rules = [each.rule if ttl is DEFAULT else Rule(key_of.name, ttl, each.rule.stale_ms) for each in found]
-    return _Begun(Saving(cache, key_of.name, at, marks), rules)
+    return _Begun(Saving(cache, key_of.name, at, tag_versions), rules)
 
 
 def _as_replaced(cache: LoaderApi, key: Hashable, writer: KeyOf) -> StoreOptions:
     """The TTL and tags of the current entry of `key`. They stand in for those of a reader in another program."""
     ttl, tags = cache.loaded_with(key)
     rule, entry = Rule(f"the reader of {writer.name}", ttl), cache.reader.visible(key)
-    return StoreOptions(rule, None if lacks_marks(entry) else tags, cache.was_loaded_with_learned_tags(key))
+    return StoreOptions(rule, None if lacks_tag_versions(entry) else tags, cache.was_loaded_with_learned_tags(key))
 
 
 def _save(cache: LoaderApi, begun: _Begun, run: Run, result: object, arguments: tuple[object, ...]) -> bool:
     """Store `result` for the shortest time that a reader gives it. Returns False if it is not to be stored."""
     saving, learned = begun.saving, tuple(run.learned or ())
     # Do not store a result that was computed from a stale value, from one loaded during a `source_lag`, or from a
-    # regional value. A regional value shows by its mark, which names a guard and not a tag.
-    if run.until_ms < inf or not all(is_tag(mark[0]) for mark in learned):
+    # regional value. A regional value shows by its tag version, which names a guard and not a tag.
+    if run.until_ms < inf or not all(is_tag(tag_version[0]) for tag_version in learned):
         return False
-    if saving.marks is not None:
-        saving.marks = with_learned(saving.marks, learned)
+    if saving.tag_versions is not None:
+        saving.tag_versions = with_learned(saving.tag_versions, learned)
     try:
         verdicts = [(*rule.verdict(result), rule) for rule in begun.rules]
     except Exception as error:
@@ -227,7 +227,7 @@ def _save(cache: LoaderApi, begun: _Begun, run: Run, result: object, arguments: 
     if not all(wanted for wanted, _, _ in verdicts):
         return False
     try:
-        stored = encoded_result(cache, saving.key, result, saving.marks)
+        stored = encoded_result(cache, saving.key, result, saving.tag_versions)
     except (EncodeError, ValueTooLarge) as error:
         cache.not_stored(saving.name, saving.key, error)
         return False

@@ -78,7 +78,7 @@ class LargeArgument:
     def _of_array(self, array: Any) -> Iterator[bytes]:
         self._format = RICH
         empty, _, _ = substitute(array.flat[:0])
-        name, _, mark = cast("list[object]", empty)
+        name, _, trailer = cast("list[object]", empty)
         content = content_in_pieces(array, _PIECE)
         fields = with_content(array, content)
         yield msgpack.Packer().pack_array_header(3) + _packed(name) + msgpack.Packer().pack_array_header(len(fields))
@@ -88,7 +88,7 @@ class LargeArgument:
                 yield from content
             else:
                 yield from self._of_items([field])
-        yield _packed(mark)
+        yield _packed(trailer)
 
     def _of_object(self, part: object) -> Iterator[bytes]:
         with writing(None):
@@ -96,10 +96,10 @@ class LargeArgument:
         if is_rich:
             self._format = RICH
         if type(part) is OrderedDict:
-            name, items, mark = cast("list[object]", plain)
+            name, items, trailer = cast("list[object]", plain)
             yield msgpack.Packer().pack_array_header(3) + _packed(name)
             yield from self._of_large(items, keeps_order=True)
-            yield _packed(mark)
+            yield _packed(trailer)
         elif type(plain) is msgpack.ExtType:
             yield _packed(plain)
         else:
@@ -220,8 +220,8 @@ class _Sorted(dict[Any, Any]):
 def _keep_order(array: tuple[Any, ...]) -> tuple[Any, ...]:
     """Undo the sorting of an `OrderedDict`, whose order is a part of its value."""
     match array:
-        case (str("collections.OrderedDict") as name, _Sorted(pairs=pairs), msgpack.ExtType() as mark):
-            return name, dict(pairs), mark
+        case (str("collections.OrderedDict") as name, _Sorted(pairs=pairs), msgpack.ExtType() as trailer):
+            return name, dict(pairs), trailer
     return array
 
 

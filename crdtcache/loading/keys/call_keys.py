@@ -82,7 +82,7 @@ _UNMEASURED_BYTES: Final = 100_000
 _BIG: Final = 1 << 63
 _AS_THEY_ARE: Final = (str, bytes, int)
 #: ASCII's unit separator. In a key from a template, it precedes the appended field lengths and version.
-_MARK: Final = "\x1f"
+_DELIMITER: Final = "\x1f"
 _DOTTED: Final = re.compile(r"\w+(\.\w+)*")  # a parameter, perhaps with attributes
 _formatter: Final = string.Formatter()
 
@@ -458,16 +458,16 @@ class _ByTemplate(KeyOf):
         #: Whether the template makes tags. They get no field lengths, because an ambiguous tag only costs a miss.
         self.of_tag = of_tag
         self.given = f"tags=[{template!r}]" if of_tag else f"key={template!r}"
-        self.suffix = f"{_MARK}@{version}" if version else ""
+        self.suffix = f"{_DELIMITER}@{version}" if version else ""
         self.begin = ""
         self.fields: list[tuple[str, str, str | None]] = []  # name, format, conversion
         self.after: list[str] = []  # the literal text behind each field
         self._parse(template)
         pattern = re.escape(self.begin) + "".join(".*" + re.escape(literal) for literal in self.after)
-        self.pattern = re.compile(f"{pattern}({_MARK}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
-        #: The characters that make a key ambiguous if a field contains them: `_MARK`, and the first character of each
-        #: text between two fields.
-        self._separators = _MARK + "".join(each[:1] for each in self.after[:-1])
+        self.pattern = re.compile(f"{pattern}({_DELIMITER}[0-9,-]*)?{re.escape(self.suffix)}", re.DOTALL)
+        #: The characters that make a key ambiguous if a field contains them: `_DELIMITER`, and the first character of
+        #: each text between two fields.
+        self._separators = _DELIMITER + "".join(each[:1] for each in self.after[:-1])
         self._unclear = re.compile(f"[{re.escape(self._separators)}]").search
         bare = all(_DOTTED.fullmatch(field) and not spec and not conversion for field, spec, conversion in self.fields)
         direct = all(field in self.names for field, _, _ in self.fields)
@@ -532,8 +532,8 @@ class _ByTemplate(KeyOf):
             lengths.append("-" if value is None else str(len(text)))
             # The key is ambiguous if the separator that follows a field also occurs within the field.
             ends = number == last or (text + after).index(after) == len(text)
-            clear = clear and ends and value is not None and _MARK not in text
-        return (key if clear or self.of_tag else f"{key}{_MARK}{','.join(lengths)}") + self.suffix
+            clear = clear and ends and value is not None and _DELIMITER not in text
+        return (key if clear or self.of_tag else f"{key}{_DELIMITER}{','.join(lengths)}") + self.suffix
 
     def _field(self, bound: Mapping[str, Any], field: str, spec: str, conversion: Any) -> tuple[object, str]:
         """The value of a field, and its text."""
@@ -570,7 +570,7 @@ class _ByTemplate(KeyOf):
                 return False
             # Strip the version and the field lengths, to check that the key ends with the last known text. If it only
             # had to contain that text, invalidating the id 1 would also delete the results for the id 10.
-            text = key.removesuffix(self.suffix).rpartition(_MARK)[0] or key.removesuffix(self.suffix)
+            text = key.removesuffix(self.suffix).rpartition(_DELIMITER)[0] or key.removesuffix(self.suffix)
             fits = text.startswith(pieces[0]) and text.endswith(pieces[-1]) and all(each in text for each in pieces)
             return fits or SHORT_TEXT.search(key) is not None
 

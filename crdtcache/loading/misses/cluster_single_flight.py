@@ -233,7 +233,7 @@ def _may_be_stored(cache: LoaderApi, load: Load) -> bool:
     flight = load.flight
     if flight is None or flight.ended or cache.latest(load.key) > load.as_of:
         return False
-    return all(starmap(cache.reader.accepts, flight.marks or ()))
+    return all(starmap(cache.reader.accepts, flight.tag_versions or ()))
 
 
 def watch_waiter_releases(cache: LoaderApi, loads: list[Load]) -> Steps:

@@ -84,7 +84,7 @@ class Loader(Source):
             raise
         if not (cache.follows and (run.learned or self.rule.lag_ms or cache.must_prefetch(load.key, load.as_of))):
             return self._end_uncontended(load, produce, run)
-        with cache.prefetch([load.key, *(mark[0] for mark in run.learned or ())]) as prefetch:
+        with cache.prefetch([load.key, *(tag_version[0] for tag_version in run.learned or ())]) as prefetch:
             try:
                 await prefetch.await_()
             except BaseException:
@@ -116,7 +116,7 @@ class Loader(Source):
             return None
         self.misses += 1
         load.flight, load.leads, load.as_of = flight, True, began[0]
-        flight.as_of, flight.marks = began[0], ()
+        flight.as_of, flight.tag_versions = began[0], ()
         flight.releases_at = flight.began_s + pace.hung_after_s
         return Run(cache, rule.name, produce, [flight], began[1], flight.began_s)
 
@@ -138,7 +138,7 @@ class Loader(Source):
                 return None
             execution = Execution(self, [load], produce)
             execution.finish(execution.loads, run, ())
-            inherit(self.cache, load.marks, load.until_ms)
+            inherit(self.cache, load.tag_versions, load.until_ms)
             return execution
         finally:
             self._end_flight(load)

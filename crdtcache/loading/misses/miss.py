@@ -22,13 +22,13 @@ from contextlib import AbstractContextManager
 from math import inf
 from typing import Any, Final
 
-from crdtcache.cache.special_marks import is_shared
+from crdtcache.cache.special_tag_versions import is_shared
 from crdtcache.cache.tags import VOID
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.keys.call_keys import Call as Arguments
 from crdtcache.loading.misses import cluster_single_flight
 from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
-from crdtcache.loading.misses.shared_marks import SharedMarks
+from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
 from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.refresh.background import Renewal
 from crdtcache.loading.refresh.failure_backoff import is_outage
@@ -110,8 +110,10 @@ class Miss(Execution):
     def _pass_tags_on(self) -> None:
         """Let the cached function that has made this call inherit the tags and the expiry limit of its values."""
         if self.loads and running():
-            marks = self._shared.expanded(tuple(mark for load in self.loads for mark in load.marks))
-            inherit(self._cache, marks, min(load.until_ms for load in self.loads))
+            tag_versions = self._shared.expanded(
+                tuple(tag_version for load in self.loads for tag_version in load.tag_versions)
+            )
+            inherit(self._cache, tag_versions, min(load.until_ms for load in self.loads))
 
     def _note_cancelled(self) -> None:
         if self._is_detached:
@@ -148,19 +150,19 @@ class Miss(Execution):
 
     def _isolate(self, load: Load, transactions: tuple[Transaction, ...]) -> None:
         """Drop a cached value that the caller's transactions have outdated, and decide whether its load is private."""
-        marks = load.marks or load.old_marks
-        tags = [*self._cache.converter.guards(load.key, load.tags), *(mark[0] for mark in marks)]
-        if has_changed(self._cache, (load.key, self._source, *tags)) or self._shared.has_changed(marks):
+        tag_versions = load.tag_versions or load.old_tag_versions
+        tags = [*self._cache.converter.guards(load.key, load.tags), *(tag_version[0] for tag_version in tag_versions)]
+        if has_changed(self._cache, (load.key, self._source, *tags)) or self._shared.has_changed(tag_versions):
             load.value = load.old = MISSING
             load.stamp = 0
-            load.marks = ()
+            load.tag_versions = ()
             load.is_stale = load.is_early = False
         load.is_private = load.value is MISSING and self._is_private([load.key, *tags], transactions)
         if load.is_private and load.is_early and self._source.rule.soft_timeout_s is None:
             load.serve_old()  # this caller could not store its result, so it leaves the renewal to another
 
     def _count(self, load: Load, found: object) -> None:
-        was_here = found is not MISSING or any(map(is_shared, load.marks or load.old_marks))
+        was_here = found is not MISSING or any(map(is_shared, load.tag_versions or load.old_tag_versions))
         if was_here and (load.value is not MISSING or load.is_early):
             self._source.hits += 1
         else:
@@ -182,17 +184,17 @@ class Miss(Execution):
             found = MISSING  # the entry that has passed may have replaced the found one just now
         if found is MISSING:
             self._expect_classes()
-        value, marks, stamp, is_valid = cache.value_with_marks(load.key, found, self._shared.checked)
+        value, tag_versions, stamp, is_valid = cache.value_with_tag_versions(load.key, found, self._shared.checked)
         if value is not MISSING and source.rejects(load.key):
             return
-        if VOID in marks and cache.partition.applies(limit_ms):
+        if VOID in tag_versions and cache.partition.applies(limit_ms):
             return  # `keep_stale` has written the value anew, so it may be of any age
-        until_ms = cache.trusted_until_ms(load.key, marks, source.rule.lag_ms) if is_valid else inf
+        until_ms = cache.trusted_until_ms(load.key, tag_versions, source.rule.lag_ms) if is_valid else inf
         if is_valid and not source.needs_refresh(load.key):
-            load.value, load.marks, load.until_ms = value, marks, until_ms
+            load.value, load.tag_versions, load.until_ms = value, tag_versions, until_ms
             load.stamp = stamp
             return
-        load.old, load.old_marks, load.old_until_ms, load.is_stale = value, marks, until_ms, is_valid
+        load.old, load.old_tag_versions, load.old_until_ms, load.is_stale = value, tag_versions, until_ms, is_valid
         load.old_stamp = stamp
         load.is_early = is_valid and bool(source.rule.refresh_ahead) and cache.is_fresh(load.key, source.rule.stale_ms)
 
@@ -242,7 +244,7 @@ class Miss(Execution):
         load.joined_s = load.joined_s or now()
         flight.is_joined = True
         tags = self._cache.converter.guards(load.key, load.tags)
-        return flight.marks is None or flight.marks == self._cache.marks_now(tags)
+        return flight.tag_versions is None or flight.tag_versions == self._cache.tag_versions_now(tags)
 
     def _await_flight(self, load: Load) -> Steps:
         """Wait for the caller that leads the flight, or until another process has overtaken it with a value."""
@@ -274,8 +276,8 @@ class Miss(Execution):
             # The run's learned tags were unknown when this caller joined. One may have been invalidated before that, so
             # they are checked now.
             learned = self._shared.checked(flight.learned)
-            if flight.began_s > load.joined_s or all(cache.reader.accepts(*mark) for mark in learned):
-                load.value, load.marks = flight.read(), (*(flight.marks or ()), *flight.learned)
+            if flight.began_s > load.joined_s or all(cache.reader.accepts(*tag_version) for tag_version in learned):
+                load.value, load.tag_versions = flight.read(), (*(flight.tag_versions or ()), *flight.learned)
         elif (error := flight.error()) is None:
             self._read_cached(load)
             if load.value is MISSING and load.old is not MISSING:
@@ -283,7 +285,7 @@ class Miss(Execution):
         elif load.old is not MISSING and is_outage(error, self._source.rule.stale_on):
             load.serve_old()
         else:
-            self._error, load.marks = error, (*(flight.marks or ()), *flight.learned)
+            self._error, load.tag_versions = error, (*(flight.tag_versions or ()), *flight.learned)
 
     # ---- other nodes -------------------------------------------------------------------------------------------------
 
@@ -464,7 +466,7 @@ class Miss(Execution):
                 outages.leave_to_callers(load.key, version)
             return
         background = copy.copy(self)
-        background._shared, background._held = SharedMarks(source.cache), ()  # noqa: SLF001 - of this class
+        background._shared, background._held = SharedTagVersions(source.cache), ()  # noqa: SLF001 - of this class
         background.loads, background._is_detached = [Load(load.key, load.tags) for load in idle], True  # noqa: SLF001 - of this class
 
         def end() -> None:
@@ -494,7 +496,11 @@ class Miss(Execution):
             self._error = background._error  # noqa: SLF001 - of this class
             for load, renewed in zip(idle, background.loads, strict=True):
                 if renewed.value is not MISSING:
-                    load.value, load.marks, load.is_overdue = renewed.value, renewed.marks, renewed.is_overdue
+                    load.value, load.tag_versions, load.is_overdue = (
+                        renewed.value,
+                        renewed.tag_versions,
+                        renewed.is_overdue,
+                    )
                     load.until_ms = renewed.until_ms
                     load.stamp = renewed.stamp
 

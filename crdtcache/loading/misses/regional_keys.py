@@ -8,7 +8,7 @@ from crdtcache.cache.long_keys import Listed, may_be_short
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.wire.regional import home_of, regional_key
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.values.tag_envelope import marks_in
+from crdtcache.values.tag_envelope import tag_versions_in
 
 
 def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
@@ -18,10 +18,10 @@ def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
     found = {guard: key for guard in guards if (key := regional_key(home, guard)) in cache.mapping}
     short = {guard for guard in guards if guard not in found and may_be_short(guard)}
     # The key of a regional value cannot be derived from a guard whose long key was shortened. Find such values by
-    # scanning all keys, and read each value's guard from its marks.
+    # scanning all keys, and read each value's guard from its tag versions.
     for key in reader.snapshot() if short else ():
         if home_of(key) == home and may_be_short(key):
-            guard = next((tag for tag, _, _ in marks_in(reader.shown(key)) if not is_tag(tag)), None)
+            guard = next((tag for tag, _, _ in tag_versions_in(reader.shown(key)) if not is_tag(tag)), None)
             if guard is not None and guard in short:
                 found[guard] = regional_key(home, Listed(guard, key))
     return found

@@ -14,7 +14,7 @@ from math import inf
 from typing import Any, Final
 
 from crdtcache.cache.prefetch import Prefetch
-from crdtcache.cache.special_marks import PROVISIONAL, is_shared, with_learned
+from crdtcache.cache.special_tag_versions import PROVISIONAL, is_shared, with_learned
 from crdtcache.cache.tags import ANY, VOID
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING
 from crdtcache.core.clock import stamp_ms
@@ -26,7 +26,7 @@ from crdtcache.loading.misses import cluster_single_flight
 from crdtcache.loading.misses.awaited_changes import saved
 from crdtcache.loading.misses.cluster_single_flight import SourceStats
 from crdtcache.loading.misses.saved_values import Trust
-from crdtcache.loading.misses.shared_marks import MOST_COPIED, SharedMarks
+from crdtcache.loading.misses.shared_tag_versions import MOST_COPIED, SharedTagVersions
 from crdtcache.loading.refresh.failure_backoff import is_outage, is_unreachable
 from crdtcache.loading.results import Load, Rule, invalidate, store, suppress_not_saved
 from crdtcache.loading.routes.gate import RouteGate
@@ -47,7 +47,7 @@ from crdtcache.native import compiled
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.wait import now
 from crdtcache.values.second_attempt import unless_failing
-from crdtcache.values.tag_envelope import Marks, marks_in
+from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
 
 _MOST_LEARNERS: Final = 10_000
 
@@ -234,7 +234,7 @@ class Execution:
         self._source = source
         self._cache = source.cache
         self._pace = source.pace_of(produce)
-        self._shared = SharedMarks(source.cache)
+        self._shared = SharedTagVersions(source.cache)
 
     def bind(self, loads: list[Load]) -> Callable[[], Any]:  # noqa: ARG002
         """A callable without arguments that runs the user's function for the keys of `loads`."""
@@ -292,7 +292,7 @@ class Execution:
                 yield from saved(
                     self._cache, self._source.rule.name, functools.partial(invalidate, self._cache, load.key)
                 )
-            load.is_refresh, load.old_marks = True, marks_in(self._cache.reader.shown(load.key))
+            load.is_refresh, load.old_tag_versions = True, tag_versions_in(self._cache.reader.shown(load.key))
         if self.loads:
             yield from self._run(self.loads)
 
@@ -306,7 +306,7 @@ class Execution:
         if cache.follows and event_loop() is not None:
             keys = [key for load in loads for key in (load.key, *cache.converter.guards(load.key, load.tags))]
             keys += [cache.renewal_key(load.key) for load in loads if renews or cache.has_entry(load.key)]
-            keys += [mark[0] for mark in learned]
+            keys += [tag_version[0] for tag_version in learned]
             if self._source.trust is Trust.UNTIL_ANY_INVALIDATION:
                 keys.append(ANY)
             self._held += (cache.prefetch(keys),)
@@ -323,7 +323,7 @@ class Execution:
         source, cache, transactions = self._source, self._cache, still_open()
         yield from self._prefetch(loads)
         self._assumed_absent = source.key_of is None and any(cache.is_assumed_absent(load.key) for load in loads)
-        expected = [mark for load in loads for mark in self._begin(load, transactions)]
+        expected = [tag_version for load in loads for tag_version in self._begin(load, transactions)]
         run = Run(
             cache,
             source.rule.name,
@@ -378,9 +378,9 @@ class Execution:
         """Store the results of `run`, or handle its error. `transactions` are those that were open at its start."""
         learned, lag = self._learned(loads, run), SourceLag(self._source.rule.lag_ms, run.began[0])
         for load in loads:
-            load.marks, load.until_ms = with_learned(load.marks, learned), run.until_ms
+            load.tag_versions, load.until_ms = with_learned(load.tag_versions, learned), run.until_ms
             if lag.lag_ms:
-                keys = [load.key, *(mark[0] for mark in load.marks)]
+                keys = [load.key, *(tag_version[0] for tag_version in load.tag_versions)]
                 load.until_ms = min(load.until_ms, self._cache.lag_end_ms(keys, lag))
             if load.flight is not None:
                 load.flight.learned, load.flight.until_ms = learned, load.until_ms
@@ -391,36 +391,48 @@ class Execution:
             self._fail(loads, run, run.error, transactions)
         run.result = run.error = run.failures = None
 
-    def _learned(self, loads: list[Load], run: Run) -> Marks:
-        """The marks of the tags that `run` has inherited or added. A large batch gets one shared mark for them all."""
-        cache, rule, marks = self._cache, self._source.rule, tuple(run.learned or ())
-        if marks and {mark[0] for mark in marks} - {PROVISIONAL, *(mark[0] for mark in loads[0].marks)}:
+    def _learned(self, loads: list[Load], run: Run) -> TagVersions:
+        """The versions of the tags that `run` has inherited or added. A large batch gets a shared one for all."""
+        cache, rule, tag_versions = self._cache, self._source.rule, tuple(run.learned or ())
+        if tag_versions and {tag_version[0] for tag_version in tag_versions} - {
+            PROVISIONAL,
+            *(tag_version[0] for tag_version in loads[0].tag_versions),
+        }:
             self._source.note_learning()
-        if min(len(loads), len(marks)) > MOST_COPIED:
+        if min(len(loads), len(tag_versions)) > MOST_COPIED:
             if rule.lag_ms:
                 lag = SourceLag(rule.lag_ms, run.began[0])
-                run.until_ms = min(run.until_ms, cache.lag_end_ms([mark[0] for mark in marks], lag))
-            guards = [mark for mark in marks if not is_tag(mark[0])]
-            # Replace the marks by one shared mark, but keep one regional guard beside it. `store` needs the guard to
-            # see that the result used a regional value, and must not be sent to other regions.
-            marks = (self._shared.share(rule.name, marks), *guards[:1])
-        return (*marks, *cache.marks_now([PROVISIONAL])) if 0 < run.until_ms < inf else marks
+                run.until_ms = min(
+                    run.until_ms, cache.lag_end_ms([tag_version[0] for tag_version in tag_versions], lag)
+                )
+            guards = [tag_version for tag_version in tag_versions if not is_tag(tag_version[0])]
+            # Replace the tag versions by one shared tag version, but keep one regional guard beside it. `store` needs
+            # the guard to see that the result used a regional value, and must not be sent to other regions.
+            tag_versions = (self._shared.share(rule.name, tag_versions), *guards[:1])
+        return (*tag_versions, *cache.tag_versions_now([PROVISIONAL])) if 0 < run.until_ms < inf else tag_versions
 
-    def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> Marks:
+    def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> TagVersions:
         """Record the start time of `load` and the versions of its declared tags.
 
-        Returns the current marks of the tags that the former result had learned, because the run will probably add them
-        again.
+        Returns the current versions of the tags that the former result had learned, because the run will probably add
+        them again.
         """
         cache = self._cache
         tags = cache.converter.guards(load.key, load.tags)
         if transactions and not load.is_private:
             load.is_private = self._is_private([load.key, *tags], transactions)
-        load.as_of, load.marks = cache.began(load.key), cache.marks_now(tags, self._lasting_ms()) if tags else ()
+        load.as_of, load.tag_versions = (
+            cache.began(load.key),
+            cache.tag_versions_now(tags, self._lasting_ms()) if tags else (),
+        )
         if load.leads and load.flight is not None:
-            load.flight.as_of, load.flight.marks = load.as_of, load.marks
-        further = [mark for mark in load.old_marks if mark != VOID and not is_shared(mark) and mark[0] not in tags]
-        return cache.marks_now([mark[0] for mark in further])
+            load.flight.as_of, load.flight.tag_versions = load.as_of, load.tag_versions
+        further = [
+            tag_version
+            for tag_version in load.old_tag_versions
+            if tag_version != VOID and not is_shared(tag_version) and tag_version[0] not in tags
+        ]
+        return cache.tag_versions_now([tag_version[0] for tag_version in further])
 
     def _lasting_ms(self) -> int | None:
         """For how long a regional result will probably be kept; None for ever."""
@@ -450,15 +462,17 @@ class Execution:
         """
         return True
 
-    def _succeed(self, loads: list[Load], run: Run, learned: Marks) -> None:
+    def _succeed(self, loads: list[Load], run: Run, learned: TagVersions) -> None:
         source, cache, transactions = self._source, self._cache, current()
         # Check the transactions again, because the function itself may have written to the database.
-        is_private = transactions and self._is_private([mark[0] for mark in run.learned or ()], transactions)
+        is_private = transactions and self._is_private(
+            [tag_version[0] for tag_version in run.learned or ()], transactions
+        )
         fits = self._fits_keys() and not source.answers_head()
         values = self.split(run.result, loads)
-        for mark in filter(is_shared, learned):
+        for tag_version in filter(is_shared, learned):
             if is_private or not (
-                run.until_ms and self._shared.store(source.rule.name, mark, self._longest_ms(values))
+                run.until_ms and self._shared.store(source.rule.name, tag_version, self._longest_ms(values))
             ):
                 for load in loads:
                     load.until_ms = 0

@@ -252,7 +252,7 @@ class Namespace(MutableMapping[K, V]):
         """Return the `result` of a write. What a sliding namespace has stored is kept as a session (V6)."""
         if self._extension is not None and result:
             for key in stored_keys:
-                self._cache.sliding.mark_saved(key)
+                self._cache.sliding.flag_saved(key)
         return result
 
     def _ttl_of_set(self, ttl: Seconds | Default | None, options: SetOptions) -> Seconds | Default | None:

@@ -25,7 +25,7 @@ from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.tracking import Transaction, at_end
 from crdtcache.process.fork_hooks import in_children
 from crdtcache.process.wait import now
-from crdtcache.values.tag_envelope import Marks
+from crdtcache.values.tag_envelope import TagVersions
 
 log = logging.getLogger("crdtcache")
 
@@ -38,16 +38,21 @@ _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake
 class Saving:
     """One write-through of `key` by the function `name`.
 
-    Create it before the database changes, because it records the time that orders the value. If `marks` is None, the
-    tags are unknown, and the key is deleted instead.
+    Create it before the database changes, because it records the time that orders the value. If `tag_versions` is None,
+    the tags are unknown, and the key is deleted instead.
     """
 
-    __slots__ = ("_as_of", "_cache", "key", "marks", "name")
+    __slots__ = ("_as_of", "_cache", "key", "name", "tag_versions")
 
-    def __init__(self, cache: LoaderApi, name: str, key: Hashable, marks: Marks | None) -> None:
-        # A regional key gets no marks, and so is deleted instead of stored. Saves in two regions would write two
+    def __init__(self, cache: LoaderApi, name: str, key: Hashable, tag_versions: TagVersions | None) -> None:
+        # A regional key gets no tag versions, and so is deleted instead of stored. Saves in two regions would write two
         # separate entries, and nothing could order them.
-        self._cache, self.name, self.key, self.marks = cache, name, key, marks if home_of(key) is None else None
+        self._cache, self.name, self.key, self.tag_versions = (
+            cache,
+            name,
+            key,
+            tag_versions if home_of(key) is None else None,
+        )
         self._as_of = cache.began(key, writes=True)
 
     def finish(
@@ -75,10 +80,10 @@ class Saving:
             self._as_of = cache.began(key, writes=True)
 
     def _store(self, stored: Value, ttl: Seconds | Default | None, stale_ms: int) -> None:
-        cache, key, marks = self._cache, self.key, self.marks
+        cache, key, tag_versions = self._cache, self.key, self.tag_versions
         version = None
-        if marks is not None:
-            version = cache.put_loaded(key, stored, ttl, self._as_of, stale_ms, writes=True, marks=marks)
+        if tag_versions is not None:
+            version = cache.put_loaded(key, stored, ttl, self._as_of, stale_ms, writes=True, tag_versions=tag_versions)
         if version is None:
             cache.mapping.delete(key)
         elif cache.is_member:

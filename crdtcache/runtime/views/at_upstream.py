@@ -12,14 +12,14 @@ from typing import Any, TypeVar, cast
 
 from crdtcache.cache.interfaces.backend import Backend
 from crdtcache.cache.interfaces.upstream_lookups import UpstreamLookups
-from crdtcache.cache.special_marks import is_shared, list_key, listed_in
+from crdtcache.cache.special_tag_versions import is_shared, list_key, listed_in
 from crdtcache.config.times_and_sizes import MISSING, Missing
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import AS_OF, DEAD, LIVE, STAMP, STATE, Entry, Key, Value, Version
 from crdtcache.core.table.table import Table
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.follower import Follower
-from crdtcache.values.tag_envelope import marks_in
+from crdtcache.values.tag_envelope import tag_versions_in
 
 T = TypeVar("T")
 _NEARBY_S = 0.02  # enough for the disk of the upstream, or for a neighbour of it
@@ -58,10 +58,10 @@ class AtUpstream(UpstreamLookups):
         entries = follower.table.entries
         if tagged is not None:
             wanted.append(tagged)
-            for mark in marks_in(entries.get(tagged)):
-                wanted.append(mark[0])
-                if lists and is_shared(mark):
-                    name = list_key(mark)
+            for tag_version in tag_versions_in(entries.get(tagged)):
+                wanted.append(tag_version[0])
+                if lists and is_shared(tag_version):
+                    name = list_key(tag_version)
                     wanted += [name, *[listed[0] for listed in listed_in(entries.get(name))]]
         follower.near.held.hold(held, wanted)
         return [key for key in wanted if key not in entries]

@@ -148,8 +148,8 @@ class FollowerView:
         if reply is None:
             entry = self.connection.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
-        entry, mark, seen, peers, evicted, here = reply[:6]
-        return Trace(entry, Version(*mark), seen, [*map(peer_of, peers)], evicted, here)
+        entry, clear_version, seen, peers, evicted, here = reply[:6]
+        return Trace(entry, Version(*clear_version), seen, [*map(peer_of, peers)], evicted, here)
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The conflicts that the upstream has recorded."""

@@ -145,11 +145,13 @@ class ReplicaView:
         """
         replica = self._replica
         with self._lock:
-            entry, mark, seen = replica.report.trace(key)
+            entry, clear_version, seen = replica.report.trace(key)
             peers = replica.report.peers(self._clock.reading().mono_ns)
             writer = self.upstream.writer_of(*version_of(entry)) if self.upstream is not None and entry else None
             peers += [writer] if writer is not None else []
-            return Trace(entry, mark, seen, peers, replica.report.journal.evicted, self._bytes_here(key, entry))
+            return Trace(
+                entry, clear_version, seen, peers, replica.report.journal.evicted, self._bytes_here(key, entry)
+            )
 
     def _bytes_here(self, key: Key, entry: Entry | None) -> int | None:
         """How many bytes of a value in transit have arrived: 0 if only its version has, and None if none is due."""
@@ -395,10 +397,10 @@ class ReplicaView:
     def _trace_for(self, served: FollowerState, key: Key) -> Wait[object]:
         assert self.upstream is not None
         assert served.identity is not None
-        entry, mark, seen, peers, *rest = self.trace(checked_key(key))
+        entry, clear_version, seen, peers, *rest = self.trace(checked_key(key))
         own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
         others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
-        return Done((portable(entry, key, served.home), mark, seen, [own, *others], *rest))
+        return Done((portable(entry, key, served.home), clear_version, seen, [own, *others], *rest))
 
     def _replicated_for(
         self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: int

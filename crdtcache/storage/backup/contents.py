@@ -93,7 +93,7 @@ class Contents:
         self, context: bytes, has: Callable[[Key, Entry], bool], progress: Progress
     ) -> Iterator[tuple[Key, Entry, Place]]:
         """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
-        mark = decode_accounted(context).clear_mark if context else (0, 0)
+        clear_version = decode_accounted(context).clear_version if context else (0, 0)
         now_ms = 1_000 * time.time()
         for bucket in range(_BUCKETS):
             found: dict[Key, Entry] = {}
@@ -101,7 +101,7 @@ class Contents:
                 if (
                     entry is None
                     or 0 < entry[EXPIRES] <= now_ms
-                    or cleared(entry, mark)
+                    or cleared(entry, clear_version)
                     or self._is_cleared(key, entry)
                 ):
                     continue

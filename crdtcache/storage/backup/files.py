@@ -36,7 +36,7 @@ class BadCopy(OSError):
 
 class _AnyDatabase(ChangeLogFile):
     def claim(self, cluster: str) -> None:
-        """Accept the file of any cluster, and keep its mark."""
+        """Accept the file of any cluster, and keep its id."""
 
 
 class HeldSegments:

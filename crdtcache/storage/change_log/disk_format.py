@@ -25,7 +25,7 @@ That item, or nil, may be followed by one byte for each key. 1 says that the ent
 value is in the value log (`segment_file`), and was in memory. Releases before 0.8.0 take such a value for evicted.
 Those bytes, or nil, may be followed by a list of keys whose values were in memory, but not in use.
 
-The context is `[stamp, clear mark, prune mark, [[origin, last, now], ...], dots, isolated, since]`. The last
+The context is `[stamp, clear version, prune point, [[origin, last, now], ...], dots, isolated, since]`. The last
 item is optional.
 
 A reader ignores extra items at the end of a row's two lists, of its columns and of the context, so adding one keeps the
@@ -124,13 +124,13 @@ def decode_row(row: bytes, max_value_bytes: int) -> Row:
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)
         first, _, _, keys, columns, *optional = stored
-        regional, marks, unused = [*optional, None, None, None][:3]
+        regional, flags, unused = [*optional, None, None, None][:3]
         entries = _entries(keys, columns, max_value_bytes)
         if regional:
             entries = _with_regional(entries, regional, max_value_bytes)
         horizon = list(map(_piece, more[1:2]))
         if (first, second) == (_STORED, _FORGOTTEN) and {*map(len, entries)} == {len(keys)}:
-            in_memory = marks if isinstance(marks, bytes) else b""
+            in_memory = flags if isinstance(flags, bytes) else b""
             used = more[0] if more else ()
             return Row(entries, in_memory, forgotten, used, unused or (), horizon)
     except (TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
@@ -196,7 +196,7 @@ def _entries(keys: Sequence[Key], columns: Sequence[Any], max_value_bytes: int) 
     if encoded is True:
         values = [Packed(value) for value in values]
     elif encoded:
-        values = [Packed(value) if mark else value for value, mark in zip(values, encoded, strict=True)]
+        values = [Packed(value) if flag else value for value, flag in zip(values, encoded, strict=True)]
     entries = EntryColumns(keys, stamps, origins, touches, touchers, expiries, as_ofs, states or zeros, values)
     if _need_no_check(values, states, max_value_bytes):
         return entries
@@ -223,9 +223,9 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 
 
 def encode_accounted(accounted: Accounted) -> bytes:
-    """Encode the replica's context, with its clear and prune marks, for row 0 of the file."""
-    marks = accounted.stamp, accounted.clear_mark, accounted.prune_mark
-    items = [*marks, accounted.rows, accounted.dots, accounted.isolated]
+    """Encode the replica's context, with its clear version and prune point, for row 0 of the file."""
+    stamps = accounted.stamp, accounted.clear_version, accounted.prune_point
+    items = [*stamps, accounted.rows, accounted.dots, accounted.isolated]
     if accounted.since or accounted.hosts or accounted.doubted or accounted.origin:
         items += [accounted.since, accounted.hosts]
     if accounted.doubted or accounted.origin:
@@ -236,11 +236,11 @@ def encode_accounted(accounted: Accounted) -> bytes:
 
 def decode_accounted(data: bytes) -> Accounted:
     """The context of `encode_accounted`. Raises ValueError or TypeError."""
-    stamp, clear_mark, prune_mark, rows, dots, *more = msgpack.unpackb(data, use_list=False)
+    stamp, clear_version, prune_point, rows, dots, *more = msgpack.unpackb(data, use_list=False)
     return Accounted(
         stamp=stamp,
-        clear_mark=clear_mark,
-        prune_mark=prune_mark,
+        clear_version=clear_version,
+        prune_point=prune_point,
         rows=[(origin, last, now) for origin, last, now in rows],
         dots=list(dots),
         isolated=more[:1] == [True],

@@ -127,7 +127,7 @@ class Replay:
         self._after_batch = after_batch
         self._whole = True
         self._has_room = True  # for values from the value log
-        self._clear_mark = (0, 0)
+        self._clear_version = (0, 0)
         self._stamp = 0
 
     def run(self) -> bool:
@@ -156,27 +156,29 @@ class Replay:
             adopted = persistence.account(saved, whole=self._whole)
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
                 persistence.note_older_tags(self._clock.reading())
-        self._mark_older_sessions()
+        self._flag_older_sessions()
         if not self._whole:
             raise Unreadable("a part of it is damaged")
         return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
 
-    def _mark_older_sessions(self) -> None:
+    def _flag_older_sessions(self) -> None:
         has_more = True
         while has_more:
             with self._lock:
-                has_more = self._replica.persistence.mark_older_sessions(self._clock.reading())
+                has_more = self._replica.persistence.flag_older_sessions(self._clock.reading())
 
     def _begin(self, saved: Accounted | None, *, has_entries: bool) -> bool:
         persistence = self._replica.persistence
         if saved is not None:
-            self._clear_mark = saved.clear_mark
+            self._clear_version = saved.clear_version
             self._stamp = saved.stamp
         with self._lock:
             continues = persistence.track()
             if has_entries and not (self._whole and saved is not None and saved.isolated):
                 persistence.inherit_members()
-        if any(self._clear_mark):  # the clear may have left no entry, and then no batch would restore its mark
+        if any(
+            self._clear_version
+        ):  # the clear may have left no entry, and then no batch would restore its clear version
             self._restore(EntryColumns())
         return continues
 
@@ -202,7 +204,7 @@ class Replay:
 
     def _restore(self, entries: EntryColumns) -> None:
         with self._lock:
-            self._replica.persistence.restore(entries, self._clock.reading(), self._clear_mark, self._stamp)
+            self._replica.persistence.restore(entries, self._clock.reading(), self._clear_version, self._stamp)
         self._after_batch()
 
     def _restore_recent(self, survey: _Survey) -> None:

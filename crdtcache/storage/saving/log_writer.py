@@ -63,7 +63,7 @@ class LogWriter:
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
         self._compaction: Compaction | None = None
         self._has_changed = False  # since the compaction began
-        self._clear_mark = (0, 0)
+        self._clear_version = (0, 0)
         self._context = b""
         self._number = 0  # of the last checkpoint
         keeper.room.begin(database.size)  # a migration may fill the disk before the first save
@@ -96,7 +96,7 @@ class LogWriter:
             self._save_with(compaction)
             return self._number
         with self._lock:
-            is_due = self._parts or self._replica.persistence.unsaved(self._clear_mark)
+            is_due = self._parts or self._replica.persistence.unsaved(self._clear_version)
             self._number = self._commits.take()
         if is_due:
             self._has_changed = True
@@ -160,7 +160,7 @@ class LogWriter:
             waiting = self._evicted.waiting()
             self._number = self._commits.take()
         self._context = encode_accounted(checkpoint.accounted)
-        self._clear_mark = checkpoint.accounted.clear_mark
+        self._clear_version = checkpoint.accounted.clear_version
         changes = parts[0]
         for part in parts[1:]:
             changes |= part

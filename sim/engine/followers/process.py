@@ -244,7 +244,7 @@ class Process:
         engine.note(Code.OPERATION, self.node.index, self.number, f"{op.kind} {op.key!r} {op.value}".encode())
         self._rng.rekey(0, engine.now)
         if op.kind == "share":
-            self.follower.mark_session(op.key, reading)
+            self.follower.flag_session(op.key, reading)
             op = op._replace(kind="get")
         if op.kind in _BLIND or self.follower.is_cached(op.key, reading.wall_ms):
             self._do(op)

@@ -23,7 +23,7 @@ steps = st.lists(
 )
 
 
-class Marked:
+class Digested:
     """A map and its digest, changed together as `LWWMap` does it."""
 
     def __init__(self, seed: int = 0) -> None:
@@ -52,20 +52,20 @@ class Marked:
 
 @given(steps, st.integers(0, (1 << 64) - 1))
 def test_the_tree_is_the_one_that_is_made_anew_and_lists_every_key(actions: list[tuple[Any, ...]], seed: int) -> None:
-    marked = Marked(seed)
-    marked.play(actions)
-    digest = marked.digest
+    digested = Digested(seed)
+    digested.play(actions)
+    digest = digested.digest
     digest.check()
     listed = [key for group in range(1 << GROUP_BITS) for key in digest.keys_of_group(group)]
-    assert sorted(map(repr, listed)) == sorted(map(repr, marked.entries))
-    assert sum(digest.node(16 + i)[1] for i in range(16)) == len(marked.entries)
+    assert sorted(map(repr, listed)) == sorted(map(repr, digested.entries))
+    assert sum(digest.node(16 + i)[1] for i in range(16)) == len(digested.entries)
 
 
 @given(steps, steps, steps)
 def test_equal_maps_have_equal_roots_and_different_ones_have_not(
     one: list[tuple[Any, ...]], other: list[tuple[Any, ...]], both: list[tuple[Any, ...]]
 ) -> None:
-    a, b = Marked(5), Marked(5)
+    a, b = Digested(5), Digested(5)
     a.play(one + both)
     b.play(other + both)
     assert (a.visible() == b.visible()) == (a.digest.root() == b.digest.root())
@@ -73,12 +73,12 @@ def test_equal_maps_have_equal_roots_and_different_ones_have_not(
 
 @given(steps)
 def test_sums_of_branches_add_up_and_differ_only_where_the_maps_do(actions: list[tuple[Any, ...]]) -> None:
-    a, b = Marked(1), Marked(1)
+    a, b = Digested(1), Digested(1)
     a.play(actions)
     b.play(actions)
     a.put("only here", live_entry(5, 5, 0, "v"))
-    for marked in (a, b):
-        digest = marked.digest
+    for digested in (a, b):
+        digest = digested.digest
         for first in (1, 16, 256, 4_096):
             for node in range(first, 2 * first, max(1, first // 16)):
                 sums, counts = zip(*(digest.node(16 * node + i) for i in range(16)), strict=True)
@@ -89,32 +89,32 @@ def test_sums_of_branches_add_up_and_differ_only_where_the_maps_do(actions: list
 
 
 def test_a_group_lists_exactly_the_keys_that_are_left_while_most_of_it_is_forgotten() -> None:
-    marked = Marked()
-    keys = [key for key in range(100_000) if marked.digest.keyhash64(key) >> 64 - GROUP_BITS == 0]
+    digested = Digested()
+    keys = [key for key in range(100_000) if digested.digest.keyhash64(key) >> 64 - GROUP_BITS == 0]
     assert len(keys) > 16
     for key in keys:
-        marked.put(key, live_entry(5, 5, 0, "v"))
+        digested.put(key, live_entry(5, 5, 0, "v"))
     for many in range(1, len(keys)):  # the list is made again at different times, with and without a look at it
         for key in keys[:many]:
-            marked.put(key, None)
-        assert marked.digest.keys_of_group(0) == keys[many:]
+            digested.put(key, None)
+        assert digested.digest.keys_of_group(0) == keys[many:]
         for key in keys[:many]:
-            marked.put(key, live_entry(5, 5, 0, "v"))
+            digested.put(key, live_entry(5, 5, 0, "v"))
         keys = [*keys[many:], *keys[:many]]
-        assert marked.digest.keys_of_group(0) == keys
+        assert digested.digest.keys_of_group(0) == keys
 
 
 @given(steps)
 def test_each_level_of_the_tree_lists_every_key_once_below_the_node_of_its_hash(actions: list[tuple[Any, ...]]) -> None:
-    marked = Marked(1)
-    marked.play(actions)
+    digested = Digested(1)
+    digested.play(actions)
     for level in range(5):
-        nodes = {(1 << 4 * level) + (marked.digest.keyhash64(key) >> 64 - 4 * level) for key in marked.entries}
-        listed = [key for node in sorted(nodes) for keys in marked.digest.keys_below(node) for key in keys]
-        assert sorted(map(repr, listed)) == sorted(map(repr, marked.entries))
+        nodes = {(1 << 4 * level) + (digested.digest.keyhash64(key) >> 64 - 4 * level) for key in digested.entries}
+        listed = [key for node in sorted(nodes) for keys in digested.digest.keys_below(node) for key in keys]
+        assert sorted(map(repr, listed)) == sorted(map(repr, digested.entries))
         for node in nodes:
-            found = [key for keys in marked.digest.keys_below(node) for key in keys]
-            assert len(found) == marked.digest.node(node)[1] > 0
+            found = [key for keys in digested.digest.keys_below(node) for key in keys]
+            assert len(found) == digested.digest.node(node)[1] > 0
 
 
 def test_only_the_numbers_of_nodes_are_nodes() -> None:
@@ -127,31 +127,31 @@ def test_a_digest_depends_on_the_seed_and_not_on_values_states_or_the_dead() -> 
     entry = live_entry(5, 7, 9, "v")
     roots = []
     for seed, content in ((1, entry), (2, entry), (1, (*entry[:STATE], 1, None)), (1, (*entry[:STATE], 9, b"?"))):
-        marked = Marked(seed)
-        marked.put("k", content)
-        marked.put("dead", (5, 5, 5, 5, 0, 5, DEAD, None))
-        roots.append(marked.digest.root())
+        digested = Digested(seed)
+        digested.put("k", content)
+        digested.put("dead", (5, 5, 5, 5, 0, 5, DEAD, None))
+        roots.append(digested.digest.root())
     assert roots[0] == roots[2] == roots[3] != roots[1]
 
 
 def test_a_change_applied_twice_shows() -> None:
     """Why it is a sum: with XOR the second would undo the first."""
-    marked = Marked()
-    roots = {marked.digest.root()}
+    digested = Digested()
+    roots = {digested.digest.root()}
     for key in ("a", "b", "c"):
-        marked.put(key, live_entry(5, 5, 0, "v"))
-        roots.add(marked.digest.root())
+        digested.put(key, live_entry(5, 5, 0, "v"))
+        roots.add(digested.digest.root())
     assert len(roots) == 4
 
 
 def test_forgotten_keys_leave_their_lists() -> None:
-    marked, rng = Marked(3), random.Random(1)
+    digested, rng = Digested(3), random.Random(1)
     for number in range(12_000):
         key = rng.randrange(8_000)
-        marked.put(key, None if number % 3 == 0 else live_entry(number + 1, 7, 0, None))
-    marked.digest.check()
-    for key in list(marked.entries):
-        marked.put(key, None)
-    marked.digest.check()
-    assert marked.digest.root() == 0
-    assert sum(len(listed or ()) for listed in marked.digest._groups) <= 8 << GROUP_BITS
+        digested.put(key, None if number % 3 == 0 else live_entry(number + 1, 7, 0, None))
+    digested.digest.check()
+    for key in list(digested.entries):
+        digested.put(key, None)
+    digested.digest.check()
+    assert digested.digest.root() == 0
+    assert sum(len(listed or ()) for listed in digested.digest._groups) <= 8 << GROUP_BITS

@@ -123,7 +123,7 @@ def test_a_namespace_has_keys_and_a_clear_of_its_own_on_every_node(role, clear):
         eventually(lambda: sorted(peer) == ["sessions::1:key", "sessions::2:key"])
         # The peer must keep both clears, so that they also remove a write which is still on its way.
         clears = peer._state.replica.map.clears
-        assert clears.mark_of(":1:key") > clears.mark_of("pages::1:key") > (0, 0)
+        assert clears.version_for(":1:key") > clears.version_for("pages::1:key") > (0, 0)
 
 
 @pytest.mark.sampled

@@ -51,7 +51,7 @@ def test_the_application_keeps_an_interval_that_it_sets_during_a_turn():
 
 
 def test_an_application_that_saves_the_interval_during_a_turn_restores_its_own(usual):
-    for microseconds in range(1_000, 1_020):  # more intervals than there are marks
+    for microseconds in range(1_000, 1_020):  # more intervals than there are sentinels
         saved = briefly(sys.getswitchinterval)
         sys.setswitchinterval(microseconds / 1e6)
         briefly(int)

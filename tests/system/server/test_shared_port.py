@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from crdtcache import ConfigError, Node
-from crdtcache.process.platforms import is_marked
+from crdtcache.process.platforms import has_beacon
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.unit.network.test_certificates import Authority
@@ -57,7 +57,7 @@ def unserved(node):
     return [text for text in node.status()["conditions"] if "is not served" in text]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the marks")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the beacons")
 @pytest.mark.usefixtures("quick_retries")
 @pytest.mark.parametrize("argument", ["resp", "http"])
 def test_a_port_that_another_program_has_is_a_condition_until_it_is_free(argument, caplog):
@@ -74,17 +74,17 @@ def test_a_port_that_another_program_has_is_a_condition_until_it_is_free(argumen
         eventually(lambda: node.status()[argument] == address and not unserved(node))
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the marks")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the beacons")
 @pytest.mark.usefixtures("quick_retries")
 @pytest.mark.parametrize("argument", ["resp", "http"])
 def test_a_port_that_a_sibling_has_is_no_condition(argument, monkeypatch):
     answers = []
 
     def recorded(name):
-        answers.append(is_marked(name))
+        answers.append(has_beacon(name))
         return answers[-1]
 
-    monkeypatch.setattr("crdtcache.server.shared_port.is_marked", recorded)
+    monkeypatch.setattr("crdtcache.server.shared_port.has_beacon", recorded)
     port = free_port()
     settings = {"control": False, argument: f"127.0.0.1:{port}"}
     with (
@@ -94,4 +94,4 @@ def test_a_port_that_a_sibling_has_is_no_condition(argument, monkeypatch):
         eventually(lambda: len(answers) > 5)
         assert all(answers)
         assert not unserved(second)
-    eventually(lambda: is_marked(f"crdtcache-port-{port}") is False)
+    eventually(lambda: has_beacon(f"crdtcache-port-{port}") is False)

@@ -34,7 +34,7 @@ FOUND_AT_ONCE = (
     "loads-ordered-by-their-end",
     "o3-off",
     "o5-no-dot-for-the-replaced",
-    "sessions-are-not-marked",
+    "sessions-are-not-flagged",
     "stall-rule-off",
     "touch-without-base",
     "w5-ack-overtakes-a-rival",

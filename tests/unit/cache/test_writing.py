@@ -219,12 +219,12 @@ def test_a_node_without_a_driver_completes_the_index_that_its_second_clear_begin
     assert table.prefixes.waiting is None
 
 
-def test_the_marks_of_a_load_wake_the_driver_only_if_they_create_a_tag(monkeypatch):
+def test_the_tag_versions_of_a_load_wake_the_driver_only_if_they_create_a_tag(monkeypatch):
     cache, wakes = Node(), []
     cache.set("page", 1, tags=["old"])
     state = cache._assembly.state
     monkeypatch.setattr(type(state), "changed", lambda each: wakes.append(each))  # noqa: PLW0108 - it becomes a method
-    assert cache._loads.writer.marks(["old"])
+    assert cache._loads.writer.tag_versions(["old"])
     assert state not in wakes
-    assert cache._loads.writer.marks(["old", "new"])
+    assert cache._loads.writer.tag_versions(["old", "new"])
     assert state in wakes

@@ -184,6 +184,6 @@ def test_a_batch_does_not_check_the_list_for_each_id(monkeypatch, change):
 def test_get_many_of_a_namespace_checks_the_list_once(monkeypatch):
     site, checked, accepts = Site(), [], Reader.accepts
     site.cards(IDS)
-    monkeypatch.setattr(Reader, "accepts", lambda *mark: checked.append(mark) or accepts(*mark))
+    monkeypatch.setattr(Reader, "accepts", lambda *tag_version: checked.append(tag_version) or accepts(*tag_version))
     assert len(site.cache.namespace("card").get_many(map(str, IDS))) == len(IDS)
     assert len(checked) <= 2 * len(IDS)

@@ -95,7 +95,7 @@ class TablePair:
         if old := self.reference.entries.get(key):
             self.replace(key, (*old[:2], old[STAMP] // 2, 3, self.now + rng.choice(TTLS), *old[EXPIRES + 1 :]))
 
-    def mark_session(self, rng):
+    def flag_session(self, rng):
         key = self.key(rng)
         if old := self.reference.entries.get(key):
             self.replace(key, as_session(old), rng.random() < 0.5)
@@ -168,8 +168,11 @@ class TablePair:
         self.same(lambda table: (table.prefixes.below(begin), table.prefixes.step(count)))
 
     def clear_namespace(self, rng):
-        name, mark = rng.choice(["n1", "n2:0", "é", ""]), (self.now << 16 | rng.randrange(99), rng.choice([1, 2]))
-        self.same(lambda table: table.hide_cleared(name, mark, lambda key: _belongs(name, key)))
+        name, clear_version = (
+            rng.choice(["n1", "n2:0", "é", ""]),
+            (self.now << 16 | rng.randrange(99), rng.choice([1, 2])),
+        )
+        self.same(lambda table: table.hide_cleared(name, clear_version, lambda key: _belongs(name, key)))
 
     def reorder_all(self, rng):
         choice, size = rng.randrange(6), rng.choice([0, 100])
@@ -223,7 +226,7 @@ STEPS = {
     TablePair.write: 300,
     TablePair.write_other_state: 30,
     TablePair.touch: 30,
-    TablePair.mark_session: 60,
+    TablePair.flag_session: 60,
     TablePair.forget: 40,
     TablePair.add: 4,
     TablePair.drop: 1,

@@ -281,7 +281,7 @@ def test_a_value_that_comes_back_after_its_expiry_is_not_absent():
 def test_a_follower_reads_its_own_write_until_a_later_change_without_caching_it():
     host = Host()
     stamp = host.follower.write("k", "own", 0, NOW_MS)
-    host.follower.mark_session("k", NOW)
+    host.follower.flag_session("k", NOW)
     assert host.read("k", NOW_MS + 2_000)[VALUE] == "own"
     change(host, "k", live_entry(STAMP, 7, 0, "earlier"))
     assert host.read("k")[VALUE] == "own"

@@ -15,7 +15,7 @@ from tests.tables import POLICIES_IN_C, needs_native
 
 pytestmark = needs_native
 
-OLD, NEW, MARK = live_entry(5, 7, 0, "old"), live_entry(9, 7, 0, "new"), (6, 7)
+OLD, NEW, CLEAR_VERSION = live_entry(5, 7, 0, "old"), live_entry(9, 7, 0, "new"), (6, 7)
 COUNT = 10_000  # one step hides 4,096
 
 
@@ -31,7 +31,7 @@ def test_the_steps_return_each_cleared_key_while_records_move(policy):
     for key in rng.sample([*sorted(cleared), *others], 2 * COUNT):
         table.replace(key, OLD, None)
     table.replace("n:new", NEW, None)
-    returned = {*table.hide_cleared("n", MARK, None)}
+    returned = {*table.hide_cleared("n", CLEAR_VERSION, None)}
     assert not returned
     while table.scans:
         assert not any(
@@ -51,11 +51,11 @@ def test_former_values_and_the_scans_beyond_the_limit_are_hidden_at_once():
     table.replace("n:large", (*NEW[:6], GHOST, None), None)
     table.show("n:large", OLD)
     table.replace("last:k", OLD, None)
-    assert table.hide_cleared("n", MARK, None) == ["n:large"]
+    assert table.hide_cleared("n", CLEAR_VERSION, None) == ["n:large"]
     assert not table.former
     for number in range(63):
-        table.hide_cleared(str(number), MARK, None)
-    assert table.hide_cleared("last", MARK, None) == ["last:k"]
+        table.hide_cleared(str(number), CLEAR_VERSION, None)
+    assert table.hide_cleared("last", CLEAR_VERSION, None) == ["last:k"]
     table.hide_all()
     assert not table.scans
 

@@ -449,22 +449,22 @@ def test_a_row_of_somebody_connected_that_is_pruned(world):
 
 
 @pytest.mark.parametrize(("above", "is_waived"), [(0, True), (1, False)])
-def test_a_row_that_is_pruned_and_given_back_between_two_samples_begins_at_the_mark(world, above, is_waived):
+def test_a_row_that_is_pruned_and_given_back_between_two_samples_begins_at_the_prune_point(world, above, is_waived):
     prunes, lwwmap = check(world, Prunes), world.nodes[0].replica.map
-    prunes._never, mark = False, lwwmap.clock.last
+    prunes._never, prune_point = False, lwwmap.clock.last
     lwwmap.context.frontier[77] = 1
     prunes.sample()
-    world.oracle.wrote(replace(world.oracle.winner("k"), version=(mark, 77)))
-    prune(lwwmap, [], mark, [])
-    lwwmap.context.frontier[77] = mark + above
+    world.oracle.wrote(replace(world.oracle.winner("k"), version=(prune_point, 77)))
+    prune(lwwmap, [], prune_point, [])
+    lwwmap.context.frontier[77] = prune_point + above
     prunes.sample()
     assert bool(world.oracle.waived) == is_waived
 
 
-def test_a_write_below_the_mark_of_another_node_may_be_lost(world):
+def test_a_write_below_the_prune_point_of_another_node_may_be_lost(world):
     """A clock 30 s behind, where rows are pruned after 8 s."""
     put, other = world.oracle.winner("k"), world.nodes[1].replica.map.context
-    other.prune_mark = 100
+    other.prune_point = 100
     for stamp, waived in ((101, set()), (100, {(100, 77)})):
         check(world, Prunes).wrote(world.nodes[0], replace(put, version=(stamp, 77)))
         assert world.oracle.waived == waived
@@ -503,7 +503,7 @@ def test_the_dead_that_are_collected_meanwhile_may_cross_once(world):
 def test_a_gap_that_is_wanted_while_rows_are_pruned(world):
     quiet, (writer, other) = check(world, Quiet), (node.replica for node in world.nodes)
     quiet.converged()
-    other.map.context.prune_mark = 1
+    other.map.context.prune_point = 1
     other._state.gaps.want(writer.origin, 1 << 62, 0)
     expect("I14", quiet.final)
 
@@ -586,7 +586,7 @@ def test_an_entry_that_was_touched_in_time_and_is_gone(world):
     check(world, Touched).final()
     forge(world, 1, "k", dead_entry(*replica.table.entries["k"][:2]))
     expect("D3", check(world, Touched).final)
-    world.nodes[1].replica.map.context.clear_mark = replica.map.clock.last, 77  # which no process has made
+    world.nodes[1].replica.map.context.clear_version = replica.map.clock.last, 77  # which no process has made
     expect("D3", check(world, Touched).final)
 
 
@@ -682,7 +682,7 @@ class TestOracle:
         oracle.take_back(1, 7, (4, 3), lambda _: False, {(6, 1)})
         assert oracle.clears == [((9, 2), 1, 1), ((4, 3), 1, 1)]
         assert not oracle.taken_back, "its writer still holds it"
-        assert oracle.waived == {(5, 1)}, "3 lies below the mark, 6 is still held"
+        assert oracle.waived == {(5, 1)}, "3 lies below the clear version, 6 is still held"
 
     def test_a_clear_that_was_not_believed_stays(self):
         oracle = Oracle()

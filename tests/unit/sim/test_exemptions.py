@@ -133,7 +133,7 @@ EXEMPTIONS = {
             "stubborn": True,
         },
         Covered,
-        "prune-mark-adopted-at-once",
+        "prune-point-adopted-at-once",
     ),
     "a full queue drops writes": ({"scenario": "followers", "queue_bytes": 4_000}, Safe, "queue-is-full-too-soon"),
     "a full replica drops rows": (

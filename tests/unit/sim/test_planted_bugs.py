@@ -23,7 +23,7 @@ FOUND_IN = {
     "c8-each-origin-pulled": ("aged-cluster", 0),
     "c8-no-first-pull": ("aged-cluster", 0),
     "cap-within-a-delta": ("full-logs", 1),
-    "clear-mark-not-sent": ("kitchen-sink", 0),
+    "clear-version-not-sent": ("kitchen-sink", 0),
     "collected-before-anybody-was-met": ("born-apart", 0),
     "correction-without-new-origin": ("wrong-clock", 2),
     "d3-touch-revives": ("touch-meets-set", 0),

@@ -45,8 +45,8 @@ def price_in(unit: str) -> type:
     return Price
 
 
-def as_released(name: str, state: object, mark: int) -> Packed:
-    return Packed(b"\x02" + msgpack.packb([name, state, msgpack.ExtType(mark, b"")]))
+def as_released(name: str, state: object, trailer: int) -> Packed:
+    return Packed(b"\x02" + msgpack.packb([name, state, msgpack.ExtType(trailer, b"")]))
 
 
 @pytest.mark.parametrize("make_known", [register, register_result])

@@ -218,7 +218,7 @@ class TestFormat:
         seen = set()
         for _, written in self.GOLDEN:
             msgpack.unpackb(bytes.fromhex(written)[1:], ext_hook=lambda code, _: seen.add(code), strict_map_key=False)
-        assert seen == {*ATOM_READERS, *values._MARKS} - {4, 5}  # registered classes: the tests below
+        assert seen == {*ATOM_READERS, *values._TRAILERS} - {4, 5}  # registered classes: the tests below
 
 
 class Colour(enum.Enum):
@@ -455,11 +455,11 @@ class TestForeignBytes:
             "02",
             "01c1",
             "0101 01",  # something after the value
-            "02c70001",  # a mark that ends no array
+            "02c70001",  # a trailer that ends no array
             "029201 c70001 01",  # the same
             "0292 c70001 01",  # not at the end
             "0281 c70001 01",  # as a key
-            "0292 c70002 c70002",  # a mark inside the set that another ends
+            "0292 c70002 c70002",  # a trailer inside the set that another ends
             "0292 90 c70002",  # a list in a set
             "0181 90 01",  # a list as a key
             "0291 c70004",  # a registered object without a name

@@ -59,7 +59,7 @@ class LuaRunner:
         self._spent_s = 0.0  # the time charged to scripts since `begin`
         self._passed_s = 0.0  # the wall time that scripts have taken since `begin`
         # The wall and CPU clocks at the last update of `_spent_s` and `_passed_s`; None between scripts.
-        self._marks: tuple[float, float] | None = None
+        self._last_times: tuple[float, float] | None = None
 
     def begin(self) -> bool:
         """Reset the time budget for the next scripts. Returns False if the caller must await `prepare` first."""
@@ -125,7 +125,7 @@ class LuaRunner:
         """
         if not self._ready:
             raise CommandError(f"ERR {self._failure or 'an earlier script of this transaction had to be ended'}")
-        self._marks = time.monotonic(), time.thread_time()
+        self._last_times = time.monotonic(), time.thread_time()
         try:
             message = self._exchange(script)
             while message.__class__ is list:
@@ -142,7 +142,7 @@ class LuaRunner:
             raise CommandError(f"ERR {reason}") from None
         finally:
             self.is_overdue()
-            self._marks = None
+            self._last_times = None
             if self._passed_s > _LONG_S:
                 self._until_s = time.monotonic() + min(self._passed_s, TIME_S)
         return bytes(message)
@@ -175,11 +175,11 @@ class LuaRunner:
         A pause of this whole process is charged with at most twice `_STEP_S`. Otherwise it could abort a quick script
         halfway, such as between INCR and EXPIRE.
         """
-        if self._marks is None:
+        if self._last_times is None:
             return False
-        (wall_s, cpu_s), self._marks = self._marks, (time.monotonic(), time.thread_time())
-        self._spent_s += self._marks[1] - cpu_s
-        self._passed_s += max(min(self._marks[0] - wall_s, 2 * _STEP_S), self._marks[1] - cpu_s)
+        (wall_s, cpu_s), self._last_times = self._last_times, (time.monotonic(), time.thread_time())
+        self._spent_s += self._last_times[1] - cpu_s
+        self._passed_s += max(min(self._last_times[0] - wall_s, 2 * _STEP_S), self._last_times[1] - cpu_s)
         return self._spent_s >= TIME_S or self._passed_s >= _MOST_WAITS * TIME_S
 
     def in_time(self, items: Sequence[T]) -> Iterator[T]:

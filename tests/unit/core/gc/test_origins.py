@@ -41,10 +41,11 @@ def known(world: World, name: str) -> list[int]:
     return [origin for origin in world[name].map.context.frontier if origin < 1 << 32]
 
 
-# ---- the mark -------------------------------------------------------------------------------------------------------
+# ---- the prune point
+# -------------------------------------------------------------------------------------------------------
 
 
-def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_mark() -> None:
+def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_point() -> None:
     context = Context(4)
     context.apply_row((C, 5, 9), 1_000)
     context.prune([C], 9)
@@ -54,7 +55,7 @@ def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_mark() -> None
     assert context.apply_row((C, 5, 9), 1_000), "nothing is missing"
     assert context.frontier == {}, "and who still has the row does not bring it back"
     assert not context.apply_row((C, 12, 20), 1_000), "it lives, and what it wrote since is missing"
-    assert context.rows() == [(C, 9, 9)], "that it wrote nothing up to the mark is more than anybody knows here"
+    assert context.rows() == [(C, 9, 9)], "that it wrote nothing up to the prune point is more than anybody knows here"
     context.leave_dot(30, D)
     assert context.covers(9, D)
     assert context.rows()[1] == (D, 9, 9)
@@ -81,7 +82,7 @@ def test_a_row_is_pruned_when_it_is_old_and_all_who_are_connected_agree_on_it() 
     assert [known(world, name) for name in "abc"] == [[]] * 3
     for name in "abc":
         assert world.get(name, "k") == 1, "what it wrote stays"
-        assert world[name].map.log.floor(C) == world[name].map.context.prune_mark >= last
+        assert world[name].map.log.floor(C) == world[name].map.context.prune_point >= last
     world.delete("a", "k")
     world.run(3_000)
     assert [world.held(name, "k") for name in "abc"] == [None] * 3
@@ -116,7 +117,7 @@ def test_a_late_delta_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks
 
 
 def test_a_node_that_meets_one_that_has_pruned_more_takes_what_that_one_holds_before_it_prunes() -> None:
-    """What processes without a row wrote: its own mark, raised before, would answer for that as if it were gone."""
+    """What processes without a row wrote: its own prune point, raised before, would count that as gone."""
     world = World("ab", tuning=BRIEF)
     wrote(world, "b", D, "of one without a row")
     for name in "ab":
@@ -128,23 +129,23 @@ def test_a_node_that_meets_one_that_has_pruned_more_takes_what_that_one_holds_be
     counts = watched(world)[1]
     while not counts["Open"]:
         world["a"].links._prune_ns = world["a"].links.due_ns = 0  # again and again
-        assert world["a"].map.context.prune_mark == 0
+        assert world["a"].map.context.prune_point == 0
         world.step(2)
         world.carry()
     world.run(2_000)
     assert [world.get(name, "of one without a row") for name in "ab"] == [1, 1]
     assert [known(world, name) for name in "ab"] == [[], []]
-    assert world["a"].map.context.prune_mark == context.prune_mark > 0
+    assert world["a"].map.context.prune_point == context.prune_point > 0
 
 
-def test_a_mark_that_nobody_could_have_yet_keeps_nobody_from_pruning() -> None:
+def test_a_prune_point_that_nobody_could_have_yet_keeps_nobody_from_pruning() -> None:
     world = met("ab")
     wrote(world, "a", C, "k")
     [link] = world["a"]._state.links.values()
     link.rows[C] = world["a"].map.context.frontier[C]
     later_ms = WALL_MS + 2 * BRIEF.forget_ms
-    for mark, pruned in ((1, []), ((later_ms + 1) << 16, [C])):
-        link.prune_mark = mark
+    for prune_point, pruned in ((1, []), ((later_ms + 1) << 16, [C])):
+        link.prune_point = prune_point
         assert to_prune(world["a"].map, [world["b"].origin], [link], later_ms) == pruned
 
 
@@ -198,7 +199,7 @@ def test_the_only_full_member_prunes_the_rows_of_workers_that_have_ended() -> No
 
 
 def test_it_prunes_nothing_while_another_host_may_be_cut_off_since_it_started() -> None:
-    """The mark covered all that the other host had written meanwhile, so its living values were deleted everywhere."""
+    """The prune point covered all that the other host wrote meanwhile, so its live values were deleted everywhere."""
     world = World("ab", tuning=BRIEF, seeded=True)
     world["a"].links.learn_seeds(["a:2738", "b:2738"], world.reading("a"))
     world["a"].links.directory.book.addresses["a:2738"].own = True
@@ -213,17 +214,17 @@ def test_it_prunes_nothing_while_another_host_may_be_cut_off_since_it_started() 
     assert world.get("a", "k") == world.get("b", "k") == "living"
 
 
-def test_a_node_that_has_no_row_of_what_the_own_mark_answers_for_agrees_once_it_has_spoken() -> None:
+def test_a_node_that_has_no_row_of_what_the_own_prune_point_answers_for_agrees_once_it_has_spoken() -> None:
     world = met("ab")
     wrote(world, "a", C, "k")
-    world["a"].map.context.prune_mark = world["a"].map.context.frontier[C]
+    world["a"].map.context.prune_point = world["a"].map.context.frontier[C]
     [link] = world["a"]._state.links.values()
     link.rows.pop(C, None)
     used, later_ms = [world["b"].origin], WALL_MS + 2 * BRIEF.forget_ms
     assert to_prune(world["a"].map, used, [link], later_ms) == [C]
-    world["a"].map.context.prune_mark -= 1
+    world["a"].map.context.prune_point -= 1
     assert to_prune(world["a"].map, used, [link], later_ms) == [], "there may be more of it there"
-    world["a"].map.context.prune_mark += 1
+    world["a"].map.context.prune_point += 1
     link.rows.clear()
     assert to_prune(world["a"].map, used, [link], later_ms) == [], "it has said nothing yet"
 
@@ -247,8 +248,8 @@ def test_what_one_has_pruned_and_the_other_has_not_is_no_difference() -> None:
     assert known(world, "a") == known(world, "b") == []
 
 
-def test_the_mark_does_not_pass_writes_that_are_being_pulled() -> None:
-    """A third member without their row would adopt that mark, and answer them with GONE."""
+def test_the_prune_point_does_not_pass_writes_that_are_being_pulled() -> None:
+    """A third member without their row would adopt that prune point, and answer them with GONE."""
     world = met("ab")
     last = max([wrote(world, name, C, "k") for name in "ab"])
     world.run(1_000)
@@ -296,7 +297,7 @@ def test_a_first_write_after_others_were_pruned_comes_at_once() -> None:
     for name in "ab":
         wrote(world, name, C, "k")
     world.run(8_000)
-    assert world["a"].map.context.prune_mark
+    assert world["a"].map.context.prune_point
     world.put("a", "l", 1)
     world.carry()
     assert world.get("b", "l") == 1
@@ -349,7 +350,7 @@ def pruned_while_away() -> tuple[World, int]:
     for key in ("mine", "of another"):
         world.delete("a", key)
     for name in "ab":
-        wrote(world, name, D, "last")  # raises the mark above what nobody has heard
+        wrote(world, name, D, "last")  # raises the prune point above what nobody has heard
     world.run(6_000)
     assert away not in world["a"].map.context.frontier
     assert known(world, "a") == []
@@ -357,7 +358,7 @@ def pruned_while_away() -> tuple[World, int]:
     return world, away
 
 
-def test_a_returner_older_than_the_mark_revives_nothing_and_loses_only_what_it_wrote_before_the_mark() -> None:
+def test_a_returner_older_than_the_prune_point_revives_nothing_and_loses_only_what_it_wrote_before_it() -> None:
     world, _ = pruned_while_away()
     world.put("c", "late", 1)
     seen: list[object] = []
@@ -368,13 +369,13 @@ def test_a_returner_older_than_the_mark_revives_nothing_and_loses_only_what_it_w
         assert visible == {"mine": None, "of another": None, "unheard": None, "kept": 1, "last": 1, "late": 1}
     shown = [(name, event.key) for name, event in seen if getattr(event, "kind", "") == "set"]  # type: ignore[misc]
     assert sorted(shown) == [("a", "late"), ("b", "late"), ("c", "last"), ("c", "late")], "not even for a moment"
-    assert world["c"].map.context.prune_mark == world["a"].map.context.prune_mark, "it has adopted the mark"
+    assert world["c"].map.context.prune_point == world["a"].map.context.prune_point, "it has adopted the prune point"
     world.run(2 * BRIEF.compare_ms)
     assert known(world, "c") == []
     world.check()
 
 
-def test_a_joiner_takes_all_there_is_before_it_adopts_the_mark() -> None:
+def test_a_joiner_takes_all_there_is_before_it_adopts_the_prune_point() -> None:
     """What it had not taken yet would count as removed, and its GONE would remove it everywhere."""
     world = met("ab")
     for name in "ab":
@@ -385,17 +386,17 @@ def test_a_joiner_takes_all_there_is_before_it_adopts_the_mark() -> None:
     world.calm()
     for name in "abc":
         assert [world.get(name, key) for key in range(200)] == [1] * 200
-    assert world["c"].map.context.prune_mark == world["a"].map.context.prune_mark
+    assert world["c"].map.context.prune_point == world["a"].map.context.prune_point
     assert sum(world[name].report.stats()["gone"] for name in "abc") == 0
 
 
-def test_a_mark_that_nobody_could_have_yet_is_not_adopted() -> None:
+def test_a_prune_point_that_nobody_could_have_yet_is_not_adopted() -> None:
     world = met("ab")
-    world["b"].map.context.prune_mark = (WALL_MS + 3_600_000) << 16
+    world["b"].map.context.prune_point = (WALL_MS + 3_600_000) << 16
     world.put("a", "k", 1)
     world["b"].map.replace("k", None, world.held("b", "k"), world.reading("b"), remote=True)
     world.run(3_000)
-    assert world["a"].map.context.prune_mark == 0
+    assert world["a"].map.context.prune_point == 0
 
 
 def test_the_tuning_refuses_to_prune_what_is_still_waited_for() -> None:
@@ -403,7 +404,7 @@ def test_the_tuning_refuses_to_prune_what_is_still_waited_for() -> None:
         replace(FAST, forget_ms=3_000)
 
 
-def test_what_had_to_make_room_is_not_covered_by_the_prune_mark() -> None:
+def test_what_had_to_make_room_is_not_covered_by_the_prune_point() -> None:
     """a went on from a disk with a fast clock. It accounted for nothing of C any more, but pruned that row at once."""
     world = met("ab")
     stamp = (WALL_MS + world.now_ms) << 16
@@ -429,8 +430,8 @@ def test_what_had_to_make_room_is_not_covered_by_the_prune_mark() -> None:
     assert all(world.get("b", i) for i in range(24))
 
 
-def test_the_first_prune_mark_waits_for_a_comparison():
-    """The peer may store entries that no row names. The mark would cover them, and GONE would end them everywhere."""
+def test_the_first_prune_point_waits_for_a_comparison():
+    """The peer may store entries that no row names. A prune point would cover them, and GONE would end them all."""
     world = met("ab")
     wrote(world, "a", C, "k")
     world.calm()

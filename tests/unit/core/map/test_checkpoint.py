@@ -37,8 +37,8 @@ def restarted(world: World, name: str, disk: Disk, *, whole: bool = True) -> boo
     replica = world.add(name)
     replica.persistence.track()
     assert disk.accounted is not None
-    mark, stamp = disk.accounted.clear_mark, disk.accounted.stamp
-    replica.persistence.restore(disk.entries.items(), world.reading(name), mark, stamp)
+    clear_version, stamp = disk.accounted.clear_version, disk.accounted.stamp
+    replica.persistence.restore(disk.entries.items(), world.reading(name), clear_version, stamp)
     return replica.persistence.account(disk.accounted, whole=whole)
 
 
@@ -158,14 +158,14 @@ def test_entries_of_a_clock_that_ran_ahead_are_still_there():
 def test_a_replica_continues_with_its_clears_also_if_its_clock_was_set_back():
     world = World("a", offsets={"a": 90_000})
     disk = Disk(world["a"])
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.put("a", "x", 1)
     disk.save()
-    assert not world["a"].persistence.unsaved(mark)
+    assert not world["a"].persistence.unsaved(clear_version)
     world.offset_ms["a"] = 0
     assert restarted(world, "a", disk)
     assert world.get("a", "x") == 1
-    assert world["a"].map.context.clear_mark == mark
+    assert world["a"].map.context.clear_version == clear_version
 
 
 def test_writes_before_the_disk_was_read_are_part_of_the_next_checkpoint():
@@ -340,7 +340,7 @@ def test_no_delete_stays_covered_without_the_write_that_it_has_removed() -> None
     assert not replica.map.context.covers(*delete)
 
 
-def test_a_saved_row_without_any_write_is_not_covered_by_the_prune_mark() -> None:
+def test_a_saved_row_without_any_write_is_not_covered_by_the_prune_point() -> None:
     replica = World("a")["a"]
     assert replica.persistence.account(Accounted(100, (0, 0), 50, [(0xC0, 0, 0)], []), whole=True)
     assert [replica.map.context.covers(40, origin) for origin in (0xC0, 0xD0)] == [False, True]

@@ -70,7 +70,7 @@ def test_it_is_collected_like_any_delete_and_nothing_comes_back() -> None:
     assert [world.get(name, "page:1") for name in "abc"] == [None] * 3
     world.run(3 * FAST.min_dead_age_ms)
     assert [world[name].report.stats()["dead"] for name in "abc"] == [0] * 3
-    assert world["a"].map.clears.marks == {}
+    assert world["a"].map.clears.versions == {}
     world.check()
 
 

@@ -30,8 +30,10 @@ def touched(entry: Entry, ms: int, expires: int) -> Entry:
     return (*entry[:2], at(ms), 8, expires, *entry[EXPIRES + 1 :])
 
 
-def total(number: Entry | None, registers: dict[Key, Entry], now_ms: int, mark: tuple[int, int] = NEVER_CLEARED):
-    whole = Tally("hits", number, registers, mark).value(now_ms)
+def total(
+    number: Entry | None, registers: dict[Key, Entry], now_ms: int, clear_version: tuple[int, int] = NEVER_CLEARED
+):
+    whole = Tally("hits", number, registers, clear_version).value(now_ms)
     return whole and whole[VALUE]
 
 
@@ -45,7 +47,7 @@ def test_registers_count_if_they_were_begun_after_the_last_removal(order: tuple[
     assert total(live_entry(at(5), 9, 0, "1000"), registers, 99) == 1_111
     assert total(live_entry(at(20), 9, 0, 1_000), registers, 99) == 1_110
     assert total(dead_entry(at(20), 9), registers, 99) == 110, "A was written after the delete, but begun before it"
-    assert total(live_entry(at(5), 9, 0, 1_000), registers, 99, mark=(at(35), 9)) == 100
+    assert total(live_entry(at(5), 9, 0, 1_000), registers, 99, clear_version=(at(35), 9)) == 100
     assert total(dead_entry(at(45), 9), registers, 99) is None
 
 

@@ -470,10 +470,10 @@ def test_a_counter_that_survives_a_clear_is_reported_again_with_its_sum() -> Non
     world = World("ab")
     world.link_all()
     world.run(60)
-    mark = world["a"].operations.clear(world.reading("a"))
+    clear_version = world["a"].operations.clear(world.reading("a"))
     world.now_ms += 1
     world.put("b", "hits", 5), add(world, "b"), add(world, "b", key="others")
-    world["b"].map.raise_clear_mark(mark)
+    world["b"].map.raise_clear_version(clear_version)
     assert world["b"].table.shown("hits") is None
     world.run(100)
     reported = [(change.kind, change.key, change.entry[-1]) for change in world.changes("b")]
@@ -678,7 +678,7 @@ def test_an_increment_does_not_go_to_a_register_that_a_clear_has_yet_to_remove()
     world["b"].operations.clear(world.reading("b"))
     world["b"].operations.add("c", 1, 0, world.reading("b"))
     lwwmap, own = world["a"].map, world["b"].map.counters.counting["c"]
-    lwwmap.raise_clear_mark(world["b"].map.context.clear_mark)
+    lwwmap.raise_clear_version(world["b"].map.context.clear_version)
     lwwmap.offer(own, world.held("b", own), world.reading("a"), None)
     world["a"].operations.add("c", 1, 0, world.reading("a"))
     world.calm()

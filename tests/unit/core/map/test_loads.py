@@ -181,7 +181,7 @@ def test_a_load_from_before_a_clear_of_its_namespace_is_not_stored_after_the_cle
     world.run(10)
     world["a"].operations.clear_namespace("page", world.reading("a"))
     world.run(3 * FAST.min_dead_age_ms)
-    assert world["a"].map.clears.marks == {}, "the clear was forgotten meanwhile"
+    assert world["a"].map.clears.versions == {}, "the clear was forgotten meanwhile"
     assert not store(world, "a", "old", as_of, "page:1")
     assert store(world, "a", "new", began(world, "a", "page:1"), "page:1")
 

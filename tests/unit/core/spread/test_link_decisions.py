@@ -17,17 +17,17 @@ from sim.engine.manual import FAST, MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
 
-def test_a_mark_counts_only_the_bytes_that_have_not_arrived():
+def test_an_echo_counts_only_the_bytes_that_have_not_arrived():
     window = Window(16_000)
     window.returned(window.sent(5_000, 0), Reading(0, 100 * MS), 0)
     assert window.sent(3_000, 100 * MS) is None  # a calm link waits for a quarter of its window
     assert window.sent(1_000, 100 * MS).flying == 4_000
 
 
-def test_marks_become_frequent_only_beyond_half_of_the_window():
+def test_echoes_become_frequent_only_beyond_half_of_the_window():
     window = Window(16_000)
-    marked = [sent for sent in range(1_000, 13_000, 1_000) if window.sent(1_000, 0) is not None]
-    assert marked == [1_000, 5_000, 9_000, 10_000, 11_000, 12_000]
+    echoed = [sent for sent in range(1_000, 13_000, 1_000) if window.sent(1_000, 0) is not None]
+    assert echoed == [1_000, 5_000, 9_000, 10_000, 11_000, 12_000]
 
 
 @pytest.mark.parametrize(("took_ms", "drains"), [(150, False), (300, True)])
@@ -129,11 +129,11 @@ def test_only_a_comparison_that_moves_entries_counts_as_unequal(differ):
     assert world["a"].report.stats()["compared_unequal"] == differ
 
 
-def test_a_prune_mark_comes_with_a_context_and_outlasts_keepalives():
+def test_a_prune_point_comes_with_a_context_and_outlasts_keepalives():
     world = linked()
-    world["a"].map.context.prune_mark = 5
+    world["a"].map.context.prune_point = 5
     world.run(300)
-    assert world["b"]._state.link_to(world["a"].origin).prune_mark == 5
+    assert world["b"]._state.link_to(world["a"].origin).prune_point == 5
 
 
 def test_clocks_are_compared_once_for_contexts_that_come_together(monkeypatch):

@@ -27,10 +27,10 @@ def pages(world, name, count):
         world.run(10)
 
 
-def mark(world, name, key="session"):
+def flag(world, name, key="session"):
     """Returns whether that was logged."""
     before = world[name].operations.written
-    world[name].operations.mark_session(key, world.reading(name))
+    world[name].operations.flag_session(key, world.reading(name))
     return world[name].operations.written != before
 
 
@@ -48,7 +48,7 @@ def read(world, name):
 def log_in(world, name, keys, value=SESSION):
     for key in keys:
         world.put(name, key, value)
-        mark(world, name, key)
+        flag(world, name, key)
         world.run(10)
 
 
@@ -58,13 +58,13 @@ def has_session(world, name):
 
 @pytest.mark.parametrize("region", ["eu", "us"])
 @pytest.mark.parametrize("pages_before", [0, 1, 8], ids=["in one delta", "later", "after the eviction"])
-@pytest.mark.parametrize("use", ["mark", "touch", "none"])
+@pytest.mark.parametrize("use", ["flag", "touch", "none"])
 def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
     world = full_pair(region)
     world.put("a", "session", SESSION)
     pages(world, "a", pages_before)
-    if use == "mark":
-        mark(world, "a")
+    if use == "flag":
+        flag(world, "a")
     elif use == "touch":
         world.touch("a", "session", 60_000)
     pages(world, "a", 10)
@@ -73,7 +73,7 @@ def test_a_use_keeps_the_value_on_the_other_replica(region, pages_before, use):
 
 
 @pytest.mark.parametrize("ttl_ms", [5_000, 900_000])
-def test_a_mark_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
+def test_a_flag_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
     world = full_pair()
     world.put("a", "session", SESSION, 60_000)
     world.run(10)
@@ -81,21 +81,21 @@ def test_a_mark_does_not_undo_a_concurrent_change_of_the_expiry(ttl_ms):
     world.touch("b", "session", ttl_ms)
     expected = world.held("b", "session")[EXPIRES]
     world.run(20)
-    assert mark(world, "a")
+    assert flag(world, "a")
     world.link("a", "b")
     world.calm()
     assert [world.held(name, "session")[EXPIRES] for name in "ab"] == [expected] * 2
     assert all(is_session(world.held(name, "session")) for name in "ab")
 
 
-def test_a_mark_does_not_undo_a_concurrent_log_out():
+def test_a_flag_does_not_undo_a_concurrent_log_out():
     world = full_pair()
     world.put("a", "session", SESSION)
     world.run(10)
     world.cut("a", "b")
     world.delete("b", "session")
     world.run(20)
-    assert mark(world, "a")
+    assert flag(world, "a")
     world.link("a", "b")
     world.calm()
     assert world.everywhere("session") == [None, None]
@@ -162,7 +162,7 @@ def test_a_session_that_only_a_worker_has_returns_to_all_replicas():
 
 
 @pytest.mark.parametrize(("region", "value"), [("us", SESSION), ("eu", SESSION * 20)], ids=["far", "large"])
-def test_a_mark_brings_a_value_that_all_members_have_just_denied(region, value):
+def test_a_flag_brings_a_value_that_all_members_have_just_denied(region, value):
     world = full_pair(region)
     world.put("a", "session", value)
     world.run(200)
@@ -172,7 +172,7 @@ def test_a_mark_brings_a_value_that_all_members_have_just_denied(region, value):
     assert world["b"].operations.fetch_value("session", world.reading("b"))
     world.run(200)
     world["a"].relay.refill("session", copy_of_a_worker, world.reading("a"))
-    assert mark(world, "a")
+    assert flag(world, "a")
     world.run(200)
     assert has_session(world, "b")
 
@@ -237,7 +237,7 @@ def test_sessions_leave_room_for_other_values(limit, policy):
     world.link_all()
     for number in range(40):
         world.put("a", number, "s" * 1_500)
-        mark(world, "a", number)
+        flag(world, "a", number)
         world.run(10)
     for number in range(40, 70):
         world.put("b", number, "p" * 1_500)
@@ -253,7 +253,7 @@ def test_many_small_sessions_stay_among_few_large_pages():
     world.link_all()
     for number in range(50):
         world.put("a", number, "session")
-        mark(world, "a", number)
+        flag(world, "a", number)
         world.run(10)
     world.cut_off("a")
     for number in range(50, 80):
@@ -261,18 +261,18 @@ def test_many_small_sessions_stay_among_few_large_pages():
     assert all(map(world["b"].table.shown, range(50)))
 
 
-@pytest.mark.parametrize("use", ["mark", "local"])
+@pytest.mark.parametrize("use", ["flag", "local"])
 def test_key_gc_keeps_the_evicted_tags_of_a_value_in_memory(use):
     world = WorldWithFollowers("ab", max_bytes=60_000)
     world.link_all()
     needed = [TAG + "user", TAG + "session"]
     for tag in [*needed, TAG + "unused"]:
         world.put("a", tag, None)
-    marks = tuple((tag, *world.held("a", tag)[:2]) for tag in needed)
-    world.put("a", "session", wrap(SESSION, marks))
+    tag_versions = tuple((tag, *world.held("a", tag)[:2]) for tag in needed)
+    world.put("a", "session", wrap(SESSION, tag_versions))
     world.run(200)
-    if use == "mark":
-        assert mark(world, "a")
+    if use == "flag":
+        assert flag(world, "a")
         world.run(200)
         assert world["a"].operations.evict("session", world.reading("a"))
     for _ in range(300):
@@ -296,7 +296,7 @@ def test_key_gc_keeps_an_expired_session_and_its_tag_for_the_side_that_extends_i
     world.put("a", TAG + "user", None)
     session = wrap(SESSION, ((TAG + "user", *world.held("a", TAG + "user")[:2]),))
     world.put("a", "session", session, 2_000)
-    mark(world, "a")
+    flag(world, "a")
     pages(world, "a", 80)
     world.cut_off("c")
     world.touch("c", "session", 900_000)

@@ -1,14 +1,14 @@
-"""V6: marks an entry as a session, so that every replica, joiner and disk keeps it (`table.sessions`).
+"""V6: flags an entry as a session, so that every replica, joiner and disk keeps it (`table.sessions`).
 
-The mark is a bit in the stamp of the entry's last touch. It spreads by a record in the log that names the stored
+The flag is a bit in the stamp of the entry's last touch. It spreads by a record in the log that names the stored
 version, as that of a touch does. Earlier releases store the bit and pass it on.
 
 Reads write nothing while the sessions fit their share. Beyond it, a session that is only read would soon be left on the
 replica that reads it. So such a read is logged too, once for each quarter of the sessions that is evicted.
 
-Decision: the bit is added to the touch stamp that the entry has. So a mark never beats a concurrent change of the
-expiry, and two replicas that mark an entry get the same result. Refused: a bit in the version, as for a pin. A stored
-session could then be marked only by a write, which would undo a concurrent log-out. And earlier releases would no
+Decision: the bit is added to the touch stamp that the entry has. So a flag never beats a concurrent change of the
+expiry, and two replicas that flag an entry get the same result. Refused: a bit in the version, as for a pin. A stored
+session could then be flagged only by a write, which would undo a concurrent log-out. And earlier releases would no
 longer see from its ghost that a session has tags.
 """
 
@@ -18,7 +18,7 @@ from typing import Final
 
 from crdtcache.core import shares
 from crdtcache.core.clock import SESSION, Reading
-from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, Entry, Key, as_session, is_session, may_mark, order_of
+from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, Entry, Key, as_session, is_session, may_flag, order_of
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.tag_lifetime import is_shared
@@ -28,8 +28,8 @@ from crdtcache.core.wire.messages import ItemColumns
 _LATELY_MS: Final = 3_600_000
 
 
-class SessionMarks:
-    """Marks sessions, and applies the marks, reads and touches that other replicas have logged."""
+class SessionFlags:
+    """Flags sessions, and applies the flags, reads and touches that other replicas have logged."""
 
     def __init__(self, lwwmap: LWWMap, fetches: Fetches) -> None:
         self._map = lwwmap
@@ -37,19 +37,19 @@ class SessionMarks:
         self._read: dict[Key, None] = {}  # the sessions whose reads any replica has logged lately
         self._evicted = 0  # the count of evicted sessions when `_read` was last emptied
 
-    def mark(self, key: Key, reading: Reading) -> None:
-        """Mark the entry of `key` on all replicas, unless it is marked, pinned or a counter."""
+    def flag(self, key: Key, reading: Reading) -> None:
+        """Flag the entry of `key` on all replicas, unless it is flagged, pinned or a counter."""
         entry = self._map.visible(key, reading)
-        if entry is not None and self._lacks_mark(key, entry):
+        if entry is not None and self._lacks_flag(key, entry):
             self._map.log_unchanged(key, entry, reading, SESSION)
-            self._mark_here(key, entry, reading)
+            self._flag_here(key, entry, reading)
 
     def is_news(self, key: Key, now_ms: int) -> bool:
         """Whether other replicas must hear that `key` was read as a session."""
         entry = self._map.table.entries.get(key)
         if entry is None:
             return False
-        return self._lacks_mark(key, entry) or (self.are_evicted(now_ms) and self._is_at_risk(key, entry))
+        return self._lacks_flag(key, entry) or (self.are_evicted(now_ms) and self._is_at_risk(key, entry))
 
     def are_evicted(self, now_ms: int) -> bool:
         """Whether this replica has lately evicted a session."""
@@ -85,9 +85,9 @@ class SessionMarks:
                 self._fetch(key, entry, reading)
 
     def _take_session(self, key: Key, entry: Entry, stamp: int, reading: Reading) -> None:
-        """Apply the record with this `stamp`, which is a mark or a read."""
-        if self._lacks_mark(key, entry):  # release 0.8.0 logs the saves and reads of sessions, but marks none
-            self._mark_here(key, entry, reading)
+        """Apply the record with this `stamp`, which is a flag or a read."""
+        if self._lacks_flag(key, entry):  # release 0.8.0 logs the saves and reads of sessions, but flags none
+            self._flag_here(key, entry, reading)
         elif not stamp & SESSION:
             self._map.table.promote(key)
             self._remember_read(key)
@@ -101,14 +101,14 @@ class SessionMarks:
         if entry[STATE] == GHOST and not is_coming:
             self._fetches.fetch_value(key, reading.mono_ns)
 
-    def _lacks_mark(self, key: Key, entry: Entry) -> bool:
-        return may_mark(entry) and key not in self._map.table.sums
+    def _lacks_flag(self, key: Key, entry: Entry) -> bool:
+        return may_flag(entry) and key not in self._map.table.sums
 
-    def _mark_here(self, key: Key, entry: Entry, reading: Reading) -> None:
+    def _flag_here(self, key: Key, entry: Entry, reading: Reading) -> None:
         if self._map.visible(key, reading) is not None:
-            marked = as_session(entry)
-            self._map.clock.accept(marked[TOUCH])
-            self._map.replace(key, marked, entry, reading, remote=True, silent=True)
+            flagged = as_session(entry)
+            self._map.clock.accept(flagged[TOUCH])
+            self._map.replace(key, flagged, entry, reading, remote=True, silent=True)
             self._map.share(key, entry, reading)
 
     def _is_at_risk(self, key: Key, entry: Entry) -> bool:

@@ -1,4 +1,4 @@
-"""A release stores the mark of a session and passes it on, although it does not know it. Its own get one too."""
+"""A release stores the flag of a session and passes it on, although it does not know it. Its own get one too."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def world(each_release, request):
     return world
 
 
-def assert_marked_everywhere(world):
+def assert_flagged_everywhere(world):
     world.run(60_000, 200)
     entry = world.held("a", "session")
     assert is_session(entry)
@@ -34,17 +34,17 @@ def assert_marked_everywhere(world):
     assert world["c"].table.budget.sessions == 1
 
 
-def test_a_mark_passes_through_a_release_and_outlasts_its_touch(world):
+def test_a_flag_passes_through_a_release_and_outlasts_its_touch(world):
     world["a"].operations.note_session_read("session", world.reading("a"))
-    assert_marked_everywhere(world)
+    assert_flagged_everywhere(world)
     world.touch("old", "session", 900_000)
-    assert_marked_everywhere(world)
+    assert_flagged_everywhere(world)
 
 
 @pytest.mark.parametrize("each_release", ["0.8.0"], indirect=True)
-def test_a_session_is_marked_when_a_release_shares_its_use(world):
+def test_a_session_is_flagged_when_a_release_shares_its_use(world):
     world["old"].operations.share_use("session", 0, world.reading("old"))
-    assert_marked_everywhere(world)
+    assert_flagged_everywhere(world)
 
 
 def crawl(service, name, pages):

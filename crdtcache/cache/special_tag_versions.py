@@ -1,0 +1,65 @@
+"""The tag versions that loads give to their results, beside those of the tags that users name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.entry import Entry, Key
+from crdtcache.core.map.internal_keys import TAG, is_tag
+from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
+
+PROVISIONAL: Final = TAG + "__provisional__"
+"""The tag of a result that expires early, because one of its parts was loaded within a `source_lag`.
+
+Nothing invalidates it. It tells a function that uses the result, in any process, to take over the expiry.
+"""
+
+SHARED: Final = "__marks__"
+"""The key in a tag version that stands for a whole list of tag versions (`loading.misses.shared_tag_versions`)."""
+
+NO_LIST: Final = (SHARED, 0, 0)
+"""A shared tag version that is never valid. Each stored list begins with it, so that lookups do not show the list."""
+
+
+def is_shared(tag_version: tuple[Key, int, int]) -> bool:
+    """Whether `tag_version` is shared. It then has the stamp 0, and the hash of its list in place of an origin."""
+    return not tag_version[1] and tag_version[0] == SHARED
+
+
+def list_key(tag_version: tuple[Key, int, int]) -> str:
+    """The key of the entry that has the list of the shared `tag_version`."""
+    return f"{SHARED}:{tag_version[2]:x}"
+
+
+def listed_in(entry: Entry | None) -> TagVersions:
+    """The tag versions that a shared one stands for, read from the `entry` that lists them; none if that is lost."""
+    return tag_versions_in(entry)[1:]
+
+
+def with_learned(own: TagVersions, learned: TagVersions) -> TagVersions:
+    """The tag versions of a result that has its `own` tags, and has inherited or added the `learned` ones.
+
+    One learned tag version appears twice. That tells a writer in any program that the tags follow from the data. Unlike
+    a new field or tag, a repeated tag version changes nothing for lookups and for earlier releases.
+    """
+    further = [tag_version for tag_version in dict.fromkeys(learned) if tag_version not in own]
+    tags = [tag_version for tag_version in further if is_tag(tag_version[0]) and tag_version[0] != PROVISIONAL]
+    return (*dict.fromkeys(own), *further, *tags[:1])
+
+
+def without_learned(tag_versions: TagVersions) -> TagVersions:
+    """Undo `with_learned`: return only the versions of the declared tags.
+
+    The last tag version repeats the first learned one, and so shows where to cut. This works only if all learned tag
+    versions belong to ordinary tags.
+    """
+    return (
+        tag_versions[: tag_versions.index(tag_versions[-1])]
+        if tag_versions and tag_versions[-1] in tag_versions[:-1]
+        else tag_versions
+    )
+
+
+def has_learned(tag_versions: TagVersions) -> bool:
+    """Whether the run that stored a value with `tag_versions` has inherited or added tags."""
+    return len(set(tag_versions)) < len(tag_versions) or any(map(is_shared, tag_versions))
