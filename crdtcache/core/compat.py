@@ -202,7 +202,7 @@ class TopologyWithPartial(Topology):
         self._above = {origin: nearest(here, origin) for origin, region, _ in partial if region == self.region}
 
     def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
-        """The targets of `Topology.targets`, and the linked partial members that this replica feeds."""
+        """The targets of `Topology.targets`, and the linked partial members that this replica supplies."""
         notified = [leaf for leaf, above in self._above.items() if above == self.origin]
         if self._crosses(origin, role):
             notified += self._alone

@@ -32,10 +32,10 @@ def backlog_starts_over_once() -> list[Patch]:
     poll, repeated = Outbox.poll, set[Link]()
 
     def broken(self: Outbox, link: Link, reading: Reading) -> bytes | None:
-        feed = link.feed
-        if 0 < feed.behind_ns < reading.mono_ns - 2_000 * MS and link not in repeated:
+        queue = link.send_queue
+        if 0 < queue.behind_ns < reading.mono_ns - 2_000 * MS and link not in repeated:
             repeated.add(link)
-            feed.cursors |= {origin: feed.runs[origin][0] for origin in feed.cursors if origin in feed.runs}
+            queue.cursors |= {origin: queue.runs[origin][0] for origin in queue.cursors if origin in queue.runs}
         return poll(self, link, reading)
 
     return [Patch(Outbox, "poll", broken)]

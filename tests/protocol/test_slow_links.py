@@ -291,7 +291,7 @@ def test_a_gateway_stays_one_until_its_backlog_ends():
 
     def gateways():
         links = [link for index in writers for link in ocean[index]._state.links.values()]
-        return {link.hello.name for link in links if link.feed.carries is Delivery.GATEWAY}
+        return {link.hello.name for link in links if link.send_queue.carries is Delivery.GATEWAY}
 
     for writer in writers:
         ocean.burst(writer, 250, 3_000, f"{writer}:")

@@ -282,7 +282,7 @@ class Handover:
         equal = link.repairs.compared > compared
         if _has(link, last) and (equal or not self._unaccounted):
             return True
-        if any(each.feed.ahead for each in self._links.values()):
+        if any(each.send_queue.ahead for each in self._links.values()):
             return False  # versions have overtaken their values, so equal digests prove nothing yet
         return equal and now_ns - self._equal_ns.setdefault(link.number, now_ns) >= _TIMEOUT_NS
 

@@ -103,12 +103,12 @@ def prune(lwwmap: LWWMap, origins: list[int], prune_point: int, links: Collectio
     lwwmap.context.prune(origins, prune_point)
     lwwmap.log.prune(origins, prune_point)
     for link in links:
-        feed = link.feed
-        notes = feed.cursors, feed.runs, feed.doubted, feed.pulled, feed.ahead, feed.deletes
+        queue = link.send_queue
+        notes = queue.cursors, queue.runs, queue.doubted, queue.pulled, queue.ahead, queue.deletes
         for of_origin in (link.rows, link.gossip.said, link.too_old, *notes):
             for origin in origins:
                 of_origin.pop(origin, None)
         for origin in origins:
             # Drop any request for an ack. No delta of the pruned origin will carry it, so the link would for ever seem
             # to have something to send.
-            link.feed.asks.pop(origin, None)
+            link.send_queue.asks.pop(origin, None)

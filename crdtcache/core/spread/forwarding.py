@@ -100,22 +100,22 @@ class Forwarding:
         }
         for member, link in self.link_of.items():
             delivery = targets.get(member)
-            if delivery is link.feed.carries:
+            if delivery is link.send_queue.carries:
                 continue
-            link.feed.carries = delivery
-            link.feed.gateway[own] = delivery is Delivery.GATEWAY
+            link.send_queue.carries = delivery
+            link.send_queue.gateway[own] = delivery is Delivery.GATEWAY
             # Send our row, so that the peer notices writes that it missed while the routes changed. A link that has
             # just come up sends all rows anyway.
             if delivery is not None and link.start_ns < now_ns:
-                link.feed.due_rows[own] = None
+                link.send_queue.due_rows[own] = None
                 self._ready[link.number] = None
             if delivery in (Delivery.COPY, Delivery.GATEWAY):
                 # A new receiver gets only future writes. Our row shows it which earlier ones it must pull.
-                link.feed.cursors.setdefault(own, context.frontier[own])
-            elif link.feed.cursors.get(own, 0) >= context.last.get(own, 0):
-                link.feed.cursors.pop(own, None)
-                link.feed.asks.pop(own, None)
-            elif own in link.feed.cursors:
+                link.send_queue.cursors.setdefault(own, context.frontier[own])
+            elif link.send_queue.cursors.get(own, 0) >= context.last.get(own, 0):
+                link.send_queue.cursors.pop(own, None)
+                link.send_queue.asks.pop(own, None)
+            elif own in link.send_queue.cursors:
                 # This peer no longer gets our new writes, but earlier ones are still unsent. Schedule a frame for them
                 # now, because later writes may not wake this link.
                 self._ready[link.number] = None
@@ -154,19 +154,19 @@ class Forwarding:
         """Wake the links that carry own writes, after this replica has written."""
         last = self._map.context.last.get(self._map.origin, 0)
         for number, link in self._links.items():
-            if link.feed.carries is not None:
+            if link.send_queue.carries is not None:
                 self._ready[number] = None
-                if link.feed.carries is Delivery.ROW and self._is_row_due(link, last):
-                    link.feed.due_rows[self._map.origin] = None
+                if link.send_queue.carries is Delivery.ROW and self._is_row_due(link, last):
+                    link.send_queue.due_rows[self._map.origin] = None
 
     def _is_row_due(self, link: Link, last: int) -> bool:
         """Whether to announce the own write with the stamp `last` to this peer by a row. If so, note it as announced.
 
         Rows to another region are at least `graft_delay` apart, because one for each write could fill a slow link.
         """
-        if link.is_paced and (last - link.feed.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
+        if link.is_paced and (last - link.send_queue.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
-        link.feed.last_announced = last
+        link.send_queue.last_announced = last
         return True
 
     def turn(self, origin: int) -> int:
@@ -179,8 +179,8 @@ class Forwarding:
         Sending to the new gateway as well would split the slow link between two streams of writes.
         """
         for member, link in self.link_of.items():
-            feed = link.feed
-            if feed.behind_ns and feed.gateway.get(origin) and targets.get(member) is not Delivery.GATEWAY:
+            queue = link.send_queue
+            if queue.behind_ns and queue.gateway.get(origin) and targets.get(member) is not Delivery.GATEWAY:
                 there = [each for each in targets if self.link_of[each].hello.region == link.hello.region]
                 if any(targets[each] is Delivery.GATEWAY for each in there):
                     targets = targets | dict.fromkeys(there, Delivery.ROW) | {member: Delivery.GATEWAY}
@@ -196,7 +196,7 @@ class Forwarding:
         reached: dict[tuple[str, int], int] = {}
         for link in self._links.values():
             if link.is_paced:
-                yield from link.feed.cursors.items()
+                yield from link.send_queue.cursors.items()
                 for origin, stamp in link.rows.items():
                     reached[link.hello.region, origin] = max(stamp, reached.get((link.hello.region, origin), 0))
             elif link.hello.region == self._spread.region:
@@ -251,12 +251,12 @@ class Forwarding:
             if link.rows.get(origin, 0) >= last and not asks:
                 continue
             if delivery is Delivery.ROW or (role is Role.JOINED and not asks):
-                link.feed.due_rows[origin] = None
+                link.send_queue.due_rows[origin] = None
             else:
                 if asks:
-                    link.feed.ask(origin, ask)
-                link.feed.cursors.setdefault(origin, since)
-                link.feed.gateway[origin] = delivery is Delivery.GATEWAY
+                    link.send_queue.ask(origin, ask)
+                link.send_queue.cursors.setdefault(origin, since)
+                link.send_queue.gateway[origin] = delivery is Delivery.GATEWAY
             self._ready[link.number] = None
 
 

@@ -26,7 +26,7 @@ _SCANNED = 8_192  # records of the log that are searched for deletes at a time
 
 def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
     """The age of the oldest write that is still to be sent on a link, or whose large value is; 0 for none."""
-    ages = [_age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.feed.cursors.items()]
+    ages = [_age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.send_queue.cursors.items()]
     return max([0, *ages, *(wall_ms - stamp_ms(stamp) for stamp, _ in link.values.unpushed())])
 
 
@@ -35,34 +35,34 @@ def earn(link: Link, size: int) -> None:
 
     Versions get a sixteenth of `size`, and deletes a half. The budgets keep them from starving the backlog.
     """
-    feed = link.feed
-    feed.credit = min(_MOST_CREDIT, feed.credit + size // 16)
-    feed.delete_credit = min(_MOST_DELETE_CREDIT, feed.delete_credit + size // 2)
+    queue = link.send_queue
+    queue.credit = min(_MOST_CREDIT, queue.credit + size // 16)
+    queue.delete_credit = min(_MOST_DELETE_CREDIT, queue.delete_credit + size // 2)
 
 
 def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[bytes, int]]:
     """The encoded AHEAD messages that are due on a full link, each with its number of entries."""
-    feed, tuning, now_ms = link.feed, lwwmap.tuning, reading.wall_ms
+    queue, tuning, now_ms = link.send_queue, lwwmap.tuning, reading.wall_ms
     room = tuning.frame_bytes // 4
-    for origin, cursor in list(feed.cursors.items()):
-        lo = max(cursor, feed.ahead.get(origin, 0), lwwmap.log.floor(origin))
+    for origin, cursor in list(queue.cursors.items()):
+        lo = max(cursor, queue.ahead.get(origin, 0), lwwmap.log.floor(origin))
         is_due = _age_ms(lwwmap, origin, cursor, now_ms) >= tuning.context_ms
         # The second condition lets versions collect for a moment, because a batch is cheaper.
         if not is_due or _age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:
             continue
-        gateway = feed.gateway.get(origin, False)
-        if feed.credit >= 0 and feed.ahead_ns <= reading.mono_ns:
+        gateway = queue.gateway.get(origin, False)
+        if queue.credit >= 0 and queue.ahead_ns <= reading.mono_ns:
             entries, upto, omitted_bytes = _versions(lwwmap, origin, lo, room)
-            feed.ahead[origin] = upto
+            queue.ahead[origin] = upto
             data = encode(Ahead(origin, upto, entries, gateway))
-            feed.credit = min(_MOST_CREDIT, feed.credit + omitted_bytes // 4 - len(data))
-            feed.ahead_ns = max(feed.ahead_ns, reading.mono_ns - tuning.context_ms * MS) + len(entries) * _VERSION_NS
+            queue.credit = min(_MOST_CREDIT, queue.credit + omitted_bytes // 4 - len(data))
+            queue.ahead_ns = max(queue.ahead_ns, reading.mono_ns - tuning.context_ms * MS) + len(entries) * _VERSION_NS
             yield data, len(entries)
-        elif feed.delete_credit >= 0:
-            entries, feed.deletes[origin] = _deletes(lwwmap, origin, max(lo, feed.deletes.get(origin, 0)), room)
+        elif queue.delete_credit >= 0:
+            entries, queue.deletes[origin] = _deletes(lwwmap, origin, max(lo, queue.deletes.get(origin, 0)), room)
             if entries:
                 data = encode(Ahead(origin, 0, entries, gateway))
-                feed.delete_credit -= len(data)
+                queue.delete_credit -= len(data)
                 yield data, len(entries)
 
 

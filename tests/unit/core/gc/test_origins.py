@@ -325,7 +325,7 @@ def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left
         assert replica.report.stats()["origins"] <= tuning.origins + 502
         assert replica.report.stats()["pruned"] >= 10_000 - tuning.origins - 502
         assert len(replica.map.log._columns) <= tuning.origins + 502
-        assert max(len(link.rows), len(link.gossip.said), len(link.feed.cursors)) <= tuning.origins + 502
+        assert max(len(link.rows), len(link.gossip.said), len(link.send_queue.cursors)) <= tuning.origins + 502
         assert replica.map.context.dot_count() == 0
     world.add("c")
     world.calm()

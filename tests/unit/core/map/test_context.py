@@ -331,7 +331,9 @@ def test_a_node_that_is_behind_is_notified_at_once_and_not_again_and_again() -> 
     world.run(100)
     world["a"].map.put("k", 1, 0, world.wall_ms("a"))
     for link in world["a"]._state.links.values():
-        link.feed.cursors[world["a"].origin] = world["a"].map.context.frontier[world["a"].origin]  # as if it was pushed
+        link.send_queue.cursors[world["a"].origin] = world["a"].map.context.frontier[
+            world["a"].origin
+        ]  # as if it was pushed
     row = (world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
     reported = world["a"].report.stats()["contexts_sent"]
     members = world["b"].members.rows(0, world["b"].members.known.values())

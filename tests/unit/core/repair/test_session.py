@@ -33,7 +33,7 @@ def unsent(world: World, name: str, key: object, value: object) -> tuple[int, in
     """A write whose push was lost."""
     version = world.put(name, key, value)  # type: ignore[arg-type]
     for link in world[name]._state.links.values():
-        link.feed.cursors[world[name].origin] = version[0]
+        link.send_queue.cursors[world[name].origin] = version[0]
     return version
 
 

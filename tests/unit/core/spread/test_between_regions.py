@@ -30,7 +30,7 @@ def world():
     world.run(50)
     world.put("a", "first", 1)
     world.run(500)
-    assert link(world, "a", "b").feed.gateway[world["a"].origin]
+    assert link(world, "a", "b").send_queue.gateway[world["a"].origin]
     return world
 
 
@@ -50,13 +50,13 @@ def test_a_neighbour_of_a_gateway_with_a_backlog_must_pull_twice(world):
     for number in range(50):
         world.put("a", number, "x" * 500)
     sent(world, "a", "b")
-    for is_fed in (False, True):
+    for is_supplied in (False, True):
         world.inject("c", "a", Pull(origin, world["c"].map.context.reach(origin)))
-        assert (origin in link(world, "a", "c").feed.cursors) is is_fed
+        assert (origin in link(world, "a", "c").send_queue.cursors) is is_supplied
 
 
 def test_only_a_pull_from_another_region_can_be_ended(world):
-    origin, far = world["a"].origin, link(world, "a", "c").feed
+    origin, far = world["a"].origin, link(world, "a", "c").send_queue
     world.inject("c", "a", Pull(origin, 0))
     far.ahead[origin] = world.put("a", "k", "v")[0]
     for name in ("c", "near"):
@@ -79,19 +79,19 @@ def test_a_pull_that_was_ended_is_not_waited_for(world):
 
 
 def test_a_member_that_is_no_longer_the_gateway_is_not_asked_for_an_ack(world):
-    origin, feed = world["a"].origin, link(world, "a", "c").feed
+    origin, queue = world["a"].origin, link(world, "a", "c").send_queue
     world.cut("a", "b")
-    feed.asks[origin] = None
+    queue.asks[origin] = None
     world.link("a", "b")
-    assert feed.cursors == feed.asks == {}
+    assert queue.cursors == queue.asks == {}
 
 
 def test_deletes_earn_a_bounded_share_of_the_deltas(world):
     far = link(world, "a", "c")
     versions_ahead.earn(far, 1_000)
-    assert far.feed.delete_credit == 500
+    assert far.send_queue.delete_credit == 500
     versions_ahead.earn(far, 10**9)
-    assert far.feed.delete_credit == 32_768
+    assert far.send_queue.delete_credit == 32_768
 
 
 @pytest.mark.parametrize(("value", "crosses"), [("short", "short"), ("x" * 500, None)], ids=["short", "long"])

@@ -196,7 +196,7 @@ def test_versions_are_passed_on_at_once_unless_the_neighbour_reads_nothing(waiti
 def test_a_joiner_gets_versions_ahead_only_if_it_forwards_them(is_gateway, monkeypatch):
     world, messages = regions("eu", "us"), []
     link = world["eu"]._state.link_to(world["us"].origin)
-    link.peer.stage, link.feed.gateway = JoinStage.SEARCHING, {5: is_gateway}
+    link.peer.stage, link.send_queue.gateway = JoinStage.SEARCHING, {5: is_gateway}
     monkeypatch.setattr(versions_ahead, "overtake", lambda *_: [(b"ahead", 1)])
     world["eu"]._components.outbox._overtake(link, messages, 0, world.reading("eu"))
     assert bool(messages) is is_gateway
@@ -242,10 +242,10 @@ def test_a_gateway_that_stayed_for_its_backlog_is_replaced_when_that_ends(monkey
     world.add("second", region="us")
     world.calm()
     forwarding, reading = world["eu"]._components.forwarding, world.reading("eu")
-    (link,) = [each for each in forwarding.link_of.values() if each.feed.carries is not Delivery.GATEWAY]
+    (link,) = [each for each in forwarding.link_of.values() if each.send_queue.carries is not Delivery.GATEWAY]
     with monkeypatch.context() as patch:
         patch.setattr(forwarding, "_keep_gateways", lambda *_: {link.hello.origin: Delivery.GATEWAY})
         forwarding.changed(reading)
-    assert link.feed.carries is Delivery.GATEWAY
+    assert link.send_queue.carries is Delivery.GATEWAY
     forwarding.drained(link, reading)
-    assert link.feed.carries is not Delivery.GATEWAY
+    assert link.send_queue.carries is not Delivery.GATEWAY
