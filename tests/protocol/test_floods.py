@@ -105,13 +105,13 @@ def test_large_entries_that_answer_a_delta_wait_as_keys() -> None:
         ContextMessage([covered], WALL_MS, (0, 0), [], 0),
         Delta(C, stamp, stamp + 400, stamp, (0, 0), (), items),
     )
-    assert len(link.send_queue.better) == 300
+    assert len(link.send_queue.newer) == 300
     assert link.waiting < 20_000
     offers = 0
     while world.pump("a", "b"):
         offers += 1
     assert offers >= 100
-    assert not link.send_queue.better
+    assert not link.send_queue.newer
     assert link.waiting == 0
 
 

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading
 
-__all__ = ["Correction", "ClockOffset", "offset_of", "plausible"]
+__all__ = ["ClockOffset", "Correction", "offset_of", "plausible"]
 
 _EARLIEST_MS, _LATEST_MS = 1_600_000_000_000, 1 << 46
 
@@ -65,8 +65,8 @@ class ClockOffset(NamedTuple):
         """The more precise of this measurement and `later`. If they disagree, the clock has moved, and `later` wins."""
         error = self.error_at(later.since_ns)
         moved = abs(later.plain - self.plain) > later.error_ms + error
-        better = moved or abs(later.used - self.used) > later.error_ms + error or later.error_ms <= error
-        return later._replace(moved=self.moved or moved) if better else self
+        is_preferred = moved or abs(later.used - self.used) > later.error_ms + error or later.error_ms <= error
+        return later._replace(moved=self.moved or moved) if is_preferred else self
 
 
 class Correction:

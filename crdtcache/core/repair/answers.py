@@ -37,17 +37,17 @@ class Answers:
         self._append(message, keys)
 
     def window(
-        self, session: int, gone: list[tuple[Key, int, int]], better: list[Key], window: int, complete: bool
+        self, session: int, gone: list[tuple[Key, int, int]], newer: list[Key], window: int, complete: bool
     ) -> None:
         """Queue the answers to the peer's batch of offers with the number `window`.
 
         GONE names the offered versions that were removed here (`gone`). Our entries that beat the offered ones follow
-        (`better`). Last, ANSWERED confirms the batch, so that the peer may send another.
+        (`newer`). Last, ANSWERED confirms the batch, so that the peer may send another.
         """
         if gone:
             self.send(Gone(gone))
-        if better:
-            self._append(better, better)
+        if newer:
+            self._append(newer, newer)
         if window:
             self.send(Answered(session, window, complete))
 
