@@ -99,12 +99,12 @@ class Endings:
         if any(each.advertise == row.advertise and each.generation > row.generation for each in neighbours):
             return True
         last_ms = last_heard_ms(self._state, member)
-        return self._state.directory.is_vacant(member) and any(each.generation > last_ms for each in neighbours)
+        return self._state.directory.is_port_closed(member) and any(each.generation > last_ms for each in neighbours)
 
     def _testify(self, member: Member) -> None:
         """Tell the region if this replica has seen the link of `member` end, and finds its port closed."""
         is_near = member.row.region == self._state.region
-        if is_near and member.claim.gone and member.has_hung_up and self._state.directory.is_vacant(member):
+        if is_near and member.claim.gone and member.has_hung_up and self._state.directory.is_port_closed(member):
             self._state.detector.testify(member)
 
     def _seems_killed(self, member: Member) -> bool:

@@ -183,7 +183,7 @@ class Partitions:
             return is_silent and self._still_counts(seed.first_failure_ns, now_ns)
         if not self._state.links:
             return True
-        is_unused_port = seed.vacant and (is_localhost(address) or self._book.most_have_answered())
+        is_unused_port = seed.port_closed and (is_localhost(address) or self._book.most_have_answered())
         return bool(seed.failures) and not is_unused_port and self._still_counts(seed.seed_since_ns, now_ns)
 
     def _is_silent(self, address: str, for_ms: int, now_ns: int) -> bool:

@@ -108,7 +108,7 @@ class Worker(SimNode):
     def unreachable(self, address: str, reason: str) -> None:
         """A dial has failed. "refused" means that no process listens there."""
         if self.replica is not None:
-            self.replica.links.dial_failed(address, self.reading(), vacant=reason == "refused")
+            self.replica.links.dial_failed(address, self.reading(), port_closed=reason == "refused")
             self._after(self.replica)
 
     def _after(self, replica: Replica, *, wake: bool = True, judging: bool = False) -> None:

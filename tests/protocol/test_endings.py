@@ -35,7 +35,7 @@ class Hosts(World):
         for one, other in product(side, others):
             self.cut(one, other)
             for caller, called in (one, other), (other, one):
-                self[caller].links.dial_failed(self[called].profile.advertise, self.reading(caller), vacant=True)
+                self[caller].links.dial_failed(self[called].profile.advertise, self.reading(caller), port_closed=True)
 
     def silence(self, side):
         """Carry no frame to or from `side`, until its links have timed out."""

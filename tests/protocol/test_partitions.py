@@ -235,7 +235,7 @@ def restarted_beside_a_cut(hidden_by):
         links.directory.book.note_lookup(reading.mono_ns, complete=hidden_by != "no address")
         links.learn_seeds([f"{other}:2738", *(["c:2738"] if hidden_by != "no address" else [])], reading)
         if hidden_by != "a pending dial":
-            links.dial_failed("c:2738", reading, vacant=hidden_by == "a refusing firewall")
+            links.dial_failed("c:2738", reading, port_closed=hidden_by == "a refusing firewall")
     world.delete("a", "role")
     world.run(5 * FAST.min_dead_age_ms, 50)
     return world

@@ -127,7 +127,7 @@ class Handover:
             for origin, link in self._latest.items()
             if (member := members.known.get(origin)) is not None and member.link is None
             if members.may_return(member) and not link.peer.leaves
-            if (contact := self._book.addresses.get(member.row.advertise)) is None or not contact.vacant
+            if (contact := self._book.addresses.get(member.row.advertise)) is None or not contact.port_closed
         ]
 
     @recovering
@@ -173,7 +173,7 @@ class Handover:
         last_link = self._latest.get(member.row.origin)
         if member.link is not None or (last_link is not None and last_link.peer.leaves):
             return False
-        return self._state.members.may_return(member) and not self._state.directory.is_vacant(member)
+        return self._state.members.may_return(member) and not self._state.directory.is_port_closed(member)
 
     def drain_early(self) -> bool:
         """V5: give the region the used values without leaving, as the process may be killed. False: ask again later."""

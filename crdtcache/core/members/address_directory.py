@@ -72,7 +72,7 @@ class Directory:
             if before is None or (before.link is None and before.row.generation < row.generation):
                 # A newer process now has this address. Reset the back-off that its predecessor had built up.
                 entry.origin, entry.failures, entry.due_ns = row.origin, 0, min(entry.due_ns, due_ns)
-                entry.vacant = False
+                entry.port_closed = False
                 self.book.note_due(entry)
 
     def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None, paused_ms: int = 0) -> Member:
@@ -103,7 +103,7 @@ class Directory:
                     entry.origin, entry.failures = hello.origin, 0
                 entry.calling_ns, entry.own = 0, False
                 entry.silent_ns = None
-                entry.vacant = entry.vouched = entry.probed = False
+                entry.port_closed = entry.vouched = entry.probed = False
                 if address == dialed:
                     self.book.redial_seed(entry, now_ns)
         return member
@@ -186,13 +186,13 @@ class Directory:
                 entry.due_ns = now_ns + round(self._rng.uniform(0.02, 1.0) * self._tuning.redial_ms * MS)
                 self.book.note_due(entry)
 
-    def is_vacant(self, member: Member) -> bool:
+    def is_port_closed(self, member: Member) -> bool:
         """Whether the last dial of the member was refused, which suggests that it has ended.
 
         A firewall can refuse too.
         """
         entry = self.book.addresses.get(member.row.advertise)
-        return entry is not None and entry.vacant
+        return entry is not None and entry.port_closed
 
     def misses(self, address: str, now_ns: int) -> bool:
         """Whether a member of this cluster should answer at `address` and is not connected."""

@@ -37,7 +37,7 @@ from crdtcache.network.connecting.admission import Admission, Admitted, Stranger
 from crdtcache.network.connecting.advertise import first_address, learn_own_address
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
 from crdtcache.network.connecting.seed_lookup import Seeds, SeedSource
-from crdtcache.network.connecting.tcp_sockets import FULL, VACANT, Listening, PortTaken
+from crdtcache.network.connecting.tcp_sockets import CONNECTION_REFUSED, FULL, Listening, PortTaken
 from crdtcache.network.security.handshake import check_hello
 from crdtcache.network.security.tls import NONE, CredentialSource
 from crdtcache.process.clocks import TimeSource
@@ -249,7 +249,7 @@ class Listener:
             nursery.start_soon(self._accept, nursery, listener)
 
     def _open_own_seed(self, address: str) -> None:
-        """Listen at the vacant `address` if it is a seed that means this node."""
+        """Listen at `address`, where no process listens, if it is a seed that means this node."""
         if self._listen != "auto" or self._listening is None or self._nursery is None:
             return
         seed = parse(address, "peers")
@@ -411,9 +411,11 @@ class Listener:
         finally:
             if isinstance(admitted, str):
                 with self._lock:
-                    self._replica.links.dial_failed(address, self._clock.reading(), vacant=admitted == VACANT)
+                    self._replica.links.dial_failed(
+                        address, self._clock.reading(), port_closed=admitted == CONNECTION_REFUSED
+                    )
                 self._on_change()
-        if admitted == VACANT:
+        if admitted == CONNECTION_REFUSED:
             self._open_own_seed(address)
         if isinstance(admitted, str):
             self._note_alone(address, admitted)
@@ -444,7 +446,7 @@ class Listener:
             if why == self._admission.refused.get(address):
                 why = "refused"  # `status()` already shows the reason, as a separate condition
             text = f"no other node can be reached ({address}: {why}); working alone, calling on"
-            if why == VACANT and (port := self._port_of_seeds()) is not None:
+            if why == CONNECTION_REFUSED and (port := self._port_of_seeds()) is not None:
                 text += f". If this node is meant to have port {port}, say that in listen= too"
             self.conditions.begin("alone", text, warn=alone_s * 1_000 > self._tuning.silent_ms)
 

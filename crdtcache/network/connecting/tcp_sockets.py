@@ -24,7 +24,7 @@ _BACKLOG = 128
 _UNSENT_BYTES = 131_072  # with more unsent bytes in the kernel, the link counts as busy
 #: The errors of a system that is short of file descriptors or memory for a moment
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-VACANT = "Connection refused"
+CONNECTION_REFUSED = "Connection refused"
 """The result of `call` if the host is there, and no process listens."""
 
 
@@ -42,7 +42,7 @@ async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) ->
                     try:
                         return await _connected(host, to.port)
                     except OSError as error:
-                        why = VACANT if isinstance(error, ConnectionRefusedError) else reason_of(error)
+                        why = CONNECTION_REFUSED if isinstance(error, ConnectionRefusedError) else reason_of(error)
         except (OSError, UnicodeError, ConfigError, RuntimeError) as error:
             return reason_of(error)  # RuntimeError: the interpreter is ending, and starts no more threads
         else:

@@ -35,7 +35,7 @@ def test_the_address_of_a_member_that_has_left(is_refused, is_pod, counts):
     member = own.members.known[2]
     own.members.believe(member, member.claim._replace(state=MemberState.LEFT))
     own.links.disconnected(1, at(5))
-    own.links.dial_failed(SEED, at(6), vacant=is_refused)
+    own.links.dial_failed(SEED, at(6), port_closed=is_refused)
     assert [SEED in own.partitions.review(at(seconds)).unreachable for seconds in (40, 200)] == counts
 
 
@@ -60,5 +60,5 @@ def test_a_seed_that_has_only_refused(case, counts):
     own.links.learn_seeds(running + closed, at(1))
     own.links.connected(1, own.links.hello(at(1)), at(1), dialed=own.profile.advertise)
     assert own.links.connected(2, replica(2, peer).links.hello(at(1)), at(1), dialed=peer) is None
-    own.links.dial_failed(SEED, at(2), vacant=True)
+    own.links.dial_failed(SEED, at(2), port_closed=True)
     assert (SEED in own.partitions.review(at(2)).unreachable) == counts

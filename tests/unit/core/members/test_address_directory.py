@@ -43,12 +43,12 @@ def test_a_member_that_answers_at_a_seed_is_dialled_at_once_unless_its_address_f
     assert (contact.due_ns == pair.now) == (not failures)
 
 
-@pytest.mark.parametrize("is_vacant", [False, True])
-def test_a_refuted_suspicion_ends_the_back_off_only_if_the_port_was_closed(pair, is_vacant):
+@pytest.mark.parametrize("is_port_closed", [False, True])
+def test_a_refuted_suspicion_ends_the_back_off_only_if_the_port_was_closed(pair, is_port_closed):
     member, contact = pair.lose_b(3)
-    contact.vacant, member.claim = is_vacant, Claim(member.row.generation, 0, MemberState.SUSPECT)
+    contact.port_closed, member.claim = is_port_closed, Claim(member.row.generation, 0, MemberState.SUSPECT)
     pair.a._state.detector._believe(member, Claim(member.row.generation, 1, MemberState.ALIVE), pair.now)
-    assert contact.failures == (0 if is_vacant else 3)
+    assert contact.failures == (0 if is_port_closed else 3)
 
 
 def test_a_member_that_is_down_counts_as_alive_for_the_given_time(pair):

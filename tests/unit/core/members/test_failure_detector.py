@@ -407,6 +407,6 @@ def test_a_suspect_behind_a_firewall_that_rejects_is_dialled_soon_after_it_refut
     bench.lose(2)
     bench.merge_claims(1, statement(2, SUSPECT))
     address = bench.directory.book.addresses[hello(2).advertise]
-    address.vacant, address.due_ns = True, bench.now + 40_000 * MS
+    address.port_closed, address.due_ns = True, bench.now + 40_000 * MS
     bench.merge_claims(1, statement(2, ALIVE, 1))
     assert address.due_ns <= bench.now + TUNING.redial_ms * MS

@@ -48,7 +48,7 @@ def catch_up(world: World, dials: str = "") -> int:
             if isinstance(event, Dial) and event.address[0] in dials:
                 world.link("a", event.address[0])
             elif isinstance(event, Dial):
-                world["a"].links.dial_failed(event.address, world.reading("a"), vacant=True)
+                world["a"].links.dial_failed(event.address, world.reading("a"), port_closed=True)
     return world.now_ms - began
 
 

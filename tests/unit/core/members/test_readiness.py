@@ -97,7 +97,7 @@ def test_only_an_answer_ends_the_wait_before_the_join_timeout(seed):
     replica.joining.doubt("names", holds=seed == "unresolved")
     replica.links.learn_seeds(["10.0.0.2:2738"], world.reading("a"))
     world.run(200)
-    replica.links.dial_failed("10.0.0.2:2738", world.reading("a"), vacant=seed != "silent")
+    replica.links.dial_failed("10.0.0.2:2738", world.reading("a"), port_closed=seed != "silent")
     world.run(70_000, 500)
     assert replica.joining.ready == (seed == "idle")
     if seed != "idle":

@@ -168,7 +168,7 @@ def test_an_address_that_another_cluster_has_now_is_forgotten() -> None:
 
 
 def dials_after_losses(lost: dict[int, bool], seed: int) -> dict[int, list[int]]:
-    """When each member is dialled in the second minute after its loss. `lost`: whether its address is vacant."""
+    """When each member is dialled in the second minute after its loss. `lost`: whether its port is closed."""
     directory, now = Directory(Members(999, Tuning()), random.Random(1)), _S
     directory.book.learn_seeds([hello(seed).advertise], now)
     origins = {hello(origin).advertise: origin for origin in lost}
@@ -179,7 +179,7 @@ def dials_after_losses(lost: dict[int, bool], seed: int) -> dict[int, list[int]]
     dials = {origin: [] for origin in lost}
     while (now := max(now, directory.book.next_call_ns)) < 120 * _S:
         for address in directory.book.calls(now):
-            directory.book.failed(address, now, vacant=lost[origins[address]])
+            directory.book.failed(address, now, port_closed=lost[origins[address]])
             if now > 60 * _S:
                 dials[origins[address]].append(now)
     return dials
@@ -262,5 +262,5 @@ def test_a_suspect_seems_dead_if_nothing_listens_at_its_address():
     world.cut("a", "b")
     book, member = world["a"].links.directory.book, world["a"].members.known[world["b"].origin]
     member.claim = member.claim._replace(state=MemberState.SUSPECT)
-    contacts = [Contact(0, failures=1, origin=member.row.origin, vacant=each) for each in (False, True)]
+    contacts = [Contact(0, failures=1, origin=member.row.origin, port_closed=each) for each in (False, True)]
     assert list(map(book._seems_dead, contacts)) == [False, True]

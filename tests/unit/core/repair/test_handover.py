@@ -190,6 +190,6 @@ def test_a_handover_whose_link_stays_away_counts_only_what_the_member_lacks():
 def test_a_handover_does_not_wait_for_a_member_at_whose_address_nothing_listens():
     world = cut_in_a_handover()
     world.run(1_000)
-    world["a"].links.dial_failed(world["b"].profile.advertise, world.reading("a"), vacant=True)
+    world["a"].links.dial_failed(world["b"].profile.advertise, world.reading("a"), port_closed=True)
     assert handed_over(world, "a", 0)
     assert not world["a"].handover.is_cut_off()
