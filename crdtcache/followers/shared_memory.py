@@ -63,7 +63,7 @@ def _new_writer(table: Table, traceless: int) -> compiled.MirrorWriter:
         os.close(descriptor)
 
 
-def vouch(table: Table, wall_ms: int) -> None:
+def extend_trust(table: Table, wall_ms: int) -> None:
     """N12: the replica is serving its followers, so for a moment they may believe the absences in its mirror."""
     if table.mirror is not None:
         cast("compiled.MirrorWriter", table.mirror).trusted_until_ms = wall_ms + TIMEOUTS.shared_absence_ms

@@ -45,8 +45,8 @@ def state_before_incarnation() -> list[Patch]:
 
 
 @bug("who-is-alive")
-def vouched_by_hearsay() -> list[Patch]:
-    """Probes: a member is vouched for by others that only know it from hearsay."""
+def indirect_ack_from_hearsay() -> list[Patch]:
+    """Probes: members send indirect acks for one that they only know from hearsay."""
     asked = Detector.asked
 
     def broken(self: Detector, link: Any, probe: Probe, now_ns: int) -> None:
@@ -54,7 +54,7 @@ def vouched_by_hearsay() -> list[Patch]:
         if (
             member is not None
             and not member.claim.gone
-            and now_ns - member.vouched_ns < 4 * self._probe_timeout_ns(member)
+            and now_ns - member.indirect_ack_ns < 4 * self._probe_timeout_ns(member)
         ):
             link.send(encode(Heard(probe.origin, 0)))
         else:

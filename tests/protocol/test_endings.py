@@ -191,7 +191,7 @@ def test_nor_does_one_that_hears_of_the_majority_before_it_gets_its_writes(heard
     for name in heard:
         member = members.known[world[name].origin]
         members.believe(member, member.claim._replace(state=MemberState.ALIVE))
-        member.vouched_ns = world.reading("x").mono_ns
+        member.indirect_ack_ns = world.reading("x").mono_ns
     world.wait(300)
     world.join()
     assert {world.get(name, "session") for name in world.nodes} == {"ada"}

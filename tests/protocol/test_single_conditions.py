@@ -167,15 +167,15 @@ def test_a_successor_does_not_search_for_the_member_that_it_succeeds():
         assert world["a"].joining._misses_member(world.reading("a").mono_ns) == misses
 
 
-def test_a_peer_without_a_link_to_a_member_does_not_vouch_for_it():
+def test_a_peer_without_a_link_to_a_member_sends_no_indirect_ack_for_it():
     world = pair()
     world.cut("a", "b")
     member, detector = world["a"].members.known[world["b"].origin], world["a"]._state.detector
     member.up_ns, later = 0, world.reading("a").mono_ns + 10**9
     detector.named(member, later, connected=False)
-    assert member.vouched_ns < later
+    assert member.indirect_ack_ns < later
     detector.named(member, later, connected=True)
-    assert member.vouched_ns == later
+    assert member.indirect_ack_ns == later
 
 
 def test_the_value_of_a_follower_is_late_before_a_fast_clock_can_collect_a_delete():

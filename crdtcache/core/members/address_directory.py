@@ -65,7 +65,7 @@ class Directory:
         due_ns = now_ns + (0 if self.members.origin < row.origin else self._tuning.silent_ms * MS)
         entry = self.book.addresses.get(row.advertise)
         if entry is None and row.advertise:
-            entry = self.book.addresses[row.advertise] = Contact(due_ns, origin=row.origin, vouched=not row.down_ms)
+            entry = self.book.addresses[row.advertise] = Contact(due_ns, origin=row.origin, reported_up=not row.down_ms)
             self.book.note_due(entry)
         elif entry is not None:
             before = self.members.known.get(entry.origin)
@@ -103,7 +103,7 @@ class Directory:
                     entry.origin, entry.failures = hello.origin, 0
                 entry.calling_ns, entry.own = 0, False
                 entry.silent_ns = None
-                entry.port_closed = entry.vouched = entry.probed = False
+                entry.port_closed = entry.reported_up = entry.probed = False
                 if address == dialed:
                     self.book.redial_seed(entry, now_ns)
         return member

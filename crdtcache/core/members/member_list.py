@@ -115,7 +115,7 @@ class Member:
     offset: ClockOffset | None = None  # its clock compared with the own one
     claim: Claim = field(init=False)  # the greatest claim about it
     suspicion: Suspicion | None = None  # the countdown to declaring it down; None unless it is a suspect
-    vouched_ns: int = 0  # when another member last heard it
+    indirect_ack_ns: int = 0  # when another member last heard it
     refuted_ns: int = 0  # when it last showed that it is alive, after some member had suspected it
     doubt_ns: int = 0  # the failure detector skips this member until then, because it was heard lately
     asked_ns: int = 0  # when others were asked whether they hear it; 0: not asked
@@ -224,7 +224,7 @@ class Members:
             return False
         if member.claim.state != MemberState.ALIVE or self.succeeded(member):
             return True
-        return self.worth(member.row.origin) and member.vouched_ns <= member.lost_ns
+        return self.worth(member.row.origin) and member.indirect_ack_ns <= member.lost_ns
 
     def is_predecessor(self, member: Member) -> bool:
         """Whether this replica has the folder of `member`. If the two were ever linked, that folder is a copy."""

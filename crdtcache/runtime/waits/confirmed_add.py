@@ -45,8 +45,8 @@ def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
     for member in replica.members.up():
         if member.link is not None or not member.down_ns:
             continue
-        # A firewall can refuse a dial too. Other members then vouch for this one.
-        is_refused = replica.links.directory.is_port_closed(member) and member.vouched_ns <= member.down_ns
+        # A firewall can refuse a dial too. Other members then still hear this one.
+        is_refused = replica.links.directory.is_port_closed(member) and member.indirect_ack_ns <= member.down_ns
         if is_refused or member.claim.state == MemberState.SUSPECT:
             lost[member.row.origin] = (reading.mono_ns - member.down_ns) / 1e9
     return lost

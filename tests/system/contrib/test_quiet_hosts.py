@@ -94,7 +94,7 @@ def test_django_says_why_an_alias_gives_no_node(monkeypatch):
     assert re.match("WARNING.*cannot start.*many", script(LOG + "    import crdtcache.contrib.django" + application))
 
 
-def test_an_unready_node_does_not_vouch_for_a_session_from_its_old_disk(tmp_path):
+def test_an_unready_node_does_not_trust_a_session_from_its_old_disk(tmp_path):
     with Node(listen="127.0.0.1:0") as other:
         address = other.status()["address"]
         with Node(address, listen=None, path=tmp_path) as host:

@@ -167,7 +167,7 @@ def test_a_closed_worker_keeps_what_it_wrote_and_has_not_evicted(host):
         assert worker("[cache.close(), cache.get('a'), cache.get('b')][1:]") == [None, 2]
 
 
-def test_a_replica_that_may_lack_entries_vouches_for_no_absence(host):
+def test_a_replica_that_may_lack_entries_guarantees_no_absence(host):
     with Worker(host) as replica, Worker(host, replica.address) as worker:
         misses_at_once = f"[len(cache), {ASKED} == (cache.get(time.time_ns()) or {ASKED})][1]"
         eventually(lambda: worker(misses_at_once))

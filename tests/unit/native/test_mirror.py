@@ -34,7 +34,7 @@ class Host:
         self.table = new_table(maxsize, max_bytes, seed=1)
         self.table.add(entries)
         self.descriptor = shared_memory.offer(self.table, 0)
-        shared_memory.vouch(self.table, NOW_MS)
+        shared_memory.extend_trust(self.table, NOW_MS)
         self.follower = Follower(new_table(None, None), None, Correction(1_000, NOW), Random(1), Tuning())
         shared_memory._open(self.follower, os.dup(self.descriptor))
         self.follower.attached, self.follower.lease_ms = True, NOW_MS + 3_000
@@ -258,7 +258,7 @@ def test_keys_from_before_the_mirror_and_counters_are_not_absent():
     assert [host.is_absent(key) for key in ("early", "counter", "other")] == [False, False, True]
 
 
-def test_only_a_replica_that_has_just_served_vouches_for_absences_and_expiries():
+def test_only_a_replica_that_has_just_served_guarantees_absences_and_expiries():
     host = Host()
     host.share("expired", 1, expires=NOW_MS)
     for key in ("absent", "expired"):

@@ -47,7 +47,7 @@ FOUND_IN = {
     "spaces-that-miss-what-comes-later": ("cleared-namespace", 0),
     "stall-accuses": ("who-is-alive", 0),
     "state-before-incarnation": ("who-is-alive", 0),
-    "vouched-by-hearsay": ("who-is-alive", 3),
+    "indirect-ack-from-hearsay": ("who-is-alive", 3),
     "w7-no-reminders": ("confirmed-writes", 0),
     "watermark-ignored": ("away-across-collection", 1),
 }

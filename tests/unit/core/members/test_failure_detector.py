@@ -133,22 +133,22 @@ def test_a_member_of_another_region_is_probed_each_five_seconds_and_its_neighbou
     assert asked(bench, 7) == [7, 8, 9, 10]
 
 
-def test_a_member_that_hears_it_vouches_for_it_as_of_when_it_did() -> None:
+def test_a_member_that_hears_it_acks_for_it_as_of_when_it_did() -> None:
     bench = Bench(4)
     bench.run(1_300, 1, 2, 3)
     assert sorted(asked(bench, 4)) == [1, 2, 3, 4]
-    bench.detector.vouched(bench.links[1], Heard(4, 400), bench.now)
+    bench.detector.on_indirect_ack(bench.links[1], Heard(4, 400), bench.now)
     bench.run(750, 1, 2, 3)
     assert asked(bench, 4) == []
     bench.run(200, 1, 2, 3)
     assert sorted(asked(bench, 4)) == [1, 2, 3, 4], "1.2 s after it was heard by anybody"
     for _ in range(30):
         bench.run(500, 1, 2, 3)
-        bench.detector.vouched(bench.links[1], Heard(4, 100), bench.now)
+        bench.detector.on_indirect_ack(bench.links[1], Heard(4, 100), bench.now)
     assert bench.state(4) == ALIVE
 
 
-def test_only_what_one_hears_oneself_is_vouched_for() -> None:
+def test_only_what_one_hears_oneself_gets_an_indirect_ack() -> None:
     bench = Bench(3)
     bench.run(400, 1, 2)
     for about, answer in ((ME, [Heard(ME, 0)]), (3, [Heard(3, 400)]), (77, [])):
@@ -156,7 +156,7 @@ def test_only_what_one_hears_oneself_is_vouched_for() -> None:
         assert bench.said(1) == answer
     bench.run(900, 1, 2)
     bench.said(1)
-    bench.detector.vouched(bench.links[1], Heard(3, 0), bench.now)
+    bench.detector.on_indirect_ack(bench.links[1], Heard(3, 0), bench.now)
     bench.detector.asked(bench.links[1], Probe(3), bench.now)
     assert bench.said(1) == [], "hearsay"
 
