@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.core.spread.slow_hosts import Contest
+from crdtcache.core.spread.slow_hosts import ElectionSubject
 from crdtcache.tuning import Tuning
 from tests.protocol.following import cluster
 
@@ -23,8 +23,8 @@ def run_slowly(world, ms):
     world.run(ms, 200)
 
 
-def is_skipped(world, contest=None):
-    return world["a"].slow_hosts.may_skip(contest, world["c"].origin)
+def is_skipped(world, election=None):
+    return world["a"].slow_hosts.may_skip(election, world["c"].origin)
 
 
 def old_follower(world, monkeypatch):
@@ -97,9 +97,9 @@ def test_an_election_awaits_a_slow_replica_that_wants_or_has_held_the_key(world)
     assert not slow.may_bid("lock")
     world.carry()
     assert slow.may_bid("lock")
-    assert not is_skipped(world, Contest("lock", 0))
-    assert is_skipped(world, Contest("other", 0))
-    assert not is_skipped(world, Contest("other", former=world["c"].origin))
+    assert not is_skipped(world, ElectionSubject("lock", 0))
+    assert is_skipped(world, ElectionSubject("other", 0))
+    assert not is_skipped(world, ElectionSubject("other", former=world["c"].origin))
     run_slowly(world, 6_000)
     assert not slow.may_bid("lock")
-    assert is_skipped(world, Contest("lock", 0))
+    assert is_skipped(world, ElectionSubject("lock", 0))

@@ -48,7 +48,7 @@ class Readers(Protocol):
         """Whether all have confirmed the last announcement."""
 
 
-class Contest(NamedTuple):
+class ElectionSubject(NamedTuple):
     """What an election is about. `former` is the origin of the entry that its bid has replaced, or 0."""
 
     key: Key
@@ -111,16 +111,16 @@ class SlowHosts:
                 link.next_late_ns = now_ns + _PERIOD_NS // 2
                 self._state.send(link, Late(usual_ms))
 
-    def may_skip(self, contest: Contest | None, member: int) -> bool:
-        """Whether `member` is out. For a `contest`, it must also be unable to win or to hold that key (W10)."""
+    def may_skip(self, election: ElectionSubject | None, member: int) -> bool:
+        """Whether `member` is out. For an `election`, it must also be unable to win or to hold that key (W10)."""
         link = self._state.link_to(member)
         if link is None or not link.peer.lag.is_out_of_sync:
             return False
-        if contest is None:
+        if election is None:
             return True
         lag = link.peer.lag
         has_its_bids = self._state.map.context.reach(member) >= lag.last
-        return has_its_bids and member != contest.former and _hash(contest.key) not in lag.bids
+        return has_its_bids and member != election.former and _hash(election.key) not in lag.bids
 
     def names(self) -> list[str]:
         """The replicas of this region that are out, which may include this one."""

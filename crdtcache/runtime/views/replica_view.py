@@ -17,7 +17,7 @@ from crdtcache.core.map.reservations import Reservation
 from crdtcache.core.partitions import Cuts
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, row_of
-from crdtcache.core.spread.slow_hosts import Contest
+from crdtcache.core.spread.slow_hosts import ElectionSubject
 from crdtcache.core.waits import Done, Until, Wait
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.served_followers import FollowerState
@@ -247,7 +247,7 @@ class ReplicaView:
         to: Reach,
         *,
         skips: Skips,
-        contest: Contest | None = None,
+        election: ElectionSubject | None = None,
         asks_for: bool = True,
         caller: FollowerState | None = None,
         writer: FollowerState | None = None,
@@ -259,7 +259,7 @@ class ReplicaView:
         siblings = len(upstream.followers) > 1 if is_for_worker and upstream is not None else followed
         may_skip = None
         if skips is Skips.SLOW:
-            may_skip = partial(self._replica.slow_hosts.may_skip, contest)
+            may_skip = partial(self._replica.slow_hosts.may_skip, election)
         return AckWait(
             self._replica,
             self._lock,
@@ -271,7 +271,7 @@ class ReplicaView:
             has_no_peer=lambda: self.tracker.alone,
             stalled=self._stalled if skips else None,
             # A shorter wait may have found a member stalled whose pause is still too short for it to notice.
-            skips_after_s=TIMEOUTS.election_s if contest else 0.0,
+            skips_after_s=TIMEOUTS.election_s if election else 0.0,
             may_skip=may_skip,
             asks_for=asks_for,
             barriers=barriers,
@@ -332,7 +332,9 @@ class ReplicaView:
                 # Else the heir of a killed holder would first wait for the TTL, and then for that holder's ack.
                 for origin, silent_s in lost_voters(replica, reading).items():
                     self._stalled.setdefault(origin, Overdue(written, now() - silent_s, reading.mono_ns))
-            return self._acks(lambda: written, "region", skips=Skips.SLOW, contest=Contest(key, former), caller=caller)
+            return self._acks(
+                lambda: written, "region", skips=Skips.SLOW, election=ElectionSubject(key, former), caller=caller
+            )
 
         if bid is None:
             return Done(False)
