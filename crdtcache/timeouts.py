@@ -87,7 +87,7 @@ class Timeouts:
     """How long a lock or a confirmed SET NX waits for the acks of the region, as `add` does by default.
 
     It exceeds `PAUSE_NS`. So a member that misses an election through a pause notices that pause, and catches up before
-    it bids itself.
+    it makes its own proposal.
     """
 
     bootstrap_s: float = 10.0

@@ -172,10 +172,10 @@ class Lookups:
                 yield self._until(lambda: is_sure() or self._gives_up(wait_policy, end_s), end_s - now())
         return True
 
-    def catch_up(self, wait_policy: WaitPolicy, end_s: float = inf, bid: Key | None = None) -> StepsTo[bool]:
+    def catch_up(self, wait_policy: WaitPolicy, end_s: float = inf, election_key: Key | None = None) -> StepsTo[bool]:
         """On a slow host, wait for the writes that were confirmed without it. Returns False if the time runs out.
 
-        `bid` is the key of an election that is to follow.
+        `election_key` is the key of an election that is to follow.
         """
         if not (self.is_out() and wait_policy.catches_up) or self._state.disabled or _in_batch.get() is self:
             return True
@@ -183,7 +183,7 @@ class Lookups:
         end_s = min(end_s, now() + wait_policy.outage_s)
         if self._gives_up(wait_policy, end_s):
             return False
-        wait = self._state.cluster.catch_up(bid, max(0.0, end_s - now()))
+        wait = self._state.cluster.catch_up(election_key, max(0.0, end_s - now()))
         try:
             with span("wait_ready", nested=True):
                 yield self._until(lambda: wait.step() or self._gives_up(wait_policy, end_s), end_s - now())

@@ -115,7 +115,7 @@ class BlockingCalls:
         return self._state.can_wait()
 
     def has_left(self) -> bool:
-        """Whether this node is closed, and had other nodes. It no longer hears their bids, so it wins no election."""
+        """Whether this node is closed, and had other nodes. It hears no more proposals, so it wins no election."""
         if not self._lifecycle.is_closed:
             return False
         return self._seeks_peers or self._state.remote.exists or bool(self._state.cluster.peers(fresh=False))
@@ -281,7 +281,7 @@ class BlockingCalls:
             has_won = yield from add()
             if has_won or not lookups.is_out():
                 return has_won
-        is_announced = yield from lookups.catch_up(WaitPolicy(timeout_s, 0), bid=key)
+        is_announced = yield from lookups.catch_up(WaitPolicy(timeout_s, 0), election_key=key)
         return is_announced and (yield from add())
 
     def _join(self) -> StepsTo[None]:

@@ -55,11 +55,12 @@ class ConfirmedCalls:
             return
         call = Call((node.index, node.process), kind, key, node.engine.now / MS, 0, value, timeout_ms)
         adds = released.module("cluster.confirmed_add", release) if release else confirmed_add
+        propose_value = getattr(adds, "propose_value", None) or adds.bid_value  # its name up to 0.9.0
         with self._virtual_time(replica):
             if kind == "sync":
                 wait = self._acks(replica, value)
-            elif bid := adds.bid_value(replica.operations, key, value, 0, node.reading(), pin=True):
-                wait = adds.Election(replica, bid, lambda: self._acks(replica, "region"), self._change)
+            elif proposal := propose_value(replica.operations, key, value, 0, node.reading(), pin=True):
+                wait = adds.Election(replica, proposal, lambda: self._acks(replica, "region"), self._change)
             else:
                 self._returned(call._replace(end_ms=call.begin_ms, value=False))
                 return

@@ -34,7 +34,7 @@ def test_the_product_passes():
 
 
 def test_a_get_or_set_that_stores_nothing_is_found(monkeypatch):
-    monkeypatch.setattr("crdtcache.runtime.views.replica_view.bid_value", lambda *_, **__: None)
+    monkeypatch.setattr("crdtcache.runtime.views.replica_view.propose_value", lambda *_, **__: None)
     assert broken() == {("a result is reused", "new")}
 
 

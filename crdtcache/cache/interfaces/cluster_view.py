@@ -192,8 +192,11 @@ class ClusterView(Protocol):
         """Begin the wait of `Node.wait_replicated`."""
         ...
 
-    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:
-        """Begin a wait for the writes that were confirmed without this node. `bid`: a key that it wants to `elect`."""
+    def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:
+        """Begin a wait for the writes that were confirmed without this node.
+
+        `election_key` is a key that it wants to `elect`.
+        """
         ...
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:

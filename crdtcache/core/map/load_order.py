@@ -80,7 +80,7 @@ class LoadOrder:
         changed = self.latest(key)
         return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
 
-    def of_bid(self, key: Key, as_of: int, stamp: int) -> int:
+    def of_proposal(self, key: Key, as_of: int, stamp: int) -> int:
         """Q1: the `as_of` of a pinned `add`, marked if it only follows a forgotten change, which may be of another key.
 
         Otherwise a full cache would take a concurrent `add` for one after a delete, and protect no earlier winner.
@@ -155,7 +155,7 @@ class LoadOrder:
 
 
 def is_presumed(as_of: int) -> bool:
-    """Whether the `add` with this `as_of` follows no known change of its key (`LoadOrder.of_bid`)."""
+    """Whether the `add` with this `as_of` follows no known change of its key (`LoadOrder.of_proposal`)."""
     return as_of & _LAST == _PRESUMED
 
 

@@ -176,7 +176,7 @@ class Reservations:
 
     def _stands_in(self, key: Key, lost: Entry, reading: Reading) -> bool:
         """Q4: whether `lost` may be the winner of a replica that is gone, and has no reservation yet."""
-        if not (_is_bid(lost) and lost[EXPIRES] and self._is_orphan(version_of(lost))):
+        if not (_is_proposal(lost) and lost[EXPIRES] and self._is_orphan(version_of(lost))):
             return False
         return all(each.origin != lost[ORIGIN] for each in self.of(key, reading))
 
@@ -237,7 +237,7 @@ class Reservations:
         entry = self._map.table.entries.get(key)
         if entry is None:
             return False
-        if not _is_bid(entry):
+        if not _is_proposal(entry):
             return entry[AS_OF] > winner.stamp
         # An `add` is backdated by `load_ms`, or to the last change that its writer knew or had to presume.
         follows_change = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) < self._map.tuning.load_ms()
@@ -258,7 +258,7 @@ class Reservations:
                     self.due_ns = 0
 
 
-def _is_bid(entry: Entry) -> bool:
+def _is_proposal(entry: Entry) -> bool:
     """Whether an `add` wrote `entry`. No other write is both pinned and backdated."""
     return is_pinned(entry) and entry[AS_OF] < entry[STAMP]
 

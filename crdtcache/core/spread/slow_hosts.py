@@ -2,7 +2,7 @@
 
     writer -> replica    LATE            a wait has lacked only the acks of a minority
     replica -> members   PROBE ...       it measures its delay, until that is normal
-    replica -> members   LAG             its delay, whether it is out of sync, and the keys for which it wants to bid
+    replica -> members   LAG             its delay, whether it is out of sync, and the keys of its elections
 
 Nothing runs until a wait is late.
 
@@ -32,7 +32,7 @@ _SLOW_PERIODS: Final = 2  # it leaves after so many in a row, so a single pause 
 _QUICK_PERIODS: Final = 3  # it returns after so many in a row with less than half of the limit
 _PROBE_NS: Final = 50 * MS  # the mean interval between its probes on a link
 _PROBED_LINKS: Final = 4  # with more links the interval grows, so that the traffic does not
-_MOST_BIDS: Final = 4_096
+_MOST_ANNOUNCED_KEYS: Final = 4_096
 
 
 class Readers(Protocol):
@@ -49,14 +49,17 @@ class Readers(Protocol):
 
 
 class ElectionSubject(NamedTuple):
-    """What an election is about. `former` is the origin of the entry that its bid has replaced, or 0."""
+    """What an election is about. `former` is the origin of the entry that its proposal has replaced, or 0."""
 
     key: Key
     former: int
 
 
-class _Bid(NamedTuple):
-    """The catch-ups that have announced bids for one key. The announcement lasts until `silent_ms` after the latest."""
+class _AnnouncedKey(NamedTuple):
+    """Records that this slow host is about to try a confirmed `add` of one key, so that the election waits for it.
+
+    It has the catch-ups that have named the key. The announcement lasts until `silent_ms` after the latest.
+    """
 
     first: CatchUp
     latest: CatchUp
@@ -91,7 +94,7 @@ class SlowHosts:
         self._delay_ms = 0
         self._usual_ms = 0  # the round trip of most members, according to the last LATE
         self._streak = 0  # the periods in a row that have spoken for leaving, or for returning
-        self._bids: dict[int, _Bid] = {}  # by the hash of the key
+        self._announced_keys: dict[int, _AnnouncedKey] = {}  # by the hash of the key
 
     # ---- the other members ----------------------------------------------------------------------------------------
 
@@ -119,8 +122,8 @@ class SlowHosts:
         if election is None:
             return True
         lag = link.peer.lag
-        has_its_bids = self._state.map.context.reach(member) >= lag.last
-        return has_its_bids and member != election.former and _hash(election.key) not in lag.bids
+        has_its_proposals = self._state.map.context.reach(member) >= lag.last
+        return has_its_proposals and member != election.former and _hash(election.key) not in lag.proposals
 
     def names(self) -> list[str]:
         """The replicas of this region that are out, which may include this one."""
@@ -141,22 +144,25 @@ class SlowHosts:
 
     # ---- this replica's readers -----------------------------------------------------------------------------------
 
-    def catch_up(self, reading: Reading, bid: Key | None = None) -> CatchUp:
-        """Begin to fetch the writes that were confirmed so far. Afterwards this replica `may_bid` for the key `bid`."""
+    def catch_up(self, reading: Reading, election_key: Key | None = None) -> CatchUp:
+        """Begin to fetch the writes that were confirmed so far.
+
+        Afterwards this replica `may_propose` a write of `election_key`.
+        """
         catch_up = self._notice.catch_up()
-        if bid is not None and len(self._bids) < _MOST_BIDS:
-            name = _hash(bid)
-            earlier = self._bids.get(name)
-            self._bids[name] = _Bid(earlier.first if earlier else catch_up, catch_up)
+        if election_key is not None and len(self._announced_keys) < _MOST_ANNOUNCED_KEYS:
+            name = _hash(election_key)
+            earlier = self._announced_keys.get(name)
+            self._announced_keys[name] = _AnnouncedKey(earlier.first if earlier else catch_up, catch_up)
         self._notice.advance(reading)
         return catch_up
 
-    def may_bid(self, key: Key) -> bool:
+    def may_propose(self, key: Key) -> bool:
         """W10: whether all members await this replica in the elections for `key`, and their winners are known here."""
         if not self.is_out:
             return True
-        bid = self._bids.get(_hash(key))
-        return bid is not None and bid.first.is_done
+        announced = self._announced_keys.get(_hash(key))
+        return announced is not None and announced.first.is_done
 
     # ---- leaving and returning ------------------------------------------------------------------------------------
 
@@ -205,7 +211,9 @@ class SlowHosts:
         else:
             self._consider_leaving(reading)
         since_ns = now_ns - self._state.tuning.silent_ms * MS
-        self._bids = {name: bid for name, bid in self._bids.items() if bid.latest.done_ns > since_ns}
+        self._announced_keys = {
+            name: announced for name, announced in self._announced_keys.items() if announced.latest.done_ns > since_ns
+        }
         self._tell_all()
 
     def _consider_leaving(self, reading: Reading) -> None:
@@ -244,7 +252,11 @@ class SlowHosts:
     def _lag(self, *, is_out_of_sync: bool, wants_rows: bool) -> Lag:
         lwwmap = self._state.map
         return Lag(
-            self._delay_ms, is_out_of_sync, wants_rows, lwwmap.context.last.get(lwwmap.origin, 0), tuple(self._bids)
+            self._delay_ms,
+            is_out_of_sync,
+            wants_rows,
+            lwwmap.context.last.get(lwwmap.origin, 0),
+            tuple(self._announced_keys),
         )
 
 

@@ -294,9 +294,9 @@ class FollowerView:
         arguments = (version, follower.logged, reach, int(skips))
         return _Asking(self, "replicated", arguments, seconds, result, again, skips=bool(skips))
 
-    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:
+    def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:
         """Let the upstream catch up. It sends the changes of cached keys before its reply."""
-        return _Asking(self, "catch_up", (bid,), seconds, bool, lambda to: to.catch_up(bid, seconds))
+        return _Asking(self, "catch_up", (election_key,), seconds, bool, lambda to: to.catch_up(election_key, seconds))
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """Begin a wait until the upstream has seen `version`.

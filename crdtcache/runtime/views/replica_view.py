@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 from crdtcache.cache.interfaces.cluster_view import InSyncSet, Reach, Skips, Trace
 from crdtcache.cache.listing import Listing
-from crdtcache.cache.local_add import Bid, bid_value
+from crdtcache.cache.local_add import Proposal, propose_value
 from crdtcache.core.clock import PIN, STEP, Reading
 from crdtcache.core.entry import ORIGIN, Entry, Key, Value, Version, version_of
 from crdtcache.core.key_listing import keys_in, scan
@@ -25,7 +25,14 @@ from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 from crdtcache.runtime.views.replica_conditions import isolation_of, pressure_of, search_of, slow_hosts_of
-from crdtcache.runtime.waits.confirmed_add import Election, ForFollower, bid_count, has_all_voters, lost_voters, retract
+from crdtcache.runtime.waits.confirmed_add import (
+    Election,
+    ForFollower,
+    has_all_voters,
+    lost_voters,
+    propose_count,
+    retract,
+)
 from crdtcache.runtime.waits.repair_on_request import Repairing
 from crdtcache.runtime.waits.wait_ready import ReplicaReadiness
 from crdtcache.runtime.waits.wait_replicated import AckWait, Overdue, Stalled, check_reach
@@ -184,19 +191,19 @@ class ReplicaView:
         readiness, wanted = self.tracker, (min_peers, coverage)
         return Until(partial(readiness.is_ready, *wanted), readiness.is_refused, partial(readiness.result, *wanted))
 
-    def catch_up(self, bid: Key | None, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
+    def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
         """Begin a wait for the writes that were confirmed without this replica."""
         with self._lock:
-            wait = self._begin_catch_up(bid)
+            wait = self._begin_catch_up(election_key)
         if (driver := self._driver()) is not None and driver.asleep:
             driver.flush()
         return wait
 
-    def _begin_catch_up(self, bid: Key | None) -> Wait[bool]:
+    def _begin_catch_up(self, election_key: Key | None) -> Wait[bool]:
         slow_hosts = self._replica.slow_hosts
         if not slow_hosts.is_out:
             return Done(True)
-        catch_up = slow_hosts.catch_up(self._clock.reading(), bid)
+        catch_up = slow_hosts.catch_up(self._clock.reading(), election_key)
         return Until(lambda: catch_up.is_done or not slow_hosts.is_out)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
@@ -309,21 +316,21 @@ class ReplicaView:
         def is_current() -> bool:
             return self.readiness().is_authoritative
 
-        def write(reading: Reading) -> Bid | None:
+        def write(reading: Reading) -> Proposal | None:
             nonlocal former
             # The `add` fails while this replica may lack entries, as during a bootstrap. The key may be a lock that
-            # another node holds, and whose entry has not arrived here yet. The check comes after `reading`, so a bid
-            # that a pause delays still has its time from before the pause, and loses to the bids that were made in it.
-            if not is_current() or not replica.slow_hosts.may_bid(key) or replica.reservations.of(key, reading):
+            # another node holds, and whose entry has not arrived here yet. The check comes after `reading`, so a
+            # proposal that a pause delays still has its time from before the pause, and loses to those made in it.
+            if not is_current() or not replica.slow_hosts.may_propose(key) or replica.reservations.of(key, reading):
                 return None
             if (entry := replica.table.entries.get(key)) is not None:
                 former = entry[ORIGIN]
             if not counter:
-                return bid_value(replica.operations, key, value, expires_at, reading, pin=pin)
+                return propose_value(replica.operations, key, value, expires_at, reading, pin=pin)
             as_value = bool(value) and has_all_voters(replica, reading)
-            return bid_count(replica, key, value, expires_at, reading, as_value=as_value)
+            return propose_count(replica, key, value, expires_at, reading, as_value=as_value)
 
-        bid = change(write, None)
+        proposal = change(write, None)
 
         def acks() -> AckWait:
             with self._lock:
@@ -336,11 +343,11 @@ class ReplicaView:
                 lambda: written, "region", skips=Skips.SLOW, election=ElectionSubject(key, former), caller=caller
             )
 
-        if bid is None:
+        if proposal is None:
             return Done(False)
-        is_pinned_value = bid.version.stamp % STEP == PIN and not counter
+        is_pinned_value = proposal.version.stamp % STEP == PIN and not counter
         reserves = is_pinned_value and (caller is None or caller.knows_reservations)
-        return Election(replica, bid, acks, change, is_current, reserves=reserves)
+        return Election(replica, proposal, acks, change, is_current, reserves=reserves)
 
     def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation]:  # noqa: ARG002 - nothing waits here
         """The reservations that keep `key` taken."""
@@ -370,7 +377,9 @@ class ReplicaView:
             "trace": self._trace_for,
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
-            "catch_up": lambda _, bid: self._begin_catch_up(None if bid is None else checked_key(bid)),
+            "catch_up": lambda _, election_key: self._begin_catch_up(
+                None if election_key is None else checked_key(election_key)
+            ),
             "elect": self._elect_for,
             "retract": self._retract_for,
             "reservations": lambda _, key: Done(self.reservations(checked_key(key), full_wait=False)),
@@ -440,8 +449,8 @@ class ReplicaView:
         self, _served: FollowerState, key: Key, stamp: int, origin: int, counted: int, in_register: bool
     ) -> Wait[object]:
         check_numbers(stamp, origin, bits=64)
-        bid = Bid(checked_key(key), Version(stamp, origin), 0, counted, in_register)
-        retract(self._replica, bid, self._clock.reading())
+        proposal = Proposal(checked_key(key), Version(stamp, origin), 0, counted, in_register)
+        retract(self._replica, proposal, self._clock.reading())
         self._replica.take_events()
         return Done(True)
 
@@ -473,7 +482,7 @@ class ReplicaView:
 
         def change(function: Callable[[Reading], T], _instead: T) -> T:
             result = function(self._clock.reading())
-            if isinstance(result, Bid) and self.upstream is not None and served.identity is not None:
+            if isinstance(result, Proposal) and self.upstream is not None and served.identity is not None:
                 self.upstream.adds.append((result.version.stamp, served.identity))
             operations.take_events()
             served.versions[operations.origin] = operations.written_stamp()

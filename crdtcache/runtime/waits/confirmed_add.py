@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from crdtcache.cache.local_add import Bid, bid_value, expire_version
+from crdtcache.cache.local_add import Proposal, expire_version, propose_value
 from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.members.member_list import MemberState
@@ -52,35 +52,35 @@ def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
     return lost
 
 
-def bid_count(
+def propose_count(
     replica: Replica, key: Key, number: int, expires_at: int, reading: Reading, *, as_value: bool
-) -> Bid | None:
+) -> Proposal | None:
     """Begin a counter with `number` unless `key` is visible. Call it under the lock."""
     # If the key still has an entry, as one with an invalidated tag, write a plain value to replace it. An increment
     # would add to the old number.
     if as_value or replica.operations.entry(key, reading) is not None:
-        bid = bid_value(replica.operations, key, number, expires_at, reading, pin=True)
-        return bid and bid._replace(counted=number)
+        proposal = propose_value(replica.operations, key, number, expires_at, reading, pin=True)
+        return proposal and proposal._replace(counted=number)
     replica.operations.add(key, number, expires_at, reading)
     register = replica.report.own_register(key)
-    return Bid(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
+    return Proposal(key, Version(register[AS_OF], register[ORIGIN]), reading.wall_ms, number, in_register=True)
 
 
-def retract(replica: Replica, bid: Bid, reading: Reading) -> bool:
+def retract(replica: Replica, proposal: Proposal, reading: Reading) -> bool:
     """Undo the write of an `add` whose caller gave up, unless others may rely on it. Hold the lock."""
-    key, operations = bid.key, replica.operations
-    if operations.touch_reservation(key, bid.version, LONG_AGO_MS, reading):
+    key, operations = proposal.key, replica.operations
+    if operations.touch_reservation(key, proposal.version, LONG_AGO_MS, reading):
         return True
     entry = operations.entry(key, reading)
     if entry is None:
         return False
-    if not bid.in_register:
+    if not proposal.in_register:
         if replica.joining.pauses.binds(entry, reading):
             return False
-        return key not in replica.table.sums and expire_version(operations, key, bid.version, reading)
-    if entry[VALUE] != bid.counted:
+        return key not in replica.table.sums and expire_version(operations, key, proposal.version, reading)
+    if entry[VALUE] != proposal.counted:
         return False
-    is_alone = [*map(_rank, replica.report.summands(key, reading.wall_ms))] == [(True, *bid.version)]
+    is_alone = [*map(_rank, replica.report.summands(key, reading.wall_ms))] == [(True, *proposal.version)]
     return is_alone and operations.touch(key, reading.wall_ms, reading)
 
 
@@ -94,7 +94,7 @@ class Election:
     def __init__(
         self,
         replica: Replica,
-        bid: Bid,
+        proposal: Proposal,
         acks: Callable[[], AckWait],
         change: Callable[[Callable[[Reading], bool], bool], bool],
         is_current: Callable[[], bool] = lambda: True,
@@ -103,13 +103,13 @@ class Election:
     ) -> None:
         #: The name and arguments of the call that undoes this `add`. It is made if a follower has asked for the `add`,
         #: and the follower's caller gave up before the reply arrived.
-        self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (bid.key, *bid.version))
-        if bid.counted or bid.in_register:
-            self.undo = ("retract", (bid.key, *bid.version, bid.counted, bid.in_register))
+        self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (proposal.key, *proposal.version))
+        if proposal.counted or proposal.in_register:
+            self.undo = ("retract", (proposal.key, *proposal.version, proposal.counted, proposal.in_register))
         #: Whether the entry may be a lock or a counter, which would keep others out if nobody undid it.
-        self.guards = bid.in_register or bid.version.stamp % STEP == PIN
+        self.guards = proposal.in_register or proposal.version.stamp % STEP == PIN
         self._replica = replica
-        self._bid = bid
+        self._proposal = proposal
         self._begin_acks = acks
         self._change = change
         self._is_current = is_current
@@ -132,7 +132,7 @@ class Election:
             return self._acks.step()
         if not (self._acks.step() and self._acks.has_their_writes()):
             return False
-        if self._decide() or not (self._bid.in_register and self._bid.counted):
+        if self._decide() or not (self._proposal.in_register and self._proposal.counted):
             return True
         self._acks = self._begin_acks()
         return self._acks.step()
@@ -149,32 +149,32 @@ class Election:
     def cancel(self) -> None:
         """Undo this node's write, because the caller of `add` will not learn whether it has won."""
         with suppress(NotSaved):  # a disk error must not mask the caller's cancellation
-            self._change(partial(retract, self._replica, self._bid), False)
+            self._change(partial(retract, self._replica, self._proposal), False)
 
     def _decide(self) -> bool:
-        self._won = self._change(self._count_won if self._bid.in_register else self._value_won, False)
+        self._won = self._change(self._count_won if self._proposal.in_register else self._value_won, False)
         return self._won
 
     def _value_won(self, reading: Reading) -> bool:
-        key, replica = self._bid.key, self._replica
-        if not replica.report.is_latest(key, self._bid.version):
+        key, replica = self._proposal.key, self._replica
+        if not replica.report.is_latest(key, self._proposal.version):
             return False
         if replica.reservations.of(key, reading):
-            expire_version(replica.operations, key, self._bid.version, reading)
+            expire_version(replica.operations, key, self._proposal.version, reading)
             return False
         if not self._is_current():  # the others have skipped this node meanwhile, and may have a winner of their own
-            retract(replica, self._bid, reading)
+            retract(replica, self._proposal, reading)
             return False
         if self._reserves:
-            replica.reservations.note_win(key, self._bid.version.stamp)
+            replica.reservations.note_win(key, self._proposal.version.stamp)
         entry = replica.table.entries[key]
-        if self._bid.counted and not self._acks.is_enough and replica.operations.entry(key, reading) is not None:
+        if self._proposal.counted and not self._acks.is_enough and replica.operations.entry(key, reading) is not None:
             replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
-            replica.operations.add(key, self._bid.counted, entry[EXPIRES], reading)
+            replica.operations.add(key, self._proposal.counted, entry[EXPIRES], reading)
         return True
 
     def _count_won(self, reading: Reading) -> bool:
-        key, version, wall_ms, counted, _ = self._bid
+        key, version, wall_ms, counted, _ = self._proposal
         ranks = sorted(map(_rank, self._replica.report.summands(key, wall_ms)))
         own = (True, *version)
         if own not in ranks:  # this node's increment was deleted, or expired during the wait

@@ -126,7 +126,7 @@ def _put_missing(client: Client, args: list[bytes], expires: int | None, won: by
         keyspace.refuse_if_assumed_absent(args[1])
         keyspace.put_guard(args[1], args[2], expires)
         return won
-    has_won = keyspace.bid(args[1], args[2], expires)
+    has_won = keyspace.propose(args[1], args[2], expires)
     if has_won is None:
         return lost or client.null
     key, elections = keyspace.key(args[1]), client.server.elections

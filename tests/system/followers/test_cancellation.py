@@ -44,11 +44,13 @@ def cancel_in_trio(call):
 @pytest.mark.usefixtures("long_timeouts")
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_cancelled_add_frees_its_key(host, follow):
-    bids = [("mine", False), (1, True), (0, True)]  # a value, a counter as a value, and one as a register
-    cases = list(enumerate((cancel, *bid) for cancel in (cancel_in_asyncio, cancel_in_trio) for bid in bids))
+    proposals = [("mine", False), (1, True), (0, True)]  # a value, a counter as a value, and one as a register
+    cases = list(
+        enumerate((cancel, *proposal) for cancel in (cancel_in_asyncio, cancel_in_trio) for proposal in proposals)
+    )
     with Worker(host, one_copy_per_host=False) as other, Node([other.address], listen=None, follow=follow) as node:
         assert node.wait_ready(30)
-        assert not node.get_many(range(len(cases)))  # so a follower sends its bids at once
+        assert not node.get_many(range(len(cases)))  # so a follower sends its proposals at once
         other.freeze()
         for key, (cancel, value, counter) in cases:
             cancel(partial(node.aadd, key, value, "1h", confirm="region", timeout=30, counter=counter))

@@ -48,7 +48,7 @@ def test_a_ttl_below_the_round_trip_is_an_error():
             pytest.fail("it has expired")
 
 
-def test_a_node_that_is_paused_after_its_bid_does_not_win(monkeypatch):
+def test_a_node_that_is_paused_after_its_proposal_does_not_win(monkeypatch):
     with MemoryCluster(2) as cluster:
         cluster.latency("10s")
         view = cluster[0]._assembly.state.cluster
