@@ -34,9 +34,10 @@ Steps: TypeAlias = StepsTo[None]
 
 
 class NeedsCaller(BaseException):
-    """Ends a renewal in the background that has reached a function with `background=False`. Its text is the reason.
+    """Ends a refresh in the background that has reached a function with `background=False`. Its text is the reason.
 
-    It is no `Exception`, so that the renewed function cannot take it for a failure of its source and return a fallback.
+    It is no `Exception`, so that the refreshed function cannot take it for a failure of its source and return a
+    fallback.
     """
 
 
@@ -193,8 +194,8 @@ def running() -> tuple[Run, ...]:
     return runs
 
 
-def end_renewal(reason: str) -> None:
-    """Raises `NeedsCaller` if the caller is inside a background renewal."""
+def end_refresh(reason: str) -> None:
+    """Raises `NeedsCaller` if the caller is inside a background refresh."""
     if runs := list(dropwhile(lambda run: not run.is_detached, running())):
         for run in runs:
             run.needs_caller = reason

@@ -160,7 +160,7 @@ static int is_empty(PyObject *variable)
     return empty;
 }
 
-/* Whether the value of `key` should be renewed; -1 with an exception. */
+/* Whether the value of `key` should be refreshed; -1 with an exception. */
 static int is_due(const CachedCall *cached, PyObject *key)
 {
     FastPath *fast = (FastPath *)cached->parts[FAST_PATH];

@@ -23,7 +23,7 @@ static PyObject *try_get(FastPath *fast, PyObject *const *arguments, PyObject *o
 
 static PyObject *try_get_item(FastPath *fast, PyObject *const *arguments, PyObject *unused, PyObject *missing)
 {
-    PyObject *value = fast->renews ? NULL : fast_get(fast, arguments[1]);
+    PyObject *value = fast->refreshes ? NULL : fast_get(fast, arguments[1]);
     if (value == fast->objects[MISSING])
         Py_SETREF(value, PyObject_VectorcallMethod(missing, arguments, 2, NULL));
     return value;

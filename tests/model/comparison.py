@@ -129,7 +129,7 @@ class Comparison:
 
     def _in_product(self, call: Call) -> Outcome:
         product, set_up = self.product(call.client, is_async=call.is_async), self._set_up
-        renewals = assembly_of(product.node).flights.background
+        refreshes = assembly_of(product.node).flights.background
 
         def interfere(other: Call) -> None:
             time.sleep(0.002)  # two nodes' writes in one millisecond are simultaneous, which the model leaves out
@@ -146,13 +146,13 @@ class Comparison:
                 result = call.on(product, prefers_async=True)
                 return await result if inspect.isawaitable(result) else result
             finally:
-                await aeventually(renewals.is_idle)
+                await aeventually(refreshes.is_idle)
 
         def in_thread():
             try:
                 return call.on(product)
             finally:
-                eventually(renewals.is_idle)
+                eventually(refreshes.is_idle)
 
         set_up.turn_to(set_up.redis_node if call.way == "redis" else product.node)
         run = (lambda: self._loop.run(in_loop())) if call.is_async else in_thread

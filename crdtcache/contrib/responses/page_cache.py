@@ -101,7 +101,7 @@ class PageCache:
         self._name = self.parameters.name
         self._warn_once = Internals(cache).warn_once
         self._causes = MissCauses()
-        self._renews = bool(options.get("stale_ttl") or options.get("refresh_ahead"))
+        self._refreshes = bool(options.get("stale_ttl") or options.get("refresh_ahead"))
         register_result(function)
         self._tags_of = tag_maker(function, options.get("tags", ()))
         if self._tags_of is not None:
@@ -193,7 +193,7 @@ class PageCache:
                 return page.completed(self.vary).stored()
             self._warn_once(f"unstored {self._name}", f"an answer of {self._name} is not cached: it {obstacle}")
         # A former page is no longer the route's answer, so it must not be served stale.
-        if self._renews and status < 500 and self._load.peek(digest, visit) is not MISSING:
+        if self._refreshes and status < 500 and self._load.peek(digest, visit) is not MISSING:
             self._load.invalidate(digest, visit)
         return None
 

@@ -75,7 +75,7 @@ _LONGEST: Final = 200
 _MOST: Final = 1_024  # the limit on the memoized keys of each function
 _NAME_THE_ID: Final = "name the id in key=, beside all other arguments that matter, as in 'orders:{user.id}:{year}'"
 _CHOOSE: Final = (
-    "is renewed in the background, where it has its arguments and context variables, but no thread-local state, such "
+    "is refreshed in the background, where it has its arguments and context variables, but no thread-local state, such "
     "as a tenant. Give it background=True if that is enough, and else background=False in place of any soft_timeout="
 )
 
@@ -548,7 +548,7 @@ class Options(NamedTuple):
         return cls(*[arguments[name] for name in cls._fields])
 
     def rule(self, cache: LoaderApi, name: str) -> Rule:
-        """Check the options, and turn them into the `Rule` for storing and renewing the results of function `name`.
+        """Check the options, and turn them into the `Rule` for storing and refreshing the results of function `name`.
 
         Raises `ConfigError` for options that are invalid or would have no effect.
         """
@@ -570,7 +570,7 @@ class Options(NamedTuple):
         return rule._replace(lag_ms=lag_ms, home=home, is_uniform=is_uniform, background=self.background)
 
     def _soft_timeout_s(self, stale_ms: int) -> float | None:
-        """How long a caller waits for a renewal in the background; None if renewals run in their callers."""
+        """How long a caller waits for a refresh in the background; None if refreshes run in their callers."""
         timeout, background = self.soft_timeout, self.background
         if not isinstance(background, bool | None):
             raise ConfigError(f"background={background!r}: True or False")

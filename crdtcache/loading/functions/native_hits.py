@@ -54,7 +54,7 @@ def native_call(
 
     native = compiled.CachedCall(
         function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
-        # The C code calls this to load a key that is missing, or whose value must be renewed.
+        # The C code calls this to load a key that is missing, or whose value must be refreshed.
         missed=missed,
         # The C code calls this to ask whether a value that it has found must be loaded again. It skips the call if the
         # value is certainly fresh and `checks_saves` is off.

@@ -16,7 +16,7 @@ regions that miss a quick function together both run it. A load that another reg
 long as the function takes here, and again if its lease was extended meanwhile. After that, one node of this region
 takes the announcement over, and the others wait for it.
 
-An announcement cannot stand where a value is. So the renewal of a stale or invalidated value is announced under a key
+An announcement cannot stand where a value is. So the refresh of a stale or invalidated value is announced under a key
 of its own (`LoaderApi.announcement_key`).
 """
 
@@ -177,7 +177,7 @@ def announce(cache: LoaderApi, rule: Rule, loads: list[Load], near_s: float, far
     The nodes of this region get `near_s` for their acks. Other regions are asked if they can answer within `far_s`.
     """
     for load in loads:
-        load.announced = cache.announcement_key(load.key, renewed=bool(rule.refresh_ahead))
+        load.announced = cache.announcement_key(load.key, refreshes_ahead=bool(rule.refresh_ahead))
     sent = cache.announce_new([load.announced for load in loads], _LEASE_MS)
     far_s = min(far_s, _FAR_PAUSE_S) if sent and rule.home is None else 0.0
     have_answered, end_s = cache.ask_regions(far_s), now() + far_s

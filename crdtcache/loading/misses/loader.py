@@ -1,4 +1,4 @@
-"""Looks a key up, and loads it if it is missing or due for a renewal.
+"""Looks a key up, and loads it if it is missing or due for a refresh.
 
 Most misses are uncontended: no other caller or node has the key or is loading it, and no transaction or tag is
 involved. They take a short path, which only runs the function and stores its result. All others become a `Miss`.

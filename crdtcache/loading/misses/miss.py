@@ -7,10 +7,10 @@ The first caller that misses a key runs the function, in its own thread or task,
 In the last `stale_ms` of its time a loaded value is stale. The first caller that finds it so runs the function again,
 and the other callers get the stale value.
 
-Decision: a renewal is the caller's own run, unless the function's options move it to the `refresh.background`, where
-a user's code runs without the caller's thread, transaction and cancellation. Those options only move a renewal. If it
+Decision: a refresh is the caller's own run, unless the function's options move it to the `refresh.background`, where
+a user's code runs without the caller's thread, transaction and cancellation. Those options only move a refresh. If it
 cannot run in the background, or has stored nothing there, callers go on as without them. So a
-stale value is served only while its renewal is under way or its source fails.
+stale value is served only while its refresh is under way or its source fails.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from crdtcache.loading.misses import cluster_single_flight
 from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
 from crdtcache.loading.refresh import caller_state
-from crdtcache.loading.refresh.background import Renewal
+from crdtcache.loading.refresh.background import Refresh
 from crdtcache.loading.refresh.failure_backoff import is_outage
 from crdtcache.loading.results import Load
 from crdtcache.loading.runs import Steps, inherit, running
@@ -66,18 +66,18 @@ class Miss(Execution):
     def steps(self, found: Sequence[object] | None) -> Steps:
         """The steps that get a value for each key: from the cache, another caller, another node or the function.
 
-        `found` has the result of the caller's lookup of each key. It is None for a refresh, which ignores the cache.
+        `found` has the result of the caller's lookup of each key. It is None for `refresh()`, which ignores the cache.
         """
         transactions = current(arguments_of(self.produce))
         self._source.check_place()
         try:
             yield from self._prefetch(self.loads)
             if found is None:
-                yield from self._refresh(transactions)
+                yield from self._run_regardless(transactions)
             else:
                 pairs = zip(self.loads, found, strict=False)
                 yield from self._load([load for load, value in pairs if self._needs_load(load, value, transactions)])
-        # A cancelled renewal counts as a failure of the source. The source may have been too slow for the caller's
+        # A cancelled refresh counts as a failure of the source. The source may have been too slow for the caller's
         # deadline, so the next callers get the stale value without waiting.
         except GeneratorExit:
             self._cache.without_waiting(self._note_cancelled)
@@ -128,7 +128,7 @@ class Miss(Execution):
             self._source.pace.outages.tried(load.key)
             if not self._is_detached:
                 self._cache.stale_answers += load.is_overdue and self._error is None
-                self._cache.failed_renewals += bool(load.as_of) and not load.is_stored
+                self._cache.failed_refreshes += bool(load.as_of) and not load.is_stored
 
     # ---- what is here ------------------------------------------------------------------------------------------------
 
@@ -159,7 +159,7 @@ class Miss(Execution):
             load.is_stale = load.is_early = False
         load.is_private = load.value is MISSING and self._is_private([load.key, *tags], transactions)
         if load.is_private and load.is_early and self._source.rule.soft_timeout_s is None:
-            load.serve_old()  # this caller could not store its result, so it leaves the renewal to another
+            load.serve_old()  # this caller could not store its result, so it leaves the refresh to another
 
     def _count(self, load: Load, found: object) -> None:
         was_here = found is not MISSING or any(map(is_shared, load.tag_versions or load.old_tag_versions))
@@ -169,7 +169,7 @@ class Miss(Execution):
             self._source.misses += 1
 
     def _may_try(self, load: Load) -> bool:
-        """Whether to renew the old value of `load` now. In the pause after a failure, serve that value instead."""
+        """Whether to refresh the old value of `load` now. In the pause after a failure, serve that value instead."""
         if self._source.pace.outages.may_try(load.key, self._cache.latest(load.key), self._cache.now_ms()):
             return True
         load.serve_old()
@@ -231,7 +231,7 @@ class Miss(Execution):
                 load.leads = True
                 own.append(load)
             elif load.is_stale:
-                load.serve_old()  # another caller is renewing it
+                load.serve_old()  # another caller is refreshing it
             else:
                 load.flight = flight
                 joined.append(load)
@@ -343,8 +343,8 @@ class Miss(Execution):
     def _announce(self, loads: list[Load], *, may_wait: bool) -> StepsTo[bool]:
         """Announce `loads` if the function is slow or their values are stale. Returns whether that is so."""
         source = self._source
-        # Announce a background renewal to other nodes even if the function is usually quick. The announcement delays no
-        # caller, and if this run hangs, it keeps the other nodes from starting the same renewal.
+        # Announce a background refresh to other nodes even if the function is usually quick. The announcement delays no
+        # caller, and if this run hangs, it keeps the other nodes from starting the same refresh.
         is_slow = self._is_detached or cluster_single_flight.is_worth_announcing(self._cache, loads, self._pace.took_s)
         if not (is_slow or any(load.is_stale for load in loads)):
             return False
@@ -384,7 +384,7 @@ class Miss(Execution):
     def _pauses_s(self, loads: list[Load]) -> tuple[float, float]:
         """How long to wait for the acks of an announcement: from this region, and from the others.
 
-        This region usually gets a tenth of the function's run time. An early renewal in the background may use half of
+        This region usually gets a tenth of the function's run time. An early refresh in the background may use half of
         the time that is left before the value turns stale. If no caller waits, other regions get as much.
         """
         pace, rule = self._pace, self._source.rule
@@ -408,40 +408,40 @@ class Miss(Execution):
     # ---- in the background -------------------------------------------------------------------------------------------
 
     def _may_detach(self, load: Load) -> bool:
-        """Whether `load` may be renewed in the background.
+        """Whether `load` may be refreshed in the background.
 
-        Inside another background renewal, a stale value is renewed at once. Otherwise the outer result would be built
+        Inside another background refresh, a stale value is refreshed at once. Otherwise the outer result would be built
         from it, and could not be stored.
         """
         is_needed_now = not load.is_early and any(run.is_detached for run in running())
         return load.is_stale and not (self._is_detached or is_needed_now)
 
     def _detach(self, loads: list[Load], most_s: float) -> Steps:
-        """Renew `loads` in the background, and wait at most `most_s` for that.
+        """Refresh `loads` in the background, and wait at most `most_s` for that.
 
         The caller must itself run those loads that still have no value afterwards.
         """
         cache, flights, outages = self._cache, self._source.flights, self._source.pace.outages
         if self._may_wait():
             flights.end_lost()
-            versions = {load: cache.version_of(load.key) for load in loads if not self._is_being_renewed(load.key)}
+            versions = {load: cache.version_of(load.key) for load in loads if not self._is_being_refreshed(load.key)}
             idle = {load: old for load, old in versions.items() if not outages.is_left_to_callers(load.key, old)}
             if idle and flights.background.has_room(self._source):
-                yield from self._renew_in_background(idle, most_s)
+                yield from self._refresh_in_background(idle, most_s)
             for load in loads:
-                if load.value is MISSING and (load not in versions or self._is_being_renewed(load.key)):
+                if load.value is MISSING and (load not in versions or self._is_being_refreshed(load.key)):
                     load.serve_old()
         for load in loads:
             if load.value is MISSING and load.is_early:
                 load.serve_old()
 
-    def _is_being_renewed(self, key: Hashable) -> bool:
+    def _is_being_refreshed(self, key: Hashable) -> bool:
         cache, flights = self._cache, self._source.flights
-        is_here = flights.find(key) is not None or flights.background.is_renewing(key)
+        is_here = flights.find(key) is not None or flights.background.is_refreshing(key)
         return is_here or cache.loads_elsewhere(cache.announcement_key(key))
 
     def _state_to_carry(self) -> AbstractContextManager[None] | None:
-        """The caller's state for a renewal in the background. None if the renewal is not safe there."""
+        """The caller's state for a refresh in the background. None if the refresh is not safe there."""
         why: str | None = self._source.needs_caller
         try:
             if not why and self._source.rule.background is None:
@@ -451,13 +451,13 @@ class Miss(Execution):
         except Exception as error:  # noqa: BLE001 - as from the application's choice of a language
             why = f"the state of its caller cannot be read: {error!r}"
         name = self._source.rule.name
-        self._cache.note_once(f"background {name}", f"{name} is not renewed in the background: {why}")
+        self._cache.note_once(f"background {name}", f"{name} is not refreshed in the background: {why}")
         return None
 
-    def _renew_in_background(self, idle: Mapping[Load, object], most_s: float) -> Steps:
-        """Start a background renewal of the loads in `idle`, and wait up to `most_s` for its results.
+    def _refresh_in_background(self, idle: Mapping[Load, object], most_s: float) -> Steps:
+        """Start a background refresh of the loads in `idle`, and wait up to `most_s` for its results.
 
-        `idle` maps each load to the version of its old value. If the renewal cannot start, the loads stay without
+        `idle` maps each load to the version of its old value. If the refresh cannot start, the loads stay without
         values.
         """
         source, outages, ended = self._source, self._source.pace.outages, Flight(None)
@@ -472,19 +472,19 @@ class Miss(Execution):
         def end() -> None:
             for load, version in zip(background.loads, idle.values(), strict=True):
                 # A load that got a value without ever starting (`as_of` is 0) was handled by another caller or node. It
-                # does not count as a failed renewal.
+                # does not count as a failed refresh.
                 was_needed = load.as_of or load.value is MISSING
                 if was_needed and not load.is_stored:
-                    source.cache.failed_renewals += 1
-                    # Let a caller run the next renewal, since running in the background may have caused the failure.
+                    source.cache.failed_refreshes += 1
+                    # Let a caller run the next refresh, since running in the background may have caused the failure.
                     # That is pointless if the source was unreachable. With `needs_caller`, the next call of
-                    # `_renew_in_background` arranges it, and also logs the reason.
+                    # `_refresh_in_background` arranges it, and also logs the reason.
                     if not (load.is_unreachable or source.needs_caller):
                         outages.leave_to_callers(load.key, version)
             ended.end()
 
-        renewal, steps = Renewal(source, [load.key for load in idle], end), background._background_steps()  # noqa: SLF001
-        if not source.flights.background.start(renewal, steps, state, plain=self._plain):
+        refresh, steps = Refresh(source, [load.key for load in idle], end), background._background_steps()  # noqa: SLF001
+        if not source.flights.background.start(refresh, steps, state, plain=self._plain):
             return
         waits = most_s and not all(load.is_early for load in idle)
         if waits:
@@ -494,18 +494,18 @@ class Miss(Execution):
             load.serve_old()
         if waits and ended.ended:
             self._error = background._error  # noqa: SLF001 - of this class
-            for load, renewed in zip(idle, background.loads, strict=True):
-                if renewed.value is not MISSING:
+            for load, refreshed in zip(idle, background.loads, strict=True):
+                if refreshed.value is not MISSING:
                     load.value, load.tag_versions, load.is_overdue = (
-                        renewed.value,
-                        renewed.tag_versions,
-                        renewed.is_overdue,
+                        refreshed.value,
+                        refreshed.tag_versions,
+                        refreshed.is_overdue,
                     )
-                    load.until_ms = renewed.until_ms
-                    load.stamp = renewed.stamp
+                    load.until_ms = refreshed.until_ms
+                    load.stamp = refreshed.stamp
 
     def _background_steps(self) -> Steps:
-        """Renew the loads, if the arguments still give the same keys in the background.
+        """Refresh the loads, if the arguments still give the same keys in the background.
 
         They may not, if `key=` reads a thread-local variable or the caller has changed an argument.
         """
@@ -519,7 +519,7 @@ class Miss(Execution):
             return True
         key_of = self._source.key_of
         # The key has changed during the run. If keys depend only on the arguments, the caller has modified those, so
-        # stop renewing this function in the background. Do not stop for a key function, which may just read the time.
+        # stop refreshing this function in the background. Do not stop for a key function, which may just read the time.
         if key_of is not None and key_of.repeats:
             self._source.needs_caller = _OTHER_KEY
         return False

@@ -31,7 +31,7 @@ from crdtcache.loading.refresh.failure_backoff import is_outage, is_unreachable
 from crdtcache.loading.results import Load, Rule, invalidate, store, suppress_not_saved
 from crdtcache.loading.routes.gate import RouteGate
 from crdtcache.loading.routes.side_effects import RouteWatch, probes_of, warn_if_key_lacks_request
-from crdtcache.loading.runs import Run, Steps, end_renewal, inside, running
+from crdtcache.loading.runs import Run, Steps, end_refresh, inside, running
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.transactions.django_hooks import follow_django
 from crdtcache.loading.transactions.tracking import (
@@ -75,7 +75,7 @@ class Source:
         "native",
         "needs_caller",
         "pace",
-        "renews",
+        "refreshes",
         "rule",
         "trust",
     )
@@ -85,16 +85,16 @@ class Source:
         self.flights = flights
         self.rule = rule
         self.pace = pace or SourceStats(one_source=True)
-        #: Whether a value that is found may be due for a renewal.
-        self.renews = bool(rule.stale_ms or rule.refresh_ahead)
+        #: Whether a value that is found may be due for a refresh.
+        self.refreshes = bool(rule.stale_ms or rule.refresh_ahead)
         #: Whether a value that is found may be too old for a hit.
-        self.checks_age = self.renews or rule.partition_ms > 0
+        self.checks_age = self.refreshes or rule.partition_ms > 0
         self.hits = self.misses = 0
         #: Makes the keys of a cached function.
         self.key_of: KeyOf | None = None
         #: Decides which requests use the cache, if the cached function is a route.
         self.gate: RouteGate | None = None
-        #: The reason why renewals must run in their callers, or "". A background renewal sets it when it computes
+        #: The reason why refreshes must run in their callers, or "". A background refresh sets it when it computes
         #: another key than its caller did, or reaches a function with `background=False`.
         self.needs_caller = ""
         #: Only cached functions begin with less (`Readers.add`).
@@ -170,12 +170,12 @@ class Source:
         return event_loop() is not None and self.cache.saved_entry(key) is not None
 
     def check_place(self) -> None:
-        """Raises `NeedsCaller` if the function has `background=False`, and is called inside a background renewal.
+        """Raises `NeedsCaller` if the function has `background=False`, and is called inside a background refresh.
 
         Even a hit is refused there, because its key may depend on the caller's thread.
         """
         if self.rule.background is False:
-            end_renewal(f"it calls {self.rule.name}, which has background=False")
+            end_refresh(f"it calls {self.rule.name}, which has background=False")
 
     def is_hit(self, key: Hashable, value: object) -> bool:
         """Whether `value`, which a lookup of `key` has just returned, is a hit that needs nothing more. Counts it."""
@@ -210,7 +210,7 @@ class Source:
 
     def needs_refresh(self, key: Hashable) -> bool:
         """Whether the value of `key` is stale, or due for `refresh_ahead`."""
-        return self.renews and not self.cache.is_fresh(key, self.rule.stale_ms, self.rule.refresh_ahead or 1.0)
+        return self.refreshes and not self.cache.is_fresh(key, self.rule.stale_ms, self.rule.refresh_ahead or 1.0)
 
 
 class Execution:
@@ -224,7 +224,7 @@ class Execution:
     #: Whether `get_or_set` or a loader assumed that the key is missing, because the replica did not answer. The result
     #: then stays in this process, so that it cannot overwrite a value that does exist.
     _assumed_absent = False
-    # Whether this is a renewal in the background, outside of the caller's thread or task.
+    # Whether this is a refresh in the background, outside of the caller's thread or task.
     _is_detached = False
     _held: tuple[Prefetch, ...] = ()
 
@@ -282,7 +282,7 @@ class Execution:
             if flight is not None and (load.leads or has_outcome):
                 self._source.flights.end(load.key, flight, error)
 
-    def _refresh(self, transactions: tuple[Transaction, ...]) -> Steps:
+    def _run_regardless(self, transactions: tuple[Transaction, ...]) -> Steps:
         """Run the function for all loads, whatever is cached.
 
         In a transaction that has written, the new results cannot be stored, so the old ones are invalidated.
@@ -302,10 +302,10 @@ class Execution:
         This is done only in an event loop, which would otherwise block when the load reads those entries. They stay
         cached until `_let_go`, even if they exceed the follower's limit.
         """
-        cache, renews = self._cache, self._source.renews
+        cache, refreshes = self._cache, self._source.refreshes
         if cache.follows and event_loop() is not None:
             keys = [key for load in loads for key in (load.key, *cache.converter.guards(load.key, load.tags))]
-            keys += [cache.renewal_key(load.key) for load in loads if renews or cache.has_entry(load.key)]
+            keys += [cache.refresh_key(load.key) for load in loads if refreshes or cache.has_entry(load.key)]
             keys += [tag_version[0] for tag_version in learned]
             if self._source.trust is Trust.UNTIL_ANY_INVALIDATION:
                 keys.append(ANY)
@@ -354,7 +354,7 @@ class Execution:
         if key_of is None or not (probes := probes_of(self.produce, arguments_of(self.produce), key_of)):
             return None
         warn_if_key_lacks_request(self._cache, self.produce, key_of)
-        # A key function may hold the session. And beside a background renewal, the request goes on and needs its flag.
+        # A key function may hold the session. And beside a background refresh, the request goes on and needs its flag.
         return RouteWatch(probes, clears_flag=key_of.repeats and not self._is_detached)
 
     def _keep_others_waiting(self, loads: list[Load], run: Run) -> Steps:
@@ -458,7 +458,7 @@ class Execution:
     def _fits_keys(self) -> bool:
         """Whether the call's arguments still give the same keys as before the run. If not, no result is stored.
 
-        `Call` checks this for a background renewal, during which the caller may have modified the arguments.
+        `Call` checks this for a background refresh, during which the caller may have modified the arguments.
         """
         return True
 

@@ -157,7 +157,7 @@ class Namespace(MutableMapping[K, V]):
         if self._extension is not None:
             return self._extension.written_ttl
         loading = self._loading
-        return loading.rule.with_stale_time(self._cache, self._ttl) if loading.renews else self._ttl
+        return loading.rule.with_stale_time(self._cache, self._ttl) if loading.refreshes else self._ttl
 
     def _shortened(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
         """As `_lasting`, for a value that is subject to `partition_ttl`."""
@@ -191,7 +191,7 @@ class Namespace(MutableMapping[K, V]):
         return value
 
     def __getitem__(self, key: K) -> V:
-        if self._loader is not None and self._loading.renews and event_loop() is None:
+        if self._loader is not None and self._loading.refreshes and event_loop() is None:
             return self.get_or_set(key)
         value = self.get(key, MISSING)
         if value is MISSING:
@@ -323,7 +323,7 @@ class Namespace(MutableMapping[K, V]):
         return self._lasting(ttl) if confirm else self._shortened(ttl)
 
     def _ttl_of_counter(self, ttl: Seconds | Default | None) -> Seconds | Default | None:
-        """The TTL of a counter: the caller's, or the namespace's without `stale_ttl`, because nothing renews it."""
+        """The TTL of a counter: the caller's, or the namespace's without `stale_ttl`, because nothing refreshes it."""
         return self._ttl if ttl is DEFAULT else ttl
 
     def set_many(
@@ -576,9 +576,9 @@ class RegionalNamespace(Namespace[K, V]):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        #: The loader of `setdefault`. It renews nothing, because a default must not replace a stale value.
+        #: The loader of `setdefault`. It refreshes nothing, because a default must not replace a stale value.
         self._defaults = Loader(self._cache, self._loading.flights, self._loading.rule)
-        self._defaults.renews = False
+        self._defaults.refreshes = False
         #: A listing returns long keys in their shortened form. This maps those of the last listing to the keys of their
         #: regional values, so that the caller can look them up.
         self._short_keys: dict[Any, Any] = {}

@@ -1,9 +1,10 @@
-"""Renewals that no caller waits for: a plain function runs in a thread, a coroutine function in its caller's loop.
+"""Refreshes that no caller waits for: a plain function runs in a thread, a coroutine function in its caller's loop.
 
-`caller_state` says what a renewal gets from its caller.
+`caller_state` says what a refresh gets from its caller.
 
-Decision: no queue, because one behind a hanging source would only grow. If too many renewals of a function are running,
-further ones are left to their callers. Each function has its own limit, so a source that hangs holds up no other.
+Decision: no queue, because one behind a hanging source would only grow. If too many refreshes of a function are
+running, further ones are left to their callers. Each function has its own limit, so a source that hangs holds up no
+other.
 """
 
 from __future__ import annotations
@@ -23,32 +24,32 @@ from crdtcache.process.wait import Waiters
 
 log = logging.getLogger("crdtcache")
 
-#: The most renewals of one function that run at once. Each may hold a connection to the database.
+#: The most refreshes of one function that run at once. Each may hold a connection to the database.
 MOST_RUNS: Final = 16
 
 
 class Source(Protocol):
-    """The part of `run_and_store.Source`, a cached function, that its renewals change."""
+    """The part of `run_and_store.Source`, a cached function, that its refreshes change."""
 
     needs_caller: str
 
 
-class Renewal:
+class Refresh:
     """One run of the function `source` in the background, for `keys`. `ended` is called once, however it ends."""
 
     def __init__(self, source: Source, keys: list[Hashable], ended: Callable[[], None]) -> None:
         self.source = source
         self.keys = frozenset(keys)
         self.ended = ended
-        #: Cancels the renewal's task, and may be called from any thread. It does nothing for a renewal that runs in a
+        #: Cancels the refresh's task, and may be called from any thread. It does nothing for a refresh that runs in a
         #: thread, which cannot be stopped.
         self.cancel: Callable[[], object] = lambda: None
-        #: Tells whether the renewal's event loop has stopped, so that its task will not finish.
+        #: Tells whether the refresh's event loop has stopped, so that its task will not finish.
         self.is_lost: Callable[[], bool] = lambda: False
 
 
 class Background:
-    """The renewals of one node."""
+    """The refreshes of one node."""
 
     def __init__(self) -> None:
         #: False after `close`, until the node is started again.
@@ -56,78 +57,78 @@ class Background:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all renewals. A forked child calls this, because their threads and tasks run only in its parent."""
+        """Forget all refreshes. A forked child calls this, because their threads and tasks run only in its parent."""
         self._lock = threading.RLock()
-        self._running: set[Renewal] = set()
+        self._running: set[Refresh] = set()
         self._waiters = Waiters()
 
     def is_idle(self) -> bool:
-        """Whether no renewal is running."""
+        """Whether no refresh is running."""
         return all(each.is_lost() for each in self._running.copy())
 
     def close(self, most_s: float) -> Steps:
-        """Start no further renewal, cancel the tasks, and wait at most `most_s` until all renewals have ended."""
+        """Start no further refresh, cancel the tasks, and wait at most `most_s` until all refreshes have ended."""
         with self._lock:
             self.is_open = False
-            for renewal in self._running.copy():
-                # Cancelling raises RuntimeError if the renewal's event loop has already ended.
+            for refresh in self._running.copy():
+                # Cancelling raises RuntimeError if the refresh's event loop has already ended.
                 with suppress(RuntimeError):
-                    renewal.cancel()
+                    refresh.cancel()
         if not self.is_idle():
             yield Until("close", self._waiters, self.is_idle, most_s)
 
-    def is_renewing(self, key: Hashable) -> bool:
-        """Whether a renewal of `key` has been started, and has not ended."""
+    def is_refreshing(self, key: Hashable) -> bool:
+        """Whether a refresh of `key` has been started, and has not ended."""
         with self._lock:
             return any(key in each.keys for each in self._running.copy())
 
     def drop_lost(self) -> list[Hashable]:
-        """Give up the renewals whose event loops have stopped, and return their keys."""
+        """Give up the refreshes whose event loops have stopped, and return their keys."""
         with self._lock:
             lost = [each for each in self._running.copy() if each.is_lost()]
-            for renewal in lost:
-                # Cancelling raises RuntimeError if the renewal's event loop is already closed.
+            for refresh in lost:
+                # Cancelling raises RuntimeError if the refresh's event loop is already closed.
                 with suppress(RuntimeError):
-                    renewal.cancel()
-                self._end(renewal)
-        return [key for renewal in lost for key in renewal.keys]
+                    refresh.cancel()
+                self._end(refresh)
+        return [key for refresh in lost for key in refresh.keys]
 
     def has_room(self, source: object) -> bool:
-        """Whether a further renewal of the function `source` may start."""
+        """Whether a further refresh of the function `source` may start."""
         return self.is_open and sum(each.source is source for each in self._running.copy()) < MOST_RUNS
 
-    def start(self, renewal: Renewal, steps: Steps, state: AbstractContextManager[None], *, plain: bool) -> bool:
-        """Run the `steps` of `renewal` in a new thread if `plain`, and else in a new task. Returns whether it began.
+    def start(self, refresh: Refresh, steps: Steps, state: AbstractContextManager[None], *, plain: bool) -> bool:
+        """Run the `steps` of `refresh` in a new thread if `plain`, and else in a new task. Returns whether it began.
 
         `state` restores the caller's Django or Flask context there. Nothing begins if the function has too many running
-        renewals, or if one of the keys is already being renewed.
+        refreshes, or if one of the keys is already being refreshed.
         """
 
         def end(*_: object) -> None:
-            self._end(renewal)
+            self._end(refresh)
 
         with self._lock:
-            if not self.has_room(renewal.source) or any(each.keys & renewal.keys for each in self._running.copy()):
+            if not self.has_room(refresh.source) or any(each.keys & refresh.keys for each in self._running.copy()):
                 return False
-            self._running.add(renewal)
+            self._running.add(refresh)
             try:
                 if plain:
-                    run, arguments = caller_state.variables().run, (_in_thread, renewal, steps, state, end)
+                    run, arguments = caller_state.variables().run, (_in_thread, refresh, steps, state, end)
                     threading.Thread(target=run, args=arguments, name="crdtcache renewal", daemon=True).start()
                 else:
-                    (_in_trio if event_loop() == "trio" else _in_asyncio)(renewal, _in_task(renewal, steps, state), end)
+                    (_in_trio if event_loop() == "trio" else _in_asyncio)(refresh, _in_task(refresh, steps, state), end)
             except RuntimeError:  # the process ends, or has no room for a thread
-                self._running.discard(renewal)
+                self._running.discard(refresh)
                 return False
         return True
 
-    def _end(self, renewal: Renewal) -> None:
-        # Record the outcome and remove the renewal under one lock. Otherwise a caller could find neither the renewal
+    def _end(self, refresh: Refresh) -> None:
+        # Record the outcome and remove the refresh under one lock. Otherwise a caller could find neither the refresh
         # nor its failure, and start the same one again.
         with self._lock:
-            if renewal in self._running:
-                renewal.ended()
-                self._running.discard(renewal)
+            if refresh in self._running:
+                refresh.ended()
+                self._running.discard(refresh)
         self._waiters.wake_all()
 
 
@@ -139,8 +140,8 @@ def _close_connections() -> None:
 
 
 @contextmanager
-def _reporting(renewal: Renewal) -> Iterator[None]:
-    """Deal with the exceptions of a renewal, which has no caller to raise them to."""
+def _reporting(refresh: Refresh) -> Iterator[None]:
+    """Deal with the exceptions of a refresh, which has no caller to raise them to."""
     try:
         try:
             yield
@@ -148,14 +149,14 @@ def _reporting(renewal: Renewal) -> Iterator[None]:
             reason: BaseException = group
             while isinstance(reason, BaseExceptionGroup):
                 reason = reason.exceptions[0]
-            renewal.source.needs_caller = str(reason)
+            refresh.source.needs_caller = str(reason)
     except Exception:
-        log.exception("a renewal in the background has failed")
+        log.exception("a refresh in the background has failed")
 
 
-def _in_thread(renewal: Renewal, steps: Steps, state: AbstractContextManager[None], end: Callable[[], None]) -> None:
+def _in_thread(refresh: Refresh, steps: Steps, state: AbstractContextManager[None], end: Callable[[], None]) -> None:
     try:
-        with _reporting(renewal), state:
+        with _reporting(refresh), state:
             try:
                 block(steps)
             finally:
@@ -165,12 +166,12 @@ def _in_thread(renewal: Renewal, steps: Steps, state: AbstractContextManager[Non
 
 
 def _in_task(
-    renewal: Renewal, steps: Steps, state: AbstractContextManager[None]
+    refresh: Refresh, steps: Steps, state: AbstractContextManager[None]
 ) -> Callable[[], Coroutine[Any, Any, None]]:
     async def work() -> None:
         asgiref = sys.modules.get("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
-        with _reporting(renewal), state:
-            # The renewal's `sync_to_async` calls get their own thread, and so their own connection.
+        with _reporting(refresh), state:
+            # The refresh's `sync_to_async` calls get their own thread, and so their own connection.
             async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():
                 try:
                     await await_(steps)
@@ -181,16 +182,16 @@ def _in_task(
     return work
 
 
-def _in_asyncio(renewal: Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_asyncio(refresh: Refresh, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
     import asyncio
 
     loop = asyncio.get_running_loop()
     task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
     task.add_done_callback(end)
-    renewal.cancel, renewal.is_lost = lambda: loop.call_soon_threadsafe(task.cancel), lambda: not loop.is_running()
+    refresh.cancel, refresh.is_lost = lambda: loop.call_soon_threadsafe(task.cancel), lambda: not loop.is_running()
 
 
-def _in_trio(renewal: Renewal, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_trio(refresh: Refresh, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
     import trio
 
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
@@ -203,4 +204,4 @@ def _in_trio(renewal: Renewal, work: Callable[[], Coroutine[Any, Any, None]], en
             end()
 
     trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=caller_state.variables())
-    renewal.cancel = lambda: token.run_sync_soon(scope.cancel)
+    refresh.cancel = lambda: token.run_sync_soon(scope.cancel)

@@ -1,4 +1,4 @@
-"""The state of a caller that a renewal in the background gets, and the state that keeps a renewal in its caller.
+"""The state of a caller that a refresh in the background gets, and the state that keeps a refresh in its caller.
 
 A function may depend on more than its arguments. Context variables, Django's language, time zone and URLs, and Flask's
 `g` are carried over. A database connection serves one caller at a time, and a thread-local variable or the schema of a
@@ -27,7 +27,7 @@ from crdtcache.loading.refresh.named_in_code import defined, named_by
 from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.tracking import entered
 
-#: Before a background renewal, the function's arguments are searched for database connections and thread-local
+#: Before a background refresh, the function's arguments are searched for database connections and thread-local
 #: variables. The search goes this many attributes or items deep: `self.service.work.items.session` needs 4.
 _DEPTH: Final = 5
 #: The most attributes or items of one object that the search follows.
@@ -68,7 +68,7 @@ def variables() -> contextvars.Context:
 
 
 def of_frameworks() -> AbstractContextManager[None]:
-    """A context manager that gives a background renewal the caller's Django language, time zone and URLs.
+    """A context manager that gives a background refresh the caller's Django language, time zone and URLs.
 
     With Flask, it opens an application context that has a copy of the caller's `g`.
     """
@@ -141,7 +141,7 @@ def is_connection(value: object) -> bool:
 
 
 def _is_django(kind: type) -> bool:
-    """Whether `kind` is Django's wrapper of a connection. A renewal gets one of its own."""
+    """Whether `kind` is Django's wrapper of a connection. A refresh gets one of its own."""
     return hasattr(kind, "validate_thread_sharing")
 
 
@@ -203,7 +203,7 @@ def _of_flask() -> Iterator[AbstractContextManager[object]]:
     if flask is None or not flask.has_app_context():
         return
     if babel is not None and "babel" in flask.current_app.extensions:
-        # Flask-Babel reads the locale and time zone from the request, which the renewal lacks. Asking now stores them
+        # Flask-Babel reads the locale and time zone from the request, which the refresh lacks. Asking now stores them
         # in `g`, which is copied below.
         babel.get_locale()
         babel.get_timezone()

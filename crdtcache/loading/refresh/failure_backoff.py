@@ -1,6 +1,6 @@
 """A source that fails is asked again after a growing pause. Meanwhile callers are given the stale value at once.
 
-Each key has a pause of its own, so one record that cannot be loaded does not keep the others from being renewed. When
+Each key has a pause of its own, so one record that cannot be loaded does not keep the others from being refreshed. When
 several keys have failed in a row, the source itself is taken for down, and one caller at a time tries it for all keys.
 """
 
@@ -37,9 +37,9 @@ class _Pause(NamedTuple):
 
 
 class Outages:
-    """Records the failed renewals of one function, and decides when its source may be asked again.
+    """Records the failed refreshes of one function, and decides when its source may be asked again.
 
-    `one_source` says that all keys come from the same source, so that failures of several keys pause the renewals of
+    `one_source` says that all keys come from the same source, so that failures of several keys pause the refreshes of
     all.
 
     There is no lock. If two threads race, the source is asked once more than needed.
@@ -49,17 +49,17 @@ class Outages:
 
     def __init__(self, *, one_source: bool) -> None:
         self._one_source = one_source
-        #: For each key whose renewal has failed, the version of its stale value and the pause until the next try.
+        #: For each key whose refresh has failed, the version of its stale value and the pause until the next try.
         self._by_key: dict[Hashable, tuple[object, _Pause]] = {}
-        # The keys whose values cannot be renewed in the background, each with that value's version. A caller renews
-        # such a value in its own thread or task.
+        # The keys whose values cannot be refreshed in the background, each with that value's version. A caller
+        # refreshes such a value in its own thread or task.
         self._left: dict[Hashable, object] = {}
         self._in_a_row: set[Hashable] = set()
         self._all = self._trial = _Pause()
         self._trial_key: Hashable = None
 
     def may_try(self, key: Hashable, version: object, now_ms: int) -> bool:
-        """Whether this caller shall renew the stale value of `key`, which has `version`."""
+        """Whether this caller shall refresh the stale value of `key`, which has `version`."""
         if self._pause_of(key, version).lasts(now_ms):
             return False
         if len(self._in_a_row) < _KEYS_OF_OUTAGE:
@@ -70,7 +70,7 @@ class Outages:
         return True
 
     def tried(self, key: Hashable) -> None:
-        """Note that a caller's attempt to renew `key` is over.
+        """Note that a caller's attempt to refresh `key` is over.
 
         While the source is down, only one caller at a time may try it. If this was that caller, the next one may go.
         """
@@ -78,7 +78,7 @@ class Outages:
             self._trial, self._trial_key = _Pause(), None
 
     def failed(self, key: Hashable, version: object, now_ms: int) -> None:
-        """Note that the renewal of `key` has failed."""
+        """Note that the refresh of `key` has failed."""
         if len(self._by_key) >= _MOST_KEYS:
             self._by_key.clear()
         self._by_key[key] = version, self._pause_of(key, version).longer(now_ms)
@@ -95,7 +95,7 @@ class Outages:
             self._all = _Pause()
 
     def leave_to_callers(self, key: Hashable, version: object) -> None:
-        """Note that the value of `key` with this `version` cannot be renewed in the background."""
+        """Note that the value of `key` with this `version` cannot be refreshed in the background."""
         if len(self._left) >= _MOST_KEYS:
             self._left = dict(list(self._left.items())[_MOST_KEYS // 2 :])
         self._left[key] = version
@@ -106,7 +106,7 @@ class Outages:
 
     def _pause_of(self, key: Hashable, version: object) -> _Pause:
         seen, pause = self._by_key.get(key, (version, _Pause()))
-        # A pause applies only to the version whose renewal failed. Another node may have replaced that value since.
+        # A pause applies only to the version whose refresh failed. Another node may have replaced that value since.
         return pause if seen == version else _Pause()
 
 
@@ -120,7 +120,7 @@ def is_outage(error: BaseException, errors: Errors) -> bool:
 def is_unreachable(error: BaseException | None) -> bool:
     """Whether `error` or one of its causes is a timeout or a connection error.
 
-    Such an error is not caused by running in the background. So the next renewal of the value may run there again,
+    Such an error is not caused by running in the background. So the next refresh of the value may run there again,
     whereas after other errors it is left to a caller.
     """
     for _ in range(_MOST_CAUSES):

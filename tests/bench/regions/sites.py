@@ -144,7 +144,7 @@ class Invalidating(Site):
         return updated["version"], changed
 
 
-class Renewing(Invalidating):
+class Refreshing(Invalidating):
     """The recipe of the regions guide: the function that changes a row is decorated with `writes`."""
 
     def change(self, row: int) -> tuple[int, float]:
@@ -245,7 +245,7 @@ class Central(Replicas):
 
 SITES = {
     OURS: Invalidating,
-    names.RECIPE: Renewing,
+    names.RECIPE: Refreshing,
     names.REPLICAS: Replicas,
     names.WRITE_THROUGH: WriteThrough,
     names.CENTRAL: Central,

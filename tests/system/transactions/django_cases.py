@@ -137,8 +137,8 @@ def wrapped():
 
 
 class WithAStaleResult(Shop, unittest.TestCase):
-    def stale(self, renewal, **options):
-        clock, runs = FakeClock(), [renewal, lambda: "old"]
+    def stale(self, refresh, **options):
+        clock, runs = FakeClock(), [refresh, lambda: "old"]
         load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, **options)(lambda: runs.pop()())  # noqa: PLW0108
         load()
         clock.tick(2)
@@ -161,7 +161,7 @@ class WithAStaleResult(Shop, unittest.TestCase):
                 assert load() == "old"
         assert run("select price from one") == 10
 
-    def test_a_renewal_in_the_background_has_a_connection_of_its_own_and_closes_it(self):
+    def test_a_refresh_in_the_background_has_a_connection_of_its_own_and_closes_it(self):
         def query():
             return used.append(connection.cursor().connection) or run("select price from one")
 

@@ -187,15 +187,15 @@ def roll_back(runner):
 
 
 @pytest.mark.parametrize("kind", ["session", "connection"])
-@pytest.mark.parametrize("renewal", [fail, fail_in_a_savepoint, fail_apart, roll_back])
-def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessions, kind, renewal):
-    clock, runs = FakeClock(), [renewal, lambda _: "old"]
+@pytest.mark.parametrize("refresh", [fail, fail_in_a_savepoint, fail_apart, roll_back])
+def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessions, kind, refresh):
+    clock, runs = FakeClock(), [refresh, lambda _: "old"]
     load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda runner: runs.pop()(runner))  # noqa: PLW0108
     load(None)
     clock.tick(2)
     with sessions() if kind == "session" else sessions.kw["bind"].connect() as runner:
         runner.execute(sa.update(Item).values(price=8))
-        if renewal in (fail, roll_back):
+        if refresh in (fail, roll_back):
             with pytest.raises((sa.exc.DBAPIError, LookupError)):
                 load(runner)
         else:
@@ -206,12 +206,12 @@ def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessi
 def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
     """The end of `begin()` says nothing of a transaction that a flush has rolled back."""
 
-    def renew():
+    def refresh():
         with sessions() if is_own else nullcontext(session) as used:
             used.add(Item(id=1))
             used.flush()
 
-    clock, runs = FakeClock(), [renew, lambda: "old"]
+    clock, runs = FakeClock(), [refresh, lambda: "old"]
     load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda: runs.pop()())  # noqa: PLW0108
     load()
     clock.tick(2)

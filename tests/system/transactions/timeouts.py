@@ -1,4 +1,4 @@
-"""Requests on two nodes save an order, and then read stale prices whose renewals run into timeouts of PostgreSQL.
+"""Requests on two nodes save an order, and then read stale prices whose refreshes run into timeouts of PostgreSQL.
 
 `python -m tests.system.transactions.timeouts django|sqlalchemy SOCKET_FOLDER SECONDS` prints what it found as JSON.
 With a fourth argument, "blind", a stale value hides every error: orders must then be lost.

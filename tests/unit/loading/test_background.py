@@ -1,4 +1,4 @@
-"""`background=` says where a renewal runs."""
+"""`background=` says where a refresh runs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def place():
 
 
 @pytest.mark.parametrize("batch", [False, True])
-def test_without_the_background_one_caller_renews_early_and_the_others_get_the_old_result(node, clock, batch):
+def test_without_the_background_one_caller_refreshes_early_and_the_others_get_the_old_result(node, clock, batch):
     runs, others = [], []
 
     @(node.cached_many if batch else node.cached)(key=lambda _: "k", ttl=10, refresh_ahead=0.8, background=False)
@@ -46,7 +46,7 @@ def test_without_the_background_one_caller_renews_early_and_the_others_get_the_o
     assert (load([1]), load([1]), others, runs) == ({1: 2}, {1: 2}, [{1: 1}], ["caller", "caller"])
 
 
-def test_a_caller_whose_early_renewal_fails_gets_the_old_result(node, clock):
+def test_a_caller_whose_early_refresh_fails_gets_the_old_result(node, clock):
     results = [1]
 
     @node.cached(key="k", ttl=10, refresh_ahead=0.8, background=False)
@@ -73,7 +73,7 @@ def test_with_the_background_no_search_is_made(node, clock, monkeypatch, caplog,
 
 
 @pytest.mark.parametrize("options", [{"ttl": 10, "refresh_ahead": 0.8}, {"ttl": 5, "stale_ttl": 60}])
-def test_a_renewal_ends_quietly_if_the_value_of_another_node_has_just_come(node, clock, monkeypatch, caplog, options):
+def test_a_refresh_ends_quietly_if_the_value_of_another_node_has_just_come(node, clock, monkeypatch, caplog, options):
     load = node.cached(key="k", background=True, **options)(place)
     load()
     clock.tick(9)
@@ -100,7 +100,7 @@ def test_the_log_asks_once_for_each_function_to_choose(node, caplog, options):
 
 @pytest.mark.parametrize("tags", [(), ["tag"]], ids=["short path", "long path"])
 @pytest.mark.parametrize("caught", [Exception, BaseException])
-def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_another(node, clock, caplog, tags, caught):
+def test_a_function_that_needs_its_caller_never_runs_inside_the_refresh_of_another(node, clock, caplog, tags, caught):
     runs = []
 
     @node.cached(key="inner", ttl=5, tags=tags, background=False)
@@ -118,10 +118,10 @@ def test_a_function_that_needs_its_caller_never_runs_inside_the_renewal_of_anoth
     outer()
     clock.tick(11)
     assert (outer(), outer(), runs) == (1, 2, ["caller", "caller"])
-    assert "outer is not renewed in the background: it calls" in caplog.text
+    assert "outer is not refreshed in the background: it calls" in caplog.text
 
 
-def test_nor_does_such_a_renewal_get_the_hit_of_another_tenant(node, clock):
+def test_nor_does_such_a_refresh_get_the_hit_of_another_tenant(node, clock):
     local = threading.local()
 
     def tenant():
@@ -136,7 +136,7 @@ def test_nor_does_such_a_renewal_get_the_hit_of_another_tenant(node, clock):
     assert page() == page() == ["acme"]
 
 
-def test_nor_does_it_run_in_a_task_group_of_such_a_renewal(node, clock, caplog):
+def test_nor_does_it_run_in_a_task_group_of_such_a_refresh(node, clock, caplog):
     runs = []
 
     @node.cached(key="inner", ttl=5, background=False)

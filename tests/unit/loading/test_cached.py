@@ -525,7 +525,7 @@ def test_threads_that_miss_together_wait_for_one_run(node, runs):
     assert node._flights._by_key == {}
 
 
-def test_one_caller_renews_an_old_result_also_without_single_flight(node, clock, runs):
+def test_one_caller_refreshes_an_old_result_also_without_single_flight(node, clock, runs):
     @node.cached(ttl=60, stale_ttl=300, single_flight=False)
     def load() -> int:
         runs.append(1)
@@ -536,11 +536,11 @@ def test_one_caller_renews_an_old_result_also_without_single_flight(node, clock,
     others: list[int] = []
     load()
     clock.tick(61)
-    renewal = threading.Thread(target=load)
-    renewal.start()
+    refresh = threading.Thread(target=load)
+    refresh.start()
     eventually(lambda: len(runs) == 2)
     in_threads(*[lambda: others.append(load())] * 3)
-    renewal.join(10)
+    refresh.join(10)
     assert (others, load(), len(runs)) == ([1] * 3, 2, 2)
 
 
@@ -720,7 +720,7 @@ def test_ttl_jitter_shortens_what_is_not_given_in_a_set(clock):
     assert 40 <= node.ttl("got") < 50
 
 
-def test_what_is_stale_is_renewed_by_one_caller_and_served_to_the_others(node, clock, runs):
+def test_what_is_stale_is_refreshed_by_one_caller_and_served_to_the_others(node, clock, runs):
     inside, go_on = threading.Event(), threading.Event()
 
     @node.cached(key="k", ttl=10, stale_ttl=5)
@@ -735,12 +735,12 @@ def test_what_is_stale_is_renewed_by_one_caller_and_served_to_the_others(node, c
     assert node.ttl("k") == 15
     clock.tick(10)
     results: list = []
-    renewing = threading.Thread(target=lambda: results.append(load()))
-    renewing.start()
+    refreshing = threading.Thread(target=lambda: results.append(load()))
+    refreshing.start()
     assert inside.wait(10)
-    assert [load(), load()] == ["run 1"] * 2  # at once, while the other one renews it
+    assert [load(), load()] == ["run 1"] * 2  # at once, while the other one refreshes it
     go_on.set()
-    renewing.join(10)
+    refreshing.join(10)
     assert results == ["run 2"]
     assert load() == "run 2"
     assert len(runs) == 2

@@ -102,7 +102,7 @@ def test_its_writes_add_the_stale_time_unless_they_have_a_ttl(node, regional):
     assert [users.ttl(key) for key in range(1, 7)] == [15, 15, 15, 15, 15, 3]
 
 
-def test_brackets_renew_a_stale_value_outside_an_event_loop(node, clock):
+def test_brackets_refresh_a_stale_value_outside_an_event_loop(node, clock):
     answers = ["new"]
     users = node.namespace("user", ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
     users[1] = "old"
@@ -117,7 +117,7 @@ def test_brackets_renew_a_stale_value_outside_an_event_loop(node, clock):
     assert users[1] == "new"  # the loader fails
 
 
-def test_the_brackets_of_a_node_renew_a_stale_value_too(clock):
+def test_the_brackets_of_a_node_refresh_a_stale_value_too(clock):
     answers = ["new", "old"]
     node = Node(listen=None, clock=clock, ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
     assert (node["k"], node["k"]) == ("old", "old")

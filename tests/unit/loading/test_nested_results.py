@@ -94,7 +94,7 @@ def test_nothing_is_stored_that_shows_a_stale_price():
     assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 3_600)
 
 
-def test_a_renewal_in_the_background_renews_its_stale_parts():
+def test_a_refresh_in_the_background_refreshes_its_stale_parts():
     shop = Shop(stale_ttl="1d", refresh_ahead=0.8)
     page = shop.cache.cached(key="page", ttl=100, refresh_ahead=0.8)(lambda: [shop.price()])
     page()
@@ -219,7 +219,7 @@ def test_the_tags_that_a_writer_learns_do_not_pile_up():
 
 READERS = {
     "plain": lambda cache, load: cache.cached(key="user:{name}")(load),
-    "renewing": lambda cache, load: cache.cached(key="user:{name}", ttl=60, stale_ttl=60, refresh_ahead=0.8)(load),
+    "refreshing": lambda cache, load: cache.cached(key="user:{name}", ttl=60, stale_ttl=60, refresh_ahead=0.8)(load),
     "key function": lambda cache, load: cache.cached(key=lambda name: f"user:{name}")(load),
 }
 

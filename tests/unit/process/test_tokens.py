@@ -86,7 +86,7 @@ def test_the_log_cuts_tokens_in_exceptions_and_keeps_their_frames(caplog):
         except KeyError as error:
             raise ExceptionGroup("both", [ValueError(f"first line\n{TOKEN}")]) from error
     except ExceptionGroup as group:
-        log.exception("a renewal has failed")
+        log.exception("a refresh has failed")
         log.warning("it may differ after %r", group)
     assert TOKEN not in caplog.text
     assert "KeyError: 'session:k3j2h4…'" in caplog.text

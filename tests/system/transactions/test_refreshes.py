@@ -1,4 +1,4 @@
-"""`refresh_ahead` in whole requests, on a real PostgreSQL. RENEWAL_REQUESTS=2000 runs longer."""
+"""`refresh_ahead` in whole requests, on a real PostgreSQL. REFRESH_REQUESTS=2000 runs longer."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from tests.extras import needed
 
 pytestmark = pytest.mark.slow
 
-REQUESTS = int(os.environ.get("RENEWAL_REQUESTS", "400"))
+REQUESTS = int(os.environ.get("REFRESH_REQUESTS", "400"))
 
 
 def serve(framework, folder, *more):
-    command = [sys.executable, "-m", f"tests.system.transactions.renewals_{framework}", folder, str(REQUESTS), *more]
+    command = [sys.executable, "-m", f"tests.system.transactions.refreshes_{framework}", folder, str(REQUESTS), *more]
     report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=200).stdout)
     print(report)
     assert (report.pop("right"), report.pop("open", 0)) == (REQUESTS, 0)
     return report
 
 
-def test_no_renewal_uses_the_session_of_a_request(postgres):
+def test_no_refresh_uses_the_session_of_a_request(postgres):
     needed("asyncpg")
     report = serve("fastapi", postgres)
     assert [name for name in report if "background" in name] == ["engine in background"]
@@ -41,7 +41,7 @@ def test_the_background_has_the_language_and_time_zone_of_the_request(postgres):
     assert serve("django", postgres, "plain")["background"] > 0
 
 
-def test_without_the_background_a_thread_local_tenant_holds_and_each_renewal_runs_once(postgres):
+def test_without_the_background_a_thread_local_tenant_holds_and_each_refresh_runs_once(postgres):
     needed("django")
     report = serve("tenants", postgres)
     assert report["north"] == report["south"] == report["rounds"]

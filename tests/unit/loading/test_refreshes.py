@@ -1,4 +1,4 @@
-"""Who renews a result and when: stale times, `keep_stale`, `refresh_ahead` and `soft_timeout`."""
+"""Who refreshes a result and when: stale times, `keep_stale`, `refresh_ahead` and `soft_timeout`."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Source:
 
 
 @pytest.mark.parametrize("why", ["stale", "tag", "kept"])
-def test_one_node_of_the_cluster_renews(why):
+def test_one_node_of_the_cluster_refreshes(why):
     with MemoryCluster(2) as cluster, ThreadPoolExecutor(2) as pool:
         one, two = (Source(node, stale_ttl="1h") for node in cluster)
         one.load()
@@ -61,18 +61,18 @@ def test_one_node_of_the_cluster_renews(why):
         else:
             one.load.invalidate(keep_stale=True)
         one.gate.clear()
-        renewal = pool.submit(one.load)
+        refresh = pool.submit(one.load)
         eventually(lambda: len(one.threads) == 2)
         cluster.advance()
         other = pool.submit(two.load)
         eventually(other.done if why == "stale" else lambda: two.cache._flights.find("k:0"))
         one.gate.set()
-        assert (renewal.result(), other.result(), two.threads) == (2, 1 if why == "stale" else 2, [])
+        assert (refresh.result(), other.result(), two.threads) == (2, 1 if why == "stale" else 2, [])
         assert cluster.converged()
         assert sorted(two.cache) == ["__tag__:all", "k:0"]
 
 
-def test_a_renewal_that_is_cancelled_starts_the_pause():
+def test_a_refresh_that_is_cancelled_starts_the_pause():
     clock, runs = FakeClock(), []
 
     @Node(clock=clock).cached(ttl=10, stale_ttl="1h")
@@ -204,7 +204,7 @@ def test_a_parameter_named_keep_stale_stays_an_argument():
 # ---- in the background -----------------------------------------------------------------------------------------------
 
 
-def test_a_hit_late_in_the_ttl_starts_one_renewal_in_another_thread():
+def test_a_hit_late_in_the_ttl_starts_one_refresh_in_another_thread():
     source = Source(refresh_ahead=0.8)
     source.load()
     source.clock.tick(7.9)
@@ -218,7 +218,7 @@ def test_a_hit_late_in_the_ttl_starts_one_renewal_in_another_thread():
 
 
 @pytest.mark.parametrize("fault", ["raises", "is not stored"])
-def test_a_renewal_without_a_result_is_not_repeated_by_each_hit(fault):
+def test_a_refresh_without_a_result_is_not_repeated_by_each_hit(fault):
     source = Source(refresh_ahead=0.5, cache_if=lambda number: number == 1)
     source.load()
     source.clock.tick(6)
@@ -230,7 +230,7 @@ def test_a_renewal_without_a_result_is_not_repeated_by_each_hit(fault):
 
 
 @pytest.mark.thorough
-def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
+def test_three_nodes_under_steady_calls_never_wait_and_refresh_once():
     with MemoryCluster(3) as cluster:
         cluster.latency("1ms")
         runs = []
@@ -242,16 +242,16 @@ def test_three_nodes_under_steady_calls_never_wait_and_renew_once():
 
         services = [node.cached(key="report", ttl=20, refresh_ahead=0.8)(report) for node in cluster]
         services[0]()
-        for renewal in range(2, 5):
+        for refresh in range(2, 5):
             cluster.advance("16.1s")
-            eventually(lambda renewal=renewal: {service() for service in services} == {renewal})
+            eventually(lambda refresh=refresh: {service() for service in services} == {refresh})
         assert len(runs) == 4
         assert threading.current_thread() not in runs[1:]
         assert sum(service.cache_info().misses for service in services) == 1
 
 
 @pytest.mark.parametrize("why", ["expired", "invalidated"])
-def test_a_miss_waits_for_the_renewal_of_another_node_unless_that_is_outdated(why):
+def test_a_miss_waits_for_the_refresh_of_another_node_unless_that_is_outdated(why):
     with MemoryCluster(2) as cluster, ThreadPoolExecutor(1) as pool:
         one, two = (Source(node, ttl=20, refresh_ahead=0.8) for node in cluster)
         one.load()
@@ -269,7 +269,7 @@ def test_a_miss_waits_for_the_renewal_of_another_node_unless_that_is_outdated(wh
         assert (was_done, other.result(), len(two.threads)) == ((False, 2, 0) if why == "expired" else (True, 1, 1))
 
 
-def test_a_slow_renewal_goes_on_after_the_soft_timeout():
+def test_a_slow_refresh_goes_on_after_the_soft_timeout():
     source = Source(stale_ttl="1h", soft_timeout="10ms")
     source.load()
     source.clock.tick(11)
@@ -279,7 +279,7 @@ def test_a_slow_renewal_goes_on_after_the_soft_timeout():
     assert (source.load(), len(source.threads)) == (2, 2)
 
 
-def test_a_quick_renewal_gives_its_caller_the_result_or_the_error():
+def test_a_quick_refresh_gives_its_caller_the_result_or_the_error():
     source = Source(stale_ttl="1h", soft_timeout=60, stale_on=TimeoutError)
     source.load()
     source.clock.tick(11)
@@ -294,7 +294,7 @@ def test_a_quick_renewal_gives_its_caller_the_result_or_the_error():
     assert source.load.peek() is MISSING
 
 
-def test_a_renewal_in_the_background_ends_an_outage_of_all_keys():
+def test_a_refresh_in_the_background_ends_an_outage_of_all_keys():
     source = Source(stale_ttl="1h", soft_timeout=60)
     first = list(map(source.load, range(4)))
     source.clock.tick(11)
@@ -305,7 +305,7 @@ def test_a_renewal_in_the_background_ends_an_outage_of_all_keys():
     assert list(map(source.load, range(4))) == [8, 9, 10, 11]
 
 
-def test_a_renewal_has_the_variables_of_its_caller_but_not_its_transaction():
+def test_a_refresh_has_the_variables_of_its_caller_but_not_its_transaction():
     clock, tenant = FakeClock(), contextvars.ContextVar("tenant")
     cache = Node(clock=clock)
     load = cache.cached(key="k", ttl=10, stale_ttl=60, soft_timeout=60)(lambda: tenant.get())  # noqa: PLW0108
@@ -317,7 +317,7 @@ def test_a_renewal_has_the_variables_of_its_caller_but_not_its_transaction():
         assert (load(), load.peek()) == ("second", "second")
 
 
-def test_a_key_that_depends_on_the_thread_is_renewed_by_its_caller(caplog):
+def test_a_key_that_depends_on_the_thread_is_refreshed_by_its_caller(caplog):
     clock, own, runs = FakeClock(), threading.local(), []
     cache = Node(clock=clock)
 
@@ -345,10 +345,10 @@ def test_a_connection_stays_in_the_thread_of_its_caller(caplog):
         assert load(database) == first
         clock.tick(6)
         assert load(database) != first
-    assert "is not renewed in the background" in caplog.text
+    assert "is not refreshed in the background" in caplog.text
 
 
-def test_renewals_are_bounded_and_end_at_close():
+def test_refreshes_are_bounded_and_end_at_close():
     source, keys = Source(refresh_ahead=0.5), range(MOST_RUNS + 5)
     first = list(map(source.load, keys))
     source.clock.tick(6)
@@ -364,7 +364,7 @@ def test_renewals_are_bounded_and_end_at_close():
 
 
 @LOOPS
-def test_a_coroutine_is_renewed_in_a_task_that_close_cancels(run):
+def test_a_coroutine_is_refreshed_in_a_task_that_close_cancels(run):
     clock, runs, ended = FakeClock(), [], []
     cache = Node(clock=clock)
 
@@ -405,7 +405,7 @@ def test_options_that_cannot_hold_are_refused(options, text):
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
-def test_a_renewal_stores_no_result_of_arguments_that_the_caller_has_changed(has_begun):
+def test_a_refresh_stores_no_result_of_arguments_that_the_caller_has_changed(has_begun):
     clock, gate, runs = FakeClock(), threading.Event(), []
     cache = Node(clock=clock)
 
@@ -430,7 +430,7 @@ def test_a_renewal_stores_no_result_of_arguments_that_the_caller_has_changed(has
     assert asyncio.run(main()) == "orders of Ada"
 
 
-# ---- a stale result serves only during a renewal or an outage --------------------------------------------------------
+# ---- a stale result serves only during a refresh or an outage --------------------------------------------------------
 
 
 def counts(cache):
@@ -440,7 +440,7 @@ def counts(cache):
 @pytest.mark.parametrize(
     "options", [{"cache_if": lambda number: number == 1}, {"ttl": lambda number: 10 * (number == 1)}]
 )
-def test_after_a_renewal_that_was_rejected_callers_get_the_answer_of_the_source(options):
+def test_after_a_refresh_that_was_rejected_callers_get_the_answer_of_the_source(options):
     source = Source(stale_ttl="1d", refresh_ahead=0.8, **options)
     source.load()
     source.clock.tick(11)
@@ -450,7 +450,7 @@ def test_after_a_renewal_that_was_rejected_callers_get_the_answer_of_the_source(
 
 
 @pytest.mark.parametrize(("error", "answer"), [(RuntimeError("outside of a request"), 3), (TimeoutError(), 1)])
-def test_after_an_error_the_caller_renews_unless_the_source_gave_no_answer(error, answer):
+def test_after_an_error_the_caller_refreshes_unless_the_source_gave_no_answer(error, answer):
     source = Source(stale_ttl="1d", refresh_ahead=0.8)
     source.load()
     answers = []
@@ -462,7 +462,7 @@ def test_after_an_error_the_caller_renews_unless_the_source_gave_no_answer(error
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio", "stopped"])
-def test_after_a_renewal_whose_loop_has_ended_the_caller_renews(loop):
+def test_after_a_refresh_whose_loop_has_ended_the_caller_refreshes(loop):
     clock, rates = FakeClock(), [10]
     cache = Node(clock=clock)
 
@@ -480,7 +480,7 @@ def test_after_a_renewal_whose_loop_has_ended_the_caller_renews(loop):
         assert (asyncio.run(rate()), counts(cache)) == (12, (1, 1))
 
 
-def test_renewals_that_hang_hold_up_no_other_result():
+def test_refreshes_that_hang_hold_up_no_other_result():
     slow = Source(stale_ttl="1d", refresh_ahead=0.8)
     other = Source(slow.cache, key="other:{key}", stale_ttl="1d", refresh_ahead=0.8)
     list(map(slow.load, range(MOST_RUNS + 1)))

@@ -66,7 +66,7 @@ with connection.schema_editor() as editor:
 Invoice.objects.bulk_create([Invoice(tenant=tenant) for tenant in TENANTS])
 right, rounds = 0, int(sys.argv[2]) // ROUND
 with ThreadPoolExecutor(8) as pool:
-    for _ in range(rounds):  # each round after the first finds both results fresh, and due for a renewal
+    for _ in range(rounds):  # each round after the first finds both results fresh, and due for a refresh
         right += sum(pool.map(visit, range(ROUND)))
         clock.tick(50)
 print(json.dumps({**Counter(runs), "right": right, "rounds": rounds}))
