@@ -176,8 +176,8 @@ class LockNotOwnedError(CrdtCacheError):
 class NoAnswer(CrdtCacheError, TimeoutError):
     """Raised when a lookup of an adapter got no answer for its whole `OUTAGE_TIMEOUT`.
 
-    The replica was silent or still being filled, or the store, disk or node that has the evicted value was silent.
-    Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
+    The replica was silent or still being filled, or the overflow store, disk or node that has the evicted value was
+    silent. Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
     A scan such as `cache_clear` raises it if it could not list all keys. It has then deleted only some.
 

@@ -10,7 +10,7 @@
 
 Code reads a field of `TIMEOUTS` at each use, so a test replaces it in this one place:
 
-    monkeypatch.setattr(TIMEOUTS, "store_retry_s", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "overflow_retry_s", 0.02)
 
 The record has slots, so assigning a field that no longer exists raises.
 """
@@ -172,7 +172,7 @@ class Timeouts:
     certificate_reload_s: float = 60.0
     """The interval at which the files of a port's certificate are read again."""
 
-    # ---- the disk and the store --------------------------------------------------------------------------------------
+    # ---- the disk and the overflow store -----------------------------------------------------------------------------
 
     log_save_s: float = 0.5
     """The interval between saves of the change log."""
@@ -192,19 +192,19 @@ class Timeouts:
     erase_s: float = 3_600.0
     """How long a deleted value may stay in the files of `path=`."""
 
-    store_answer_s: float = 1.0
-    """How long a connection or a command waits for the Redis store."""
+    overflow_answer_s: float = 1.0
+    """How long a connection or a command waits for the overflow store."""
 
-    store_round_s: float = 0.5
-    """The longest interval between writes to the store."""
+    overflow_round_s: float = 0.5
+    """The longest interval between writes to the overflow store."""
 
-    store_retry_s: float = 1.0
-    """The pause after the store has failed."""
+    overflow_retry_s: float = 1.0
+    """The pause after the overflow store has failed."""
 
-    slow_store_s: float = 0.5
+    slow_overflow_s: float = 0.5
     """A batch of reads that takes longer is reported in `status()`."""
 
-    store_sweep_s: float = 3_600.0
+    overflow_sweep_s: float = 3_600.0
     """The interval between passes that renew the records of all ghosts."""
 
     # ---- adapters ----------------------------------------------------------------------------------------------------

@@ -47,7 +47,11 @@ class NodeConditions:
             *(conditions_in(connection.upstream_link.host) if connection is not None else ()),
             *(self._of_regional_values() if self._loads.has_regional else ()),
             *(disk.conditions.current() if disk is not None else ()),
-            *(store.conditions.current() if (store := self._roles.store) is not None else ()),
+            *(
+                overflow_store.conditions.current()
+                if (overflow_store := self._roles.overflow_store) is not None
+                else ()
+            ),
             *(driver.conditions.current() if driver is not None else ()),
         ]
 

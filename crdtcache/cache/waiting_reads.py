@@ -1,7 +1,7 @@
 """The lookups that wait: for a node to catch up, for a silent replica, and for an evicted value.
 
 An outage is a time in which the node cannot distinguish a missing key from an unknown one, or a lost value from one
-whose store, disk or peer is silent. A call gives up when the outage has lasted for its timeout. So a long outage delays
+whose overflow store, disk or peer is silent. A call gives up once the outage outlasts its timeout. A long outage delays
 the requests of its first seconds, not each one.
 """
 
@@ -300,7 +300,7 @@ class Lookups:
             elif answer.silent_s is not None:
                 if answer.silent_s >= wait_policy.outage_s or self._is_over(search):
                     return _unanswered(
-                        wait_policy, default, "the store, disk or node with this evicted value is silent"
+                        wait_policy, default, "the overflow store, disk or node with this evicted value is silent"
                     )
                 yield self._sleep(search.next_pause_s())
                 continue

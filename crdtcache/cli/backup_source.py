@@ -111,7 +111,7 @@ class FolderSource:
                 self.problems.append("its node cannot save: `crdtcache status` says why")
         else:
             self.checked = f"with the writes of {confirmation.summary}"
-            self.cure = "a peer, disk or store that may have them does not send them, see `crdtcache status`"
+            self.cure = "a peer, disk or overflow store that may have them does not send them, see `crdtcache status`"
             self.problems = confirmation.problems
 
     def _await_saves(self) -> None:

@@ -18,7 +18,7 @@ def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:
     """The keys that begin with one of `prefixes` and have a value in memory. It uses the index where that is faster."""
     table, index = replica.table, replica.map.table.prefixes
     if table.budget.live <= _FEW or sum(len(index.candidates(prefix)) for prefix in prefixes) >= table.budget.live:
-        return [key for key in table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118 - a store is no dict
+        return [key for key in table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118 - a table is no dict
     return [key for prefix in prefixes for key in replica.operations.keys_below(prefix) if table.shown(key)]
 
 

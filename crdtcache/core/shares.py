@@ -53,7 +53,7 @@ RETAINED: Final = 5 / 4
 """The keys that are kept for absent members may take this much of the room for ghosts: all of a full index (F4)."""
 
 RETAINED_BESIDE_DISKS: Final = 1 / 4
-"""The same if a member has a disk or a store. There, each of these keys keeps a new value out."""
+"""The same if a member has a disk or an overflow store. There, each of these keys keeps a new value out."""
 
 RETAINED_SESSIONS: Final = 1 / 2
 """The keys of evicted sessions and of their tags may take this much more of that room while a member is absent."""

@@ -1,11 +1,11 @@
-"""The part of an overflow that the disk and a Redis store share: values that wait to be written, and lookups that wait.
+"""What the disk and the overflow store share: values that wait to be written, and lookups that wait.
 
-No event loop waits for a disk or a store. A lookup leaves its key here (`fetch_value`), and polls (`is_reading`), as it
-does while another node is asked. A thread of the subclass reads all waiting keys in batches. If a value is not found,
-the other nodes are asked.
+No event loop waits for a disk or an overflow store. A lookup leaves its key here (`fetch_value`), and polls
+(`is_reading`), as it does while another node is asked. A thread of the subclass reads all waiting keys in batches. If a
+value is not found, the other nodes are asked.
 
-No answer is no miss. If the disk or store has not said whether it has a value, the key is noted (`unanswered_s`), so
-that a lookup that must not miss can wait and ask again.
+No answer is no miss. If the disk or overflow store has not said whether it has a value, the key is noted
+(`unanswered_s`), so that a lookup that must not miss can wait and ask again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from crdtcache.process.wait import now
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """The result of a read that got no answer. The disk or store has been silent since `since_s`, in monotonic time."""
+    """A read got no answer. The disk or overflow store has been silent since `since_s`, in monotonic time."""
 
     since_s: float
 
@@ -81,7 +81,7 @@ class EvictedValues:
         return self._open and key in self._wanted
 
     def unanswered_s(self, key: Key) -> float | None:
-        """If the last read of `key` got no answer: for how long the disk or store has been silent. Else None."""
+        """For how long the disk or overflow store has been silent, if the last read of `key` got no answer."""
         silence = self._unanswered.get(key)
         return None if silence is None else now() - silence.since_s
 

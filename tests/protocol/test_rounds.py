@@ -422,7 +422,7 @@ def test_the_keys_of_lost_values_leave_the_memory_to_values():
 @pytest.mark.parametrize("case", ["is absent", "has a disk", "has left with its disk"])
 def test_no_round_is_early_beside_a_member_that(case):
     world = Cluster("ab", maxsize=None)
-    world.add("c", max_bytes=LIMIT)._state.has_overflow = "disk" in case
+    world.add("c", max_bytes=LIMIT)._state.keeps_evicted = "disk" in case
     world.link_all()
     world.run(100)
     if case == "is absent":

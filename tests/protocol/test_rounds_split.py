@@ -167,7 +167,7 @@ def test_rounds_that_can_free_nothing_do_not_follow_each_other_without_end(monke
 def test_beside_a_disk_an_absent_member_keeps_its_hot_and_its_latest_keys_and_leaves_room_for_new_ones():
     world = Cluster()
     for node in world.nodes.values():
-        node._state.has_overflow = node.table.budget.indexes_disk = True
+        node._state.keeps_evicted = node.table.budget.indexes_disk = True
     world.write("c", FLAGS, "c")
     world.stream("a", 800)
     room = len(world["a"].table.entries)
@@ -185,7 +185,7 @@ def test_beside_a_disk_an_absent_member_keeps_its_hot_and_its_latest_keys_and_le
 def test_evicted_sessions_and_their_tags_wait_for_an_absent_member(seems_ended):
     world = Cluster()
     for node in world.nodes.values():
-        node._state.has_overflow = node.table.budget.indexes_disk = True
+        node._state.keeps_evicted = node.table.budget.indexes_disk = True
     world.stream("a", 100)
     keys = []
     for user in range(40):  # twice their share

@@ -291,7 +291,7 @@ def test_key_gc_keeps_an_expired_session_and_its_tag_for_the_side_that_extends_i
     world = WorldWithFollowers("abc", max_bytes=60_000)
     world.link_all()
     for name in "abc":
-        world[name]._state.has_overflow = True  # only then do rounds trim the keys of absent members (F4)
+        world[name]._state.keeps_evicted = True  # only then do rounds trim the keys of absent members (F4)
     pages(world, "a", 50)
     world.put("a", TAG + "user", None)
     session = wrap(SESSION, ((TAG + "user", *world.held("a", TAG + "user")[:2]),))

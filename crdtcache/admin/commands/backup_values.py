@@ -42,16 +42,18 @@ class BackupValues:
         }
 
     def _look_for(self, ghosts: dict[Key, Entry]) -> dict[Key, Entry | Place]:
-        """Look in memory, on the disk or in the store, and then at the peers."""
+        """Look in memory, on the disk or in the overflow store, and then at the peers."""
         answers = {key: answer for key, ghost in ghosts.items() if (answer := self._here(key, ghost)) is not None}
-        in_store: dict[Key, bool | None] = {key: False for key in ghosts if key not in answers}
-        if (store := self._roles.store) is not None:
-            in_store = dict(zip(in_store, store.has_records([ghosts[key][:2] for key in in_store]), strict=True))
-        answers |= {key: Place.STORE for key, is_there in in_store.items() if is_there}
+        in_overflow: dict[Key, bool | None] = {key: False for key in ghosts if key not in answers}
+        if (overflow_store := self._roles.overflow_store) is not None:
+            in_overflow = dict(
+                zip(in_overflow, overflow_store.has_records([ghosts[key][:2] for key in in_overflow]), strict=True)
+            )
+        answers |= {key: Place.STORE for key, is_there in in_overflow.items() if is_there}
         for key, answer in self._at_peers({key: ghosts[key] for key in ghosts if key not in answers}).items():
             if isinstance(answer, Place):
                 # A lookup may have brought the value back meanwhile, or a write may have replaced it.
-                answers[key] = self._here(key, ghosts[key]) or (Place.UNKNOWN if in_store[key] is None else answer)
+                answers[key] = self._here(key, ghosts[key]) or (Place.UNKNOWN if in_overflow[key] is None else answer)
             else:
                 answers[key] = answer
         return answers

@@ -33,7 +33,7 @@ from crdtcache.core.batched_writes import Batches
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, LIVE, STATE, Entry, Key, Packed, Value, Version, lacks_tag_versions
 from crdtcache.core.events import Dial
-from crdtcache.core.operations import OverflowLookup
+from crdtcache.core.operations import EvictedValueLookup
 from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
 from crdtcache.core.table.table import Table
@@ -77,6 +77,7 @@ class NodeState:
         "countdown",
         "disabled",
         "driver",
+        "evicted_values",
         "fast_path",
         "hits",
         "interrupts",
@@ -86,7 +87,6 @@ class NodeState:
         "lost",
         "misses",
         "missing_start",
-        "overflow",
         "postponed",
         "read_now",
         "remote",
@@ -127,7 +127,7 @@ class NodeState:
         # The threads whose waits for the disk are put off (`without_saving`), and whether each has skipped one.
         self._unsaved: dict[int, bool] = {}
         #: With `path=`: the evicted values on disk.
-        self.overflow: OverflowLookup | None = None
+        self.evicted_values: EvictedValueLookup | None = None
         #: With `path=`: reads a small evicted value back in the calling thread, and returns whether it has.
         self.read_now: Callable[[Key], bool] | None = None
         #: Fetches the entries that a follower has not cached. In a replica it does nothing.

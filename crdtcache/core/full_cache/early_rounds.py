@@ -1,6 +1,7 @@
 """F11: when to start a key GC round although the ghosts have not filled their room.
 
-Without a disk or a store, most ghosts of a full cache stand for values that no member has. They only displace values.
+Without a disk or an overflow store, most ghosts of a full cache stand for values that no member has. They only displace
+values.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class EarlyRounds:
         """When to start an early round; `NEVER` if it would free too little, or might lose values."""
         budget = self._state.map.table.budget
         most = budget.max_bytes
-        if self._has_met_disk or self._state.has_overflow or not self._state.links or most is None:
+        if self._has_met_disk or self._state.keeps_evicted or not self._state.links or most is None:
             return NEVER
         ghosts = budget.sizes[GHOST]
         if budget.bytes < shares.FULL * most or _SLACK * (ghosts - self._kept) <= most:

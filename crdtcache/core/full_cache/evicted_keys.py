@@ -174,7 +174,7 @@ class Rounds:
         return max(self._check_ns, self.early_rounds.due_ns()) if self.may_begin else NEVER
 
     def note_read_back(self, key: Key) -> None:
-        """A lookup has just got the value of `key` from the store, so rounds should forget others first."""
+        """A lookup has just got the value of `key` from the overflow store, so rounds should forget others first."""
         # Prefer the table's own object of this key, which takes no further memory.
         stored = {each: each for each in self._map.table.recent(1)}
         self._read_back.append(stored.get(key, key))

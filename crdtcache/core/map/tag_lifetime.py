@@ -5,7 +5,8 @@ regional values is a tag in this sense. A merge keeps the later of two touches, 
 that sees this happen touches the tag once more.
 
 Key GC forgets evicted entries by their last touch, so a value on a disk could outlive its tag. Where a member has a
-disk or a store, the write of a value therefore touches its tags, too. One touch covers the writes of a while after it.
+disk or an overflow store, the write of a value therefore touches its tags, too. One touch covers the writes of a while
+after it.
 
 Decision: a touch by the writer, which all members see. Refused: to touch a tag when it is evicted. A process that
 restarts or is killed evicts nothing.

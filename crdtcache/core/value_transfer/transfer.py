@@ -34,7 +34,8 @@ class Transfer:
         self.refused: dict[int, None] = {}  # the links to peers that do not have the value, or did not answer in time
         self.slow: dict[int, None] = {}  # the links in `refused` that did not answer in time
         self.silent: dict[int, None] = {}  # the links in `slow` that have not answered later either
-        # The links to peers that could not read their disk or store, each with the ms for which that has been silent.
+        # The links to peers that could not read their disk or overflow store, each with the ms for which that has been
+        # silent.
         self.unread: dict[int, int] = {}
         # Whether this is the last attempt, which gets a longer timeout: all remaining peers are being asked, or those
         # that timed out are asked again.

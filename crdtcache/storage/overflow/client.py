@@ -1,4 +1,4 @@
-"""The commands that an overflow sends to a Valkey or Redis server or cluster.
+"""The commands for an overflow store, which is a Valkey or Redis server or cluster.
 
 Each method takes one round trip for each shard. None raises: a command that fails affects only its own record.
 """
@@ -18,7 +18,7 @@ ABSENT: Final = -2
 """The TTL of a record that does not exist."""
 
 
-class StoreClient:
+class OverflowClient:
     """The client of one thread that reads and one that writes."""
 
     def __init__(self, url: str) -> None:

@@ -1,4 +1,4 @@
-"""The names and bytes of the records in a Redis store.
+"""The names and bytes of the records in the overflow store.
 
     name             crdtcache:CLUSTER:REGION:VERSION
     without secret=  kind (1 byte), XXH3 (8), content

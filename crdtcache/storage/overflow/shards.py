@@ -1,4 +1,4 @@
-"""The servers of a store: which one has a record, and which ones are silent. A single server is a cluster of one shard.
+"""The servers of an overflow store: which has a record, and which are silent. One server is a cluster of one shard.
 
 Decision: redis-py makes the connections, but not the routing. Its cluster client fails a whole pipeline if one shard is
 dead, and repeats each command for a frozen shard alone, with a timeout each. Here a silent shard costs one timeout, and
@@ -203,7 +203,10 @@ class Shards:
         if (client := self._clients.get(address)) is None:
             # One retry replaces a connection that the server has closed while it was idle. RESP2 needs no HELLO.
             options: dict[str, Any] = {"retry": Retry(NoBackoff(), 1, (redis.ConnectionError,)), "protocol": 2}
-            options |= {"socket_timeout": TIMEOUTS.store_answer_s, "socket_connect_timeout": TIMEOUTS.store_answer_s}
+            options |= {
+                "socket_timeout": TIMEOUTS.overflow_answer_s,
+                "socket_connect_timeout": TIMEOUTS.overflow_answer_s,
+            }
             options |= {**parse_url(self._url), "host": address[0], "port": address[1]}  # type: ignore[no-untyped-call]
             pool = redis.ConnectionPool(redis_connect_func=_greet, **options)
             client = self._clients.setdefault(address, redis.Redis(connection_pool=pool))

@@ -29,7 +29,7 @@ from crdtcache.process.fork_hooks import rng
 from crdtcache.process.wait import now
 from crdtcache.storage.change_log.disk_format import portions
 from crdtcache.storage.evicted_values import EvictedValues, Silence
-from crdtcache.storage.overflow.client import ABSENT, StoreClient
+from crdtcache.storage.overflow.client import ABSENT, OverflowClient
 from crdtcache.storage.overflow.records import Records
 from crdtcache.telemetry.condition_reports import PASSING_S, Conditions
 from crdtcache.timeouts import TIMEOUTS
@@ -57,7 +57,7 @@ class _Loaded(NamedTuple):
 
 
 class OverflowStore(EvictedValues):
-    """The evicted values of `replica` in the store that `settings.overflow` names."""
+    """The evicted values of `replica` in the overflow store that `settings.overflow` names."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class OverflowStore(EvictedValues):
         if self._open:
             return
         self._wake, self._due, self._closing, self._ended = (threading.Event() for _ in range(4))
-        client = StoreClient(self._url)
+        client = OverflowClient(self._url)
         # Pass the new events as arguments. Threads from before a restart may still hang in a call to the store, and
         # must keep seeing their old events, which tell them to end.
         try:
@@ -134,7 +134,7 @@ class OverflowStore(EvictedValues):
 
     def has_records(self, versions: Sequence[tuple[int, int]]) -> list[bool | None]:
         """Ask in the caller's thread whether the store has each of these values. None if its shard does not say."""
-        client = StoreClient(self._url)
+        client = OverflowClient(self._url)
         try:
             return [None if ttl is None else ttl != ABSENT for ttl in client.ttls(map(self._records.name, versions))]
         finally:
@@ -174,19 +174,19 @@ class OverflowStore(EvictedValues):
 
     # ---- the thread that reads ------------------------------------------------------------------------------------
 
-    def _reader(self, client: StoreClient, wake: threading.Event, closing: threading.Event) -> None:
+    def _reader(self, client: OverflowClient, wake: threading.Event, closing: threading.Event) -> None:
         while not closing.is_set():
             try:
                 self._read_wanted(lambda ghosts: self._read(client, ghosts))
             except MemoryError as error:
                 self._fails(error)
-                closing.wait(TIMEOUTS.store_retry_s)
+                closing.wait(TIMEOUTS.overflow_retry_s)
             else:
                 wake.wait()
                 wake.clear()
         client.close()
 
-    def _read(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | Silence | None]:
+    def _read(self, client: OverflowClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | Silence | None]:
         earlier = [self.read_earlier and self.read_earlier(key, ghost) for key, ghost in ghosts]
         # The store never has a regional value, so its silence says nothing about one.
         asks = [
@@ -195,13 +195,15 @@ class OverflowStore(EvictedValues):
         stored = iter(self._read_records(client, list(compress(ghosts, asks))) if any(asks) else ())
         return [(next(stored) if is_asked else None) or old for old, is_asked in zip(earlier, asks, strict=True)]
 
-    def _read_records(self, client: StoreClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | Silence | None]:
+    def _read_records(
+        self, client: OverflowClient, ghosts: Sequence[tuple[Key, Entry]]
+    ) -> list[Entry | Silence | None]:
         found: list[Entry | Silence | None] = [None] * len(ghosts)
         began_s = now()
         records = client.get([self._records.name(ghost[:2]) for _, ghost in ghosts])
         if (error := client.error()) is not None and any(isinstance(record, Silence) for record in records):
             self._fails(error)
-        elif (took_s := now() - began_s) > TIMEOUTS.slow_store_s:
+        elif (took_s := now() - began_s) > TIMEOUTS.slow_overflow_s:
             self._report("slow", f"is slow: a read took {took_s:.1f} s")
         for index, ((key, ghost), record) in enumerate(zip(ghosts, records, strict=True)):
             if isinstance(record, Silence):
@@ -222,7 +224,7 @@ class OverflowStore(EvictedValues):
     # ---- the thread that writes -----------------------------------------------------------------------------------
 
     def _writer(
-        self, client: StoreClient, due: threading.Event, closing: threading.Event, ended: threading.Event
+        self, client: OverflowClient, due: threading.Event, closing: threading.Event, ended: threading.Event
     ) -> None:
         last = False
         while not last:
@@ -236,7 +238,7 @@ class OverflowStore(EvictedValues):
                 error = failure
             if error is not None:
                 self._fails(error)
-                closing.wait(TIMEOUTS.store_retry_s)
+                closing.wait(TIMEOUTS.overflow_retry_s)
                 continue
             self.conditions.end("overflow failed", f"{self._title} works again")
             # Replicas evict the same values at the same time. With random pauses one of them writes first, and the
@@ -244,13 +246,13 @@ class OverflowStore(EvictedValues):
             if (
                 not closing.is_set()
                 and not self._evicted.many
-                and due.wait(TIMEOUTS.store_round_s * rng.uniform(0.5, 1))
+                and due.wait(TIMEOUTS.overflow_round_s * rng.uniform(0.5, 1))
             ):
-                closing.wait(TIMEOUTS.store_round_s * rng.uniform(0, 0.05))
+                closing.wait(TIMEOUTS.overflow_round_s * rng.uniform(0, 0.05))
         client.close()
         ended.set()
 
-    def _round(self, client: StoreClient) -> None:
+    def _round(self, client: OverflowClient) -> None:
         has_dropped, self._has_dropped = self._has_dropped, False
         if has_dropped:
             self._report("queue", "takes values more slowly than they are evicted, so some were dropped")
@@ -260,7 +262,7 @@ class OverflowStore(EvictedValues):
         self._sweep(client)
         self._write_evicted(client)  # last, so that a full store has the room that the removals above have freed
 
-    def _last_round(self, client: StoreClient) -> None:
+    def _last_round(self, client: OverflowClient) -> None:
         """Before closing, write the queued evicted values to the store.
 
         If the table has ghosts, also write the values that are in memory, because the next replica may lack room for
@@ -277,7 +279,7 @@ class OverflowStore(EvictedValues):
             for some in portions(values, _STEP):
                 self._ensure(client, some)
 
-    def _write_evicted(self, client: StoreClient) -> bool:
+    def _write_evicted(self, client: OverflowClient) -> bool:
         """Write the waiting values, and return whether all were written. The rest stay in `_writing`."""
         failed = self._writing
         if failed and self._evicted.values:
@@ -303,7 +305,7 @@ class OverflowStore(EvictedValues):
         self._writing = {key: entry for key, entry in writing.items() if key in unwritten} if unwritten else {}
         return not unwritten
 
-    def _ensure(self, client: StoreClient, entries: Sequence[tuple[Key, Entry]]) -> list[Key]:
+    def _ensure(self, client: OverflowClient, entries: Sequence[tuple[Key, Entry]]) -> list[Key]:
         """Renew the records of `entries` that would expire too soon, and write the absent ones of live entries.
 
         Returns the keys for which that has failed.
@@ -325,7 +327,7 @@ class OverflowStore(EvictedValues):
         failed += client.put((name, record, ms) for (name, ms), record in zip(absent, records, strict=True))
         return [named[name][0] for name in failed]
 
-    def _follow_notes(self, client: StoreClient) -> None:
+    def _follow_notes(self, client: OverflowClient) -> None:
         """Remove the records of replaced entries, and renew those of touched ones."""
         again: list[tuple[tuple[int, int], Key | None]] = []
         for _ in range(0, len(self._notes), _STEP):
@@ -358,7 +360,7 @@ class OverflowStore(EvictedValues):
                             self._note(key, self._loaded.pop(key).version)
             del self._unpolled[-_STEP:]
 
-    def _confirm_misses(self, client: StoreClient) -> None:
+    def _confirm_misses(self, client: OverflowClient) -> None:
         """Report records that are still absent, and whose values no other node has sent either."""
         with self._lock:
             missed, self._missed, reading, lost = self._missed, [], self._clock.reading(), []
@@ -370,12 +372,12 @@ class OverflowStore(EvictedValues):
         if ABSENT in client.ttls(lost):
             self._report("lost", "lacks evicted values: it was emptied, restored or away, or evicts keys")
 
-    def _sweep(self, client: StoreClient) -> None:
+    def _sweep(self, client: OverflowClient) -> None:
         """Renew the records of the next ghosts, enough of them to cover the whole table within 2,000 calls."""
         table = self._replica.table
         with self._lock:
             if self._unswept is None and now() >= self._sweep_s and self._replica.persistence.has_evicted():
-                self._unswept, self._sweep_s = table.snapshot(), now() + TIMEOUTS.store_sweep_s
+                self._unswept, self._sweep_s = table.snapshot(), now() + TIMEOUTS.overflow_sweep_s
             steps = len(table.entries) // (2_000 * _STEP) + 1
         for _ in range(steps):
             if self._unswept is None or (ghosts := self._next_entries(self._unswept, GHOST)) is None:

@@ -52,7 +52,7 @@ class Saver:
     """Keeps the entries of `replica` in a file in `folder`. `lock` is that of the node.
 
     `max_disk_bytes`: the room for evicted values. `changed`: called after a change of the replica (`DiskValues`).
-    `store`: that of `overflow=`, which gets the evicted values in place of the folder.
+    `overflow_store`: if there is one, it gets the evicted values in place of the folder.
     `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
     `inherits`: that process is handing over to this one. Lookups and `commit` wait until it has left the folder.
     """
@@ -65,7 +65,7 @@ class Saver:
         clock: TimeSource,
         max_disk_bytes: int = 0,
         changed: Callable[[], object] = lambda: None,
-        store: OverflowStore | None = None,
+        overflow_store: OverflowStore | None = None,
     ) -> None:
         self.conditions = Conditions()
         self.succeeds = self.inherits = False
@@ -76,13 +76,13 @@ class Saver:
         self._replica = replica
         self._lock = lock
         self._clock = clock
-        self.overflow = DiskValues(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
-        self.overflow.save_soon = self._save_soon
-        if store is not None:
-            self.overflow.keeps_evicted = False
-            store.read_earlier = self.overflow.read
-        #: Where evicted values go: to this disk, or to the store of `overflow=`.
-        self.evicted: EvictedValues = store or self.overflow
+        self.disk_values = DiskValues(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
+        self.disk_values.save_soon = self._save_soon
+        if overflow_store is not None:
+            self.disk_values.keeps_evicted = False
+            overflow_store.read_earlier = self.disk_values.read
+        #: Where evicted values go: to this disk, or to the overflow store.
+        self.evicted: EvictedValues = overflow_store or self.disk_values
         self._fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self._thread: threading.Thread | None = None
         self._closing = threading.Event()
@@ -104,7 +104,7 @@ class Saver:
     @property
     def locks(self) -> list[Any]:
         """While these are held, no thread is inside SQLite. So the process may fork."""
-        return [self._fork_lock, self.overflow.fork_lock]
+        return [self._fork_lock, self.disk_values.fork_lock]
 
     def wait(self) -> None:
         """Return when all earlier changes are on disk, or at once if the node does not run. Raises `NotSaved`.
@@ -188,7 +188,7 @@ class Saver:
         self._ended.set()
         self._waiting = {}  # a thread of the child may reuse the identifier of one that waited in the parent
         self._fork_lock = threading.RLock()
-        self.overflow.after_fork()
+        self.disk_values.after_fork()
         self._commits = Commits()
         self._writer = None
         not_at_exit(self._at_exit)
@@ -235,7 +235,7 @@ class Saver:
                 pause_s = TIMEOUTS.log_save_s
                 self._state = "standby"
                 if time.monotonic() < expected_until and not closing.is_set():
-                    self.overflow.expect()
+                    self.disk_values.expect()
                     loaded.set()
                     closing.wait(TIMEOUTS.log_save_s / 10)
                     continue
@@ -245,7 +245,7 @@ class Saver:
                 self._fails(error)
                 if not loaded.is_set():  # a folder that cannot be written may still have entries
                     self._salvage()
-            self.overflow.give_up()
+            self.disk_values.give_up()
             loaded.set()
             if last:
                 return
@@ -277,7 +277,7 @@ class Saver:
             self._open(writes=False) as database,
             contextlib.closing(ValueLog(self._folder, 0, writes=False)) as values,
         ):
-            self.overflow.keep_salvaged_keys()
+            self.disk_values.keep_salvaged_keys()
             Replay(database, values, self._replica, self._lock, self._clock).run()
 
     def _keep(self, files: contextlib.ExitStack, closing: threading.Event, loaded: threading.Event) -> None:
@@ -295,8 +295,8 @@ class Saver:
                     aside = False
                 with self._open() as database:
                     if keeper is None:  # only now is the folder known to be this cluster's
-                        values = files.enter_context(self.overflow.running(loaded))
-                        keeper = ValueKeeper(self.overflow, values, self._replica, self._lock, self._clock)
+                        values = files.enter_context(self.disk_values.running(loaded))
+                        keeper = ValueKeeper(self.disk_values, values, self._replica, self._lock, self._clock)
                     goes_on = reads and self._load(database, keeper)
                     reads = False
                     loaded.set()
@@ -313,7 +313,7 @@ class Saver:
                 self._writer = None
                 with self._lock:
                     self._replica.persistence.untrack()
-            self.overflow.give_up()
+            self.disk_values.give_up()
             loaded.set()
             if last:
                 return
@@ -343,7 +343,7 @@ class Saver:
         """Save the changes twice a second until `closing`, and then once more. Other work is done in between."""
         node = self._replica, self._lock, self._clock
         self._writer = writer = LogWriter(database, keeper, self.evicted, *node, self._commits, self._note_progress)
-        watch = DiskWatch(self.overflow, keeper.values, self._replica, self.conditions)
+        watch = DiskWatch(self.disk_values, keeper.values, self._replica, self.conditions)
         if anew:
             self._confirm(database, keeper, writer.rewrite())
             keeper.remove_unwanted()

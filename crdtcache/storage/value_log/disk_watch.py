@@ -16,10 +16,10 @@ _KEY_SHARE: Final = 0.6  # of `max_bytes`, which the keys of evicted values can 
 
 
 class DiskWatch:
-    """Watches `values`, the open value log of `overflow`."""
+    """Watches `values`, the open value log of `disk_values`."""
 
-    def __init__(self, overflow: DiskValues, values: ValueLog, replica: Replica, conditions: Conditions) -> None:
-        self._overflow = overflow
+    def __init__(self, disk_values: DiskValues, values: ValueLog, replica: Replica, conditions: Conditions) -> None:
+        self._disk_values = disk_values
         self._values = values
         self._replica = replica
         self._conditions = conditions
@@ -28,15 +28,15 @@ class DiskWatch:
 
     def check(self) -> None:
         """Report what has happened since the last call."""
-        folder = self._overflow.folder
+        folder = self._disk_values.folder
         if self._values.damaged:
             self._values.damaged = 0
             self._conditions.begin("disk-loss damaged", f"damaged values in {folder} were dropped", lasts_s=_LONG_S)
-        if self._overflow.has_refused:
-            self._overflow.has_refused = False
+        if self._disk_values.has_refused:
+            self._disk_values.has_refused = False
             text = f"values were evicted faster than {folder} could take them, so some are not on this disk"
             self._conditions.begin("disk-loss slow", text, lasts_s=_LOSS_S)
-        if self._overflow.keeps_evicted:
+        if self._disk_values.keeps_evicted:
             self._check_keys()
 
     def _check_keys(self) -> None:
@@ -55,7 +55,7 @@ class DiskWatch:
                 return
             needed = keys * table.budget.sizes[GHOST] / ghosts / _KEY_SHARE
             text = (
-                f"evicted values are forgotten although {self._overflow.folder} has room, because their keys fill the "
-                f"memory: max_bytes={needed / 1e6 + 1:.0f}MB on all replicas would fill max_disk_bytes"
+                f"evicted values are forgotten although {self._disk_values.folder} has room, because their keys fill "
+                f"the memory: max_bytes={needed / 1e6 + 1:.0f}MB on all replicas would fill max_disk_bytes"
             )
             self._conditions.begin("disk-keys", text, lasts_s=_LONG_S)

@@ -29,28 +29,28 @@ _STEPS_PER_PAGE: Final = 3  # of freeing, for each page that a save has written;
 
 
 class ValueKeeper:
-    """Writes to `values`, the open value log of `overflow`. `lock` is that of the node."""
+    """Writes to `values`, the open value log of `disk_values`. `lock` is that of the node."""
 
     def __init__(
         self,
-        overflow: DiskValues,
+        disk_values: DiskValues,
         values: ValueLog,
         replica: Replica,
         lock: AbstractContextManager[object],
         clock: TimeSource,
     ) -> None:
-        self._overflow = overflow
+        self._disk_values = disk_values
         self._replica = replica
         self._lock = lock
         self._clock = clock
         self._retry_s = 0.0
         self._sweep_s = 0.0
         self.values = values
-        self.takes_values = overflow.keeps_evicted
-        self.room = Room(overflow.folder)
+        self.takes_values = disk_values.keeps_evicted
+        self.room = Room(disk_values.folder)
         #: The changes that were taken from the replica and are not saved yet, the oldest first.
         self.unsaved: list[dict[Key, Entry | None]] = []
-        self.cleaner = Cleaner(values, replica, lock, clock, overflow.most_bytes, self._is_unsaved)
+        self.cleaner = Cleaner(values, replica, lock, clock, disk_values.most_bytes, self._is_unsaved)
         self.cleaner.set_limit(self.room.left())
 
     def _is_unsaved(self, key: Key) -> bool:
@@ -66,7 +66,7 @@ class ValueKeeper:
 
     def write_evicted(self, before: Mapping[Key, Entry | None] | None = None) -> None:
         """Write the evicted values that wait. They are dropped if the changes `before` them need their room."""
-        with self._overflow.unwritten() as evicted:
+        with self._disk_values.unwritten() as evicted:
             reserved = _size_of(before.items()) if before and evicted else 0
             for some in portions(evicted.items(), self._replica.tuning.step_entries):
                 if self.make_room(reserved + _size_of(some)):
@@ -77,24 +77,24 @@ class ValueKeeper:
 
     def write_while_loading(self) -> None:
         """Write what a start evicts. It drops nothing for that, because the keys of other values are yet to come."""
-        if self._overflow.has_many_unwritten:
+        if self._disk_values.has_many_unwritten:
             try:
-                with self._overflow.unwritten() as evicted:
+                with self._disk_values.unwritten() as evicted:
                     self.values.add(evicted.items())
             except OSError as error:
-                self._overflow.fails(error)
+                self._disk_values.fails(error)
 
     def make_room(self, size: int = 0) -> bool:
         """Drop evicted values until the disk has room for the change log and `size` bytes. Returns whether it has."""
         has_room = partial(self._has_room, size)
         while not has_room():
-            old = self._overflow.old
+            old = self._disk_values.old
             if old is None:
                 self.cleaner.give_way(has_room)
                 return has_room()
             self.values.sync()
             if not old.give_way():
-                self._overflow.remove_old()
+                self._disk_values.remove_old()
         return True
 
     def _has_room(self, size: int) -> bool:
@@ -104,7 +104,7 @@ class ValueKeeper:
     @property
     def has_unwanted(self) -> bool:
         """Whether the folder has values of a run with another `max_disk_bytes`, which is 0 now."""
-        return not self._overflow.most_bytes and bool(self.values.segments)
+        return not self._disk_values.most_bytes and bool(self.values.segments)
 
     def remove_unwanted(self) -> None:
         """Remove those values, once the change log has the ones that are in memory."""
@@ -118,7 +118,7 @@ class ValueKeeper:
         """Do what is due right after a save, and enough to keep up with it. Returns whether urgent work is left."""
         self.cleaner.set_limit(self.room.left())
         if self._has_migrated():
-            self._overflow.remove_old()
+            self._disk_values.remove_old()
         if time.monotonic() >= self._sweep_s:
             self._sweep_s = time.monotonic() + TIMEOUTS.log_save_s / 2
             self._repeat(self.cleaner.sweep_step, _SWEEP_STEPS)
@@ -134,12 +134,12 @@ class ValueKeeper:
         try:
             return time.monotonic() >= self._retry_s and all(step() for _ in range(count))
         except (OSError, sqlite3.Error) as error:
-            self._overflow.fails(error)
+            self._disk_values.fails(error)
             self._retry_s = time.monotonic() + TIMEOUTS.values_retry_s
             return False
 
     def _has_migrated(self) -> bool:
-        return self._overflow.old is not None and self._overflow.old.is_moved
+        return self._disk_values.old is not None and self._disk_values.old.is_moved
 
     def _migrate_step(self) -> bool:
         """Move some values out of the file of an earlier release. It is removed after the save that follows the last.
@@ -147,7 +147,7 @@ class ValueKeeper:
         That save syncs the values, and logs the changes for which others were left behind. After a kill, the next
         process begins again, and skips the values that the log has.
         """
-        old = self._overflow.old
+        old = self._disk_values.old
         if old is None or old.is_moved:
             return False
         try:
@@ -156,7 +156,7 @@ class ValueKeeper:
             if not is_damage(error):
                 raise
             self.values.damaged += 1
-            self._overflow.remove_old()
+            self._disk_values.remove_old()
             return False
         if some := {key: entry for key, entry in some.items() if not self.values.has(key, entry)}:
             self._make_room_to_migrate(old, _size_of(some.items()))

@@ -69,7 +69,7 @@ class Site:
             monkeypatch.setattr(TIMEOUTS, "confirm_s", 0.2)
         elif state == "overflow store":
             # A backup copies the values that are still on their way to the store.
-            eventually(lambda: not any(self.nodes[0]._assembly.roles.store.waiting()))
+            eventually(lambda: not any(self.nodes[0]._assembly.roles.overflow_store.waiting()))
         elif state == "failing disk":
             monkeypatch.setattr(ChangeLogFile, "save", fail)
             self.nodes[0]["unsaved"] = 1

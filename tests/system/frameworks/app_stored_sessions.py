@@ -1,4 +1,7 @@
-"""A Django site with its sessions in an overflow store, for `test_store_outages`. This module is also its settings."""
+"""A Django site with its sessions in an overflow store, for `test_overflow_store_outages`.
+
+This module is also its settings.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def store(node, keys, size=2_000):
 
 
 def is_overfull(node):
-    values = assembly_of(node).roles.disk.overflow._values
+    values = assembly_of(node).roles.disk.disk_values._values
     return values is not None and values.size > values.most_bytes
 
 

@@ -177,7 +177,7 @@ def test_a_disk_that_is_still_filling_asks_for_memory_only_if_all_keys_would_not
         node.update(dict.fromkeys(range(keys), "x" * 1_000))
         disk = assembly_of(node).roles.disk
         new.add([(key, disk._replica.table.entries[key]) for key in node])
-        watch = DiskWatch(disk.overflow, new, disk._replica, conditions := Conditions())
+        watch = DiskWatch(disk.disk_values, new, disk._replica, conditions := Conditions())
         disk._replica.report.journal.shed += 1
         watch.check()
         assert [each.kind for each in conditions.current()] == expected

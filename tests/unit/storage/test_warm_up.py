@@ -55,7 +55,7 @@ class Region(World):
     def join(self, name, *, is_new=True, **arguments):
         replica = self.add(name, **arguments)
         disk = self.disks[name] = Disk()
-        replica._state.has_overflow = True
+        replica._state.keeps_evicted = True
         replica.persistence.keep_evicted(disk.keep)
         replica.warm_up.attach(lambda: None, is_new=is_new)
         clock = SimpleNamespace(reading=lambda: self.reading(name))

@@ -7,7 +7,7 @@ import time
 
 from crdtcache import Node, Tuning
 from crdtcache.timeouts import TIMEOUTS
-from tests.unit.storage.test_overflow import (
+from tests.unit.storage.test_disk_values import (
     _COUNT,
     _SMALL,
     _quick,  # noqa: F401 - a fixture

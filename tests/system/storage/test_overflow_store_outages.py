@@ -20,7 +20,7 @@ from crdtcache.storage import evicted_values
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer, frozen, redis_cluster, replicated
-from tests.system.storage.test_store import fill, lone, record_of, says, written
+from tests.system.storage.test_overflow_store import fill, lone, record_of, says, written
 from tests.waiting import eventually
 
 SESSION, HASTY = strictly(USUAL._replace(outage_s=60)), strictly(USUAL._replace(outage_s=0.2))
@@ -29,10 +29,10 @@ PAGE = USUAL._replace(outage_s=60, value_s=60)
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    for name in ("store_round_s", "store_retry_s", "values_retry_s"):
+    for name in ("overflow_round_s", "overflow_retry_s", "values_retry_s"):
         monkeypatch.setattr(TIMEOUTS, name, 0.02)
-    monkeypatch.setattr(TIMEOUTS, "store_answer_s", 0.5)
-    monkeypatch.setattr(TIMEOUTS, "slow_store_s", 30)
+    monkeypatch.setattr(TIMEOUTS, "overflow_answer_s", 0.5)
+    monkeypatch.setattr(TIMEOUTS, "slow_overflow_s", 30)
 
 
 @pytest.fixture
@@ -203,7 +203,7 @@ def test_a_dead_shard_leaves_the_others_in_use(stack, monkeypatch, fault):
     assert found(node, living) == living
     for first in range(100, 400, 100):  # more values for the dead shard than the queue has room for
         node.update(dict.fromkeys(range(first, first + 100), "x" * 100))
-        eventually(lambda: not assembly_of(node).roles.store.waiting()[0])
+        eventually(lambda: not assembly_of(node).roles.overflow_store.waiting()[0])
     eventually(lambda: servers[0].client.dbsize() + servers[2].client.dbsize() > len(living) + 150)
     assert says(node, "fails")
 

@@ -176,8 +176,8 @@ def test_a_fetch_reads_a_small_value_itself_but_only_one_waits_for_the_disk(tmp_
     monkeypatch.setattr(DiskValues, "_read_wanted", lambda *_: None)  # the thread reads nothing
     monkeypatch.setattr(RandomAccessFile, "read_cached", lambda *_: b"")
     with Node(path=tmp_path, **_SMALL) as node, ThreadPoolExecutor(1) as other:
-        overflow = assembly_of(node).roles.disk.overflow
+        disk_values = assembly_of(node).roles.disk.disk_values
         assert [node.fetch(f"key {n % 100}") for n in range(200)] == [f"value {n % 100}" for n in range(200)]
-        assert "key 0" not in overflow.waiting()[0]  # it was evicted again, and the disk still has it
-        with overflow._caller:
+        assert "key 0" not in disk_values.waiting()[0]  # it was evicted again, and the disk still has it
+        with disk_values._caller:
             assert other.submit(node.fetch, "key 0", "late", 0.01).result(60) == "late"

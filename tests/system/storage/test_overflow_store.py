@@ -24,14 +24,14 @@ OLD, NEW = "the old secret of these tests", "the new secret of these tests"
 
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch):
-    monkeypatch.setattr(TIMEOUTS, "store_answer_s", 30)
-    monkeypatch.setattr(TIMEOUTS, "slow_store_s", 30)
+    monkeypatch.setattr(TIMEOUTS, "overflow_answer_s", 30)
+    monkeypatch.setattr(TIMEOUTS, "slow_overflow_s", 30)
 
 
 @pytest.fixture
 def server(monkeypatch):
-    monkeypatch.setattr(TIMEOUTS, "store_round_s", 0.02)
-    monkeypatch.setattr(TIMEOUTS, "store_retry_s", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "overflow_round_s", 0.02)
+    monkeypatch.setattr(TIMEOUTS, "overflow_retry_s", 0.02)
     with RedisServer(password="sesame") as running:
         yield running
 
@@ -43,7 +43,7 @@ def lone(server, **options):
 def written(*nodes):
     def is_empty(parts):
         with parts.state.lock:
-            return not any(parts.roles.store.waiting())
+            return not any(parts.roles.overflow_store.waiting())
 
     eventually(lambda: all(is_empty(assembly_of(node)) for node in nodes))
 
@@ -134,7 +134,7 @@ def test_records_follow_touches_rewrites_deletes_and_clears(server):
 
 
 def test_the_record_of_an_entry_without_a_ttl_is_renewed(server, monkeypatch):
-    monkeypatch.setattr(TIMEOUTS, "store_sweep_s", 0)
+    monkeypatch.setattr(TIMEOUTS, "overflow_sweep_s", 0)
     with lone(server) as node:
         fill(node)
         server.client.expire(name := record_of(server, node, "key:0"), 1_000)
@@ -203,7 +203,7 @@ def test_a_frozen_store_blocks_no_write_and_the_queues_stay_bounded(server, monk
     with lone(server) as node:
         fill(node)
         server.process.send_signal(signal.SIGSTOP)
-        began, store = time.monotonic(), assembly_of(node).roles.store
+        began, store = time.monotonic(), assembly_of(node).roles.overflow_store
         for number in range(1_000):
             node[number % 500] = "x" * 1_000
         assert node.fetch("key:0", timeout=0.05) is None
