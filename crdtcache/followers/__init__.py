@@ -2,7 +2,7 @@
 
 - In a follower: `connection` sends calls and decides how long they wait. `driver` connects and reads in between,
   and `loop_sleep` is how it waits.
-- In a replica: `server` serves the followers in the pump, and `shared_memory` is the mirror that they read.
+- In a replica: `server` serves the followers in the pump, and `shared_memory` has the values that they read directly.
   Both sides use `framed_socket`.
 - Finding the upstream: `host_upstream` and `host_lock` on the own host, where `spawn_replica` starts it for
   `"process"`; `upstream_discovery` on other hosts.

@@ -1,16 +1,16 @@
-"""The mirror: shared memory from which the followers of a host read the values of its replica.
+"""The shared memory from which the followers of a host read the values of its replica.
 
-The replica copies a value to the mirror when a follower asks for it, and a small value or a tombstone as soon as it is
-written (N11). Every follower then reads it there without a round trip, until the replica's table changes or hides that
-entry, which drops the copy in the same step. So the mirror never shows what the replica does not, and a wait for
+The replica copies a value to shared memory when a follower asks for it, and a small value or a tombstone as soon as it
+is written (N11). Every follower then reads it there without a round trip, until the replica's table changes or hides
+that entry, which drops the copy in the same step. So it never shows what the replica does not, and a wait for
 followers (N7) need not ask them about it. A filter of all keys also shows that a key is absent (N12).
 
-The mirror is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
+The shared memory is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
 replica passes it over the socket of the host. A successor creates a new one. Without Linux or the extension, or if the
 system refuses, there is none, and followers ask for each value that they do not keep.
 
-Decision: one writer and no lock (`crdtcache/native/mirror_file.h`), so a killed process holds nothing. Refused: one
-table that all workers write. It needs robust locks, and a repair after each kill.
+Decision: one writer and no lock (`crdtcache/native/shared_memory_file.h`), so a killed process holds nothing. Refused:
+one table that all workers write. It needs robust locks, and a repair after each kill.
 """
 
 from __future__ import annotations
@@ -28,29 +28,29 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.timeouts import TIMEOUTS
 
-_BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the mirror's index if there is no `maxsize`
+_BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the index if there is no `maxsize`
 _UNLIMITED_BYTES: Final = 1 << 32
 
 _log = logging.getLogger("crdtcache")
 
 
 def offer(table: Table, traceless: int) -> int | None:
-    """The descriptor of the mirror of a replica's `table`, which is made at the first call. None if there is none.
+    """The descriptor of the shared memory of a replica's `table`, made at the first call. None if there is none.
 
     `traceless` is that of `FollowerRelay.latest_traceless`.
     """
     if not _is_possible(table):
         return None
-    if not isinstance(table.mirror, compiled.MirrorWriter):
+    if not isinstance(table.shared_memory, compiled.SharedMemoryWriter):
         try:
-            table.mirror = _new_writer(table, traceless)
+            table.shared_memory = _new_writer(table, traceless)
         except OSError as error:
-            _warn_of_no_mirror(f"the system refuses shared memory: {error}")
+            _warn_of_no_shared_memory(f"the system refuses shared memory: {error}")
             return None
-    return table.mirror.descriptor
+    return table.shared_memory.descriptor
 
 
-def _new_writer(table: Table, traceless: int) -> compiled.MirrorWriter:
+def _new_writer(table: Table, traceless: int) -> compiled.SharedMemoryWriter:
     maxsize = table.budget.maxsize
     max_bytes = table.budget.max_bytes or _UNLIMITED_BYTES
     # The index gets room for twice the values. A key whose bucket is full evicts another copy, which followers must
@@ -58,46 +58,48 @@ def _new_writer(table: Table, traceless: int) -> compiled.MirrorWriter:
     values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
     descriptor = compiled.new_memory_file()
     try:
-        return compiled.MirrorWriter(descriptor, values, max_bytes, int.from_bytes(os.urandom(8)), table, traceless)
+        return compiled.SharedMemoryWriter(
+            descriptor, values, max_bytes, int.from_bytes(os.urandom(8)), table, traceless
+        )
     finally:
         os.close(descriptor)
 
 
 def extend_trust(table: Table, wall_ms: int) -> None:
-    """N12: the replica is serving its followers, so for a moment they may believe the absences in its mirror."""
-    if table.mirror is not None:
-        cast("compiled.MirrorWriter", table.mirror).trusted_until_ms = wall_ms + TIMEOUTS.shared_absence_ms
+    """N12: the replica is serving its followers, so for a moment they may believe the absences in its shared memory."""
+    if table.shared_memory is not None:
+        cast("compiled.SharedMemoryWriter", table.shared_memory).trusted_until_ms = wall_ms + TIMEOUTS.shared_absence_ms
 
 
 def shrink(table: Table) -> None:
     """Free the shared memory that a replica's `table` no longer needs, as after a clear. Any thread, without a lock."""
-    while _is_possible(table) and isinstance(mirror := table.mirror, compiled.MirrorWriter):
-        if not mirror.shrink(table.budget.value_bytes):
+    while _is_possible(table) and isinstance(shared_memory := table.shared_memory, compiled.SharedMemoryWriter):
+        if not shared_memory.shrink(table.budget.value_bytes):
             return
 
 
 @cache  # warns once for each cause, and not for each connection
-def _warn_of_no_mirror(cause: str) -> None:
+def _warn_of_no_shared_memory(cause: str) -> None:
     _log.warning("workers ask their replica for each value that they do not keep, because %s", cause)
 
 
 def expect(channel: FramedSocket, follower: Follower) -> None:
-    """Let `follower` read the mirror, if its upstream passes one over this new `channel`."""
+    """Let `follower` read shared memory, if its upstream passes it over this new `channel`."""
     if _is_possible(follower.table) and channel.socket.family == socket.AF_UNIX:
         channel.on_descriptor = partial(_open, follower)
 
 
 def _is_possible(table: Table) -> bool:
-    return hasattr(extension, "MirrorWriter") and isinstance(table, compiled.Table)
+    return hasattr(extension, "SharedMemoryWriter") and isinstance(table, compiled.Table)
 
 
 def _open(follower: Follower, descriptor: int) -> None:
     try:
-        reader = compiled.MirrorReader(
+        reader = compiled.SharedMemoryReader(
             descriptor, Packed, follower.queue, follower.calls, follower.clock, follower.tuning.max_drift_ms
         )
-        follower.use_mirror(reader)
+        follower.use_shared_memory(reader)
     except (OSError, ValueError) as error:
-        _warn_of_no_mirror(f"the shared memory cannot be mapped: {error}")
+        _warn_of_no_shared_memory(f"the shared memory cannot be mapped: {error}")
     finally:
         os.close(descriptor)

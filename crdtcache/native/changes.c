@@ -87,13 +87,13 @@ int table_put(Table *table, PyObject *key, Record *current, const Entry *entry, 
     if (annex != NULL)
         attach_annex(record, annex);
     if (current == NULL)
-        mirror_add_key(table, record);
+        shared_memory_add_key(table, record);
 
     bool was_live = current != NULL && current->state == LIVE;
-    if (current != NULL && current->is_mirrored) {
-        mirror_drop(table, current);
+    if (current != NULL && current->is_shared) {
+        shared_memory_drop(table, current);
         /* Followers will want the value that is loaded next (`share_change`), but not each large one of a stream. */
-        current->is_mirrored = !was_live || entry->state != LIVE || entry->as_of != entry->stamp;
+        current->is_shared = !was_live || entry->state != LIVE || entry->as_of != entry->stamp;
     }
     int64_t of_key = weight(record->key), of_old = weight(record_value(record)), of_new = weight(entry->value);
     *grown = budget_count(table, entry->state, of_key + of_new, 1);
@@ -141,7 +141,7 @@ int table_forget(Table *table, Record *record)
     table_hide(table, record);
     expiry_set(table, record, 0, false);
     prefixes_change(table, record->key, false);
-    mirror_remove_key(table, record);
+    shared_memory_remove_key(table, record);
     records_remove(table, record);
     return 0;
 }
@@ -163,14 +163,14 @@ int table_show(Table *table, Record *record, PyObject *entry)
         record->annex->former = Py_NewRef(entry);
         count_former(table, entry, 1);
     }
-    mirror_drop(table, record); /* its copy may say that it has expired */
+    shared_memory_drop(table, record); /* its copy may say that it has expired */
     order_show(table, record);
     return 0;
 }
 
 bool table_hide(Table *table, Record *record)
 {
-    mirror_drop(table, record);
+    shared_memory_drop(table, record);
     drop_former(table, record);
     return order_hide(table, record, false);
 }
@@ -178,7 +178,7 @@ bool table_hide(Table *table, Record *record)
 void table_hide_all(Table *table)
 {
     scans_end(table);
-    mirror_drop_all(table);
+    shared_memory_drop_all(table);
     for (Number number = 1; table->former_count && number <= table->count; number++)
         drop_former(table, record_at(table, number));
     order_hide_all(table);

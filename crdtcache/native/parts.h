@@ -2,7 +2,7 @@
 #ifndef CRDTCACHE_PARTS_H
 #define CRDTCACHE_PARTS_H
 
-#include "mirror.h"
+#include "shared_memory.h"
 #include "table.h"
 
 #ifdef __GNUC__

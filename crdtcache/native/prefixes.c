@@ -177,8 +177,8 @@ bool scans_will_hide(const Table *table, const Record *record)
 
 /* _begin_scan(name, clear version). Returns the keys that it has hidden at once; None if too many scans are under way.
  *
- * Former values and the copies in the mirror are read without that check, so they go now. If there are many such copies,
- * the whole mirror is dropped, which takes no time. */
+ * Former values and the copies in shared memory are read without that check, so they go now. If there are many such copies,
+ * all shared memory is dropped, which takes no time. */
 PyObject *scans_begin(Table *table, PyObject *arguments)
 {
     Clear clear;
@@ -191,16 +191,16 @@ PyObject *scans_begin(Table *table, PyObject *arguments)
         Py_DECREF(hidden);
         Py_RETURN_NONE;
     }
-    bool has_copies = table->mirror != NULL && table->mirror != Py_None;
+    bool has_copies = table->shared_memory != NULL && table->shared_memory != Py_None;
     for (Number number = table->count; number > 0 && (has_copies || table->former_count); number--) {
         Record *record = record_in_scan(table, number, -1, has_copies);
-        if (((has_copies && record->is_mirrored) || record_former(record) != NULL)
+        if (((has_copies && record->is_shared) || record_former(record) != NULL)
             && hide_if_cleared(table, record, &clear, hidden) < 0) {
             Py_DECREF(hidden);
             return NULL;
         }
         if (has_copies && PyList_GET_SIZE(hidden) == STEP_HIDDEN) {
-            mirror_drop_all(table);
+            shared_memory_drop_all(table);
             has_copies = false;
         }
     }

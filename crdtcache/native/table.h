@@ -56,8 +56,8 @@ typedef struct {
     Number chain; /* the next record in the same bucket of the index */
     uint64_t expires;
     uint8_t state;
-    /* `is_mirrored`: the mirror may have a copy, or a follower waits for one */
-    uint8_t group : 3, ring : 2, has_annex : 1, is_mirrored : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
+    /* `is_shared`: shared memory may have a copy, or a follower waits for one */
+    uint8_t group : 3, ring : 2, has_annex : 1, is_shared : 1, side : 1; /* `side`: which of SIEVE's two queues it is in */
     uint16_t leaf;                                        /* its bucket in the digest */
     Number number;
     uint64_t stamp, origin, as_of;
@@ -108,8 +108,8 @@ typedef struct {
     /* changes.c */
     Py_ssize_t former_count;
     PyObject *sums;    /* a dict: key -> entry */
-    /* mirror.c */
-    PyObject *mirror; /* NULL or None, or a writer or reader */
+    /* shared_memory.c */
+    PyObject *shared_memory; /* NULL or None, or a writer or reader */
     /* prefixes.c */
     PyObject *levels; /* a dict: `Prefixes.levels` */
     int scan_count;

@@ -62,7 +62,7 @@ class FollowerCheck(Check):
         return list(self.crowd.processes.values()) if self.crowd is not None else []
 
 
-class Mirrors(FollowerCheck):
+class EqualCopies(FollowerCheck):
     """N1: a follower shows only what was written, never less than its own pending write, and at rest its upstream."""
 
     name = "N1"
@@ -327,7 +327,7 @@ class Tidy(FollowerCheck):
 
 
 FOLLOWERS: tuple[type[Check], ...] = (
-    Mirrors,
+    EqualCopies,
     Understood,
     NeverLate,
     Safe,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from crdtcache.testing.engine.network import Endpoint, TcpConnection
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.ending import NothingLost
-from sim.checks.followers import Mirrors, Tidy
+from sim.checks.followers import EqualCopies, Tidy
 from sim.engine.machines import Machine
 from sim.engine.plan import Op, Plan
 from sim.engine.world import PlannedWorld
@@ -71,7 +71,7 @@ def measure(hosts: int, each: int, *, writers: int = 0, idle_ms: int = 30_000) -
     nearly every link has been told the new rows: a host tells them to one random peer at a time.
     """
     plan = _plan(hosts, each, writers or each, 3_000 * hosts + idle_ms)
-    world, sent = PlannedWorld(plan, (NothingLost, Mirrors, Tidy)), 0
+    world, sent = PlannedWorld(plan, (NothingLost, EqualCopies, Tidy)), 0
 
     def count(_connection: TcpConnection, _node: Endpoint, frame: bytes) -> None:
         nonlocal sent

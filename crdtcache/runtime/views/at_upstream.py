@@ -98,7 +98,7 @@ class AtUpstream(UpstreamLookups):
     def run_on_versions(
         self, decision: Callable[[Reading], T], reading: Reading, keys: Collection[Key], since: int
     ) -> T | Missing:
-        """N9: lend the follower the entries of the mirror for this decision. So the upstream need not track them."""
+        """N9: lend the follower the entries in shared memory for this decision. So the upstream need not track them."""
         follower = self._follower
         borrowed = {}
         for key in keys:
@@ -115,7 +115,7 @@ class AtUpstream(UpstreamLookups):
             follower.borrowed = outer
 
     def has_version(self, key: Key, since: int) -> bool:
-        """Whether `key` is cached, or the mirror can stand in for that."""
+        """Whether `key` is cached, or shared memory can stand in for that."""
         return not self.lacks(key) or self._borrow(key, self._wall_ms(), since) is not None
 
     def _borrow(self, key: Key, wall_ms: int, since: int) -> Entry | None:
@@ -169,19 +169,19 @@ class AtUpstream(UpstreamLookups):
 
     def shared(self, key: Key, *, with_value: bool = True) -> Entry | None:
         """Look `key` up in the shared memory of the host, if there is any."""
-        if self._follower.table.mirror is None or self._interrupts():
+        if self._follower.table.shared_memory is None or self._interrupts():
             return None
         with self._lock:
             return self._follower.shared(key, self._wall_ms(), with_value=with_value)
 
     def is_absent(self, key: Key, table: Table) -> bool:
-        """Whether the mirror shows that `key` has no value, and the lease lasts."""
+        """Whether shared memory shows that `key` has no value, and the lease lasts."""
         wall_ms = self._wall_ms()
         entry = table.shared_version(key, wall_ms)
         return entry is not None and entry[STATE] == DEAD and wall_ms < self._follower.lease_ms
 
     def add_uncached(self, key: Key, delta: int, expires_at: int, reading: Reading) -> int | None:
-        """Let the follower add to the sum in the mirror."""
+        """Let the follower add to the sum in shared memory."""
         with self._lock:
             return self._follower.add_uncached(key, delta, expires_at, reading)
 

@@ -18,7 +18,7 @@ from tests.system.followers.stress import FAULTS, stress
 from tests.system.followers.support import Worker, eventually
 
 pytestmark = [
-    pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension"),
+    pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension"),
     pytest.mark.slow,
 ]
 
@@ -88,7 +88,7 @@ def test_no_worker_shows_the_old_value_after_a_wait_although_replicas_are_killed
 
 
 def test_a_worker_stamps_its_next_write_above_a_confirmed_one_without_hearing_of_it(host):
-    """N7. The worker's wall clock stands still in the millisecond of that write, so only the mirror can tell it."""
+    """N7. The worker's wall clock stands still in the millisecond of that write, so only shared memory can tell it."""
     with Worker(host) as replica, Worker(host, replica.address) as worker:
         assert worker("cache.wait_ready(30) and cache.get('attached')") is None
         followers = "cache._assembly.roles.upstream.barriers._followers.values()"
@@ -96,7 +96,9 @@ def test_a_worker_stamps_its_next_write_above_a_confirmed_one_without_hearing_of
         stamp = replica("[[cache.set(n, n) for n in range(9)][-1].stamp, cache.wait_replicated(to='all')][0]")
         clock = "type(c := cache._assembly.roles.connection.follower.clock)(500, 60_000)"
         wall_ms = f"{stamp} >> __import__('crdtcache.core.clock').core.clock.COUNTER_BITS"
-        assert worker(f"[new := {clock}, setattr(new, 'mirror', c.mirror), new.issue({wall_ms})][2]") > stamp
+        assert (
+            worker(f"[new := {clock}, setattr(new, 'shared_memory', c.shared_memory), new.issue({wall_ms})][2]") > stamp
+        )
 
 
 def test_a_worker_adds_to_the_shared_sum_of_a_counter_without_caching_it(host):

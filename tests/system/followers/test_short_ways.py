@@ -11,7 +11,7 @@ from crdtcache.native import extension
 from tests.system.followers.support import Worker, eventually
 
 pytestmark = [
-    pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension"),
+    pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension"),
     pytest.mark.slow,
 ]
 

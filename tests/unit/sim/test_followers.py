@@ -12,7 +12,7 @@ from sim.engine.runs import run
 from sim.scenarios import find
 
 FOUND_BY = {
-    "pending-writes-are-not-merged": followers.Mirrors,
+    "pending-writes-are-not-merged": followers.EqualCopies,
     "relayed-writes-are-not-logged": NothingLost,
     "tombstones-wait-for-members-only": NothingLost,
     "late-values-are-stored": followers.NeverLate,

@@ -1,4 +1,4 @@
-/* The file of a mirror is a header, a hash index, and a ring of immutable copies. It has one writer, and no lock.
+/* The file of shared memory is a header, a hash index, and a ring of immutable copies. It has one writer, and no lock.
  *
  * A position counts bytes from the beginning, and never wraps. A copy is valid while its position is at least `floor`. The
  * writer raises `floor`, then writes the copy, then publishes it in a slot; so it may be killed anywhere. A reader loads
@@ -7,8 +7,8 @@
  * A counting Bloom filter has every key of the table, so a count of zero proves an absence. It lies at the start of the
  * ring, where the writer puts no copies. So the readers of earlier releases find the layout that they know.
  */
-#ifndef CRDTCACHE_MIRROR_FILE_H
-#define CRDTCACHE_MIRROR_FILE_H
+#ifndef CRDTCACHE_SHARED_MEMORY_FILE_H
+#define CRDTCACHE_SHARED_MEMORY_FILE_H
 
 #include "parts.h"
 
@@ -73,7 +73,7 @@ typedef struct {
     /* of a reader */
     PyObject *packed, *used, *queue, *calls, *clock;
     long long max_drift_ms;
-} Mirror;
+} SharedMemory;
 
 static inline uint64_t ring_offset(uint64_t buckets) { return (sizeof(Header) + buckets * WAYS * 8 + CHUNK - 1) / CHUNK * CHUNK; }
 
@@ -84,7 +84,7 @@ static inline uint64_t position_of(uint64_t slot) { return (slot & POSITION_MASK
 /* Where a key belongs. */
 typedef struct { Word *bucket; uint64_t tag, counts[2]; size_t size; unsigned char bytes[LONGEST_KEY]; } Address;
 
-static inline bool locate(const Mirror *mirror, PyObject *key, Address *address)
+static inline bool locate(const SharedMemory *shared, PyObject *key, Address *address)
 {
     unsigned char *end = weight(key) <= LONGEST_KEY ? digest_write_key(address->bytes, key) : NULL;
     if (end == NULL) {
@@ -92,44 +92,47 @@ static inline bool locate(const Mirror *mirror, PyObject *key, Address *address)
         return false;
     }
     address->size = end - address->bytes;
-    uint64_t hash = digest_hash(address->bytes, address->size, mirror->seed);
-    uint64_t index = (hash & UINT32_MAX) * mirror->buckets >> 32;
-    address->bucket = &mirror->header->slots[index * WAYS];
+    uint64_t hash = digest_hash(address->bytes, address->size, shared->seed);
+    uint64_t index = (hash & UINT32_MAX) * shared->buckets >> 32;
+    address->bucket = &shared->header->slots[index * WAYS];
     address->counts[0] = index * COUNTS + (hash >> 32) % COUNTS;
     address->counts[1] = index * COUNTS + (hash >> 40) % COUNTS;
     address->tag = hash & ~POSITION_MASK;
     return true;
 }
 
-static inline void mirror_free(Mirror *mirror)
+static inline void shared_memory_free(SharedMemory *shared)
 {
-    if (mirror->header != NULL)
-        munmap(mirror->header, mirror->mapped);
-    Py_XDECREF(mirror->packed);
-    Py_XDECREF(mirror->used);
-    Py_XDECREF(mirror->queue);
-    Py_XDECREF(mirror->calls);
-    Py_XDECREF(mirror->clock);
-    Py_TYPE(mirror)->tp_free(mirror);
+    if (shared->header != NULL)
+        munmap(shared->header, shared->mapped);
+    Py_XDECREF(shared->packed);
+    Py_XDECREF(shared->used);
+    Py_XDECREF(shared->queue);
+    Py_XDECREF(shared->calls);
+    Py_XDECREF(shared->clock);
+    Py_TYPE(shared)->tp_free(shared);
 }
 
-static inline Mirror *mirror_map(PyTypeObject *type, int descriptor, size_t size, int protection)
+static inline SharedMemory *shared_memory_map(PyTypeObject *type, int descriptor, size_t size, int protection)
 {
-    Mirror *mirror = (Mirror *)type->tp_alloc(type, 0);
-    void *memory = mirror != NULL ? mmap(NULL, size, protection, MAP_SHARED, descriptor, 0) : MAP_FAILED;
+    SharedMemory *shared = (SharedMemory *)type->tp_alloc(type, 0);
+    void *memory = shared != NULL ? mmap(NULL, size, protection, MAP_SHARED, descriptor, 0) : MAP_FAILED;
     if (memory == MAP_FAILED) {
-        if (mirror != NULL)
+        if (shared != NULL)
             PyErr_SetFromErrno(PyExc_OSError);
-        Py_XDECREF(mirror);
+        Py_XDECREF(shared);
         return NULL;
     }
     madvise(memory, size, MADV_DONTDUMP);
-    mirror->header = memory;
-    mirror->mapped = size;
-    return mirror;
+    shared->header = memory;
+    shared->mapped = size;
+    return shared;
 }
 
-/* The replica's latest stamp when it last began a barrier (N7); 0 in the mirror of a release that does not write it. */
-static inline PyObject *get_clock(Mirror *mirror, void *unused) { return PyLong_FromUnsignedLongLong(mirror->header->clock); }
+/* The replica's latest stamp when it last began a barrier (N7); 0 with a release that does not write it. */
+static inline PyObject *get_clock(SharedMemory *shared, void *unused)
+{
+    return PyLong_FromUnsignedLongLong(shared->header->clock);
+}
 
 #endif

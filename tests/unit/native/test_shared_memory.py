@@ -19,7 +19,7 @@ from crdtcache.native import compiled, extension
 from crdtcache.timeouts import TIMEOUTS
 from tests.unit.native.table_pair import ODD_KEYS
 
-pytestmark = pytest.mark.skipif(not hasattr(extension, "MirrorWriter"), reason="needs Linux and the extension")
+pytestmark = pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension")
 
 NOW_MS = 1_800_000_000_000
 NOW = Reading(NOW_MS, 0)
@@ -38,7 +38,7 @@ class Host:
         self.follower = Follower(new_table(None, None), None, Correction(1_000, NOW), Random(1), Tuning())
         shared_memory._open(self.follower, os.dup(self.descriptor))
         self.follower.attached, self.follower.lease_ms = True, NOW_MS + 3_000
-        self.follower.review_mirror()
+        self.follower.review_shared_memory()
 
     def share(self, key, value, expires=0, stamp=STAMP):
         entry = live_entry(stamp, 7, expires, value)
@@ -84,7 +84,7 @@ def test_keys_of_all_kinds_are_told_apart():
         lambda table, _: table.hide_all(),
         lambda table, _: table.hide_cleared("n", (STAMP, 9), None),
         lambda table, _: table.rebuild(None),
-        lambda table, _: setattr(table, "mirror", None),
+        lambda table, _: setattr(table, "shared_memory", None),
     ],
 )
 def test_each_change_of_the_table_drops_the_copy(change):
@@ -93,7 +93,7 @@ def test_each_change_of_the_table_drops_the_copy(change):
     host.share("n:k", "old")
     change(host.table, entry)
     assert [key for key in ("k", "n:k") if host.read(key) is None] == (
-        [key for key in ("k", "n:k") if host.table.shown(key) != entry or host.table.mirror is None]
+        [key for key in ("k", "n:k") if host.table.shown(key) != entry or host.table.shared_memory is None]
     )
     assert None in (host.read("k"), host.read("n:k"))
 
@@ -120,15 +120,15 @@ def test_a_follower_reads_no_copy_that_may_be_older_than_its_own_write():
 
 
 @pytest.mark.parametrize("clear", [Follower.clear, lambda follower, now: follower.clear_namespace("n", now)])
-def test_an_own_clear_closes_the_mirror_until_it_is_applied(clear):
+def test_an_own_clear_closes_shared_memory_until_it_is_applied(clear):
     host = Host()
     host.share("n:k", "old")
     clear(host.follower, NOW)
-    host.follower.review_mirror()
+    host.follower.review_shared_memory()
     assert host.read("n:k") is None
     host.follower.queue.take(1_000, "")
     host.follower.queue.confirm(1, 1)
-    host.follower.review_mirror()
+    host.follower.review_shared_memory()
     assert host.read("n:k") is not None  # a replica would have dropped it by now
 
 
@@ -138,7 +138,7 @@ def test_no_copy_is_read_while_an_answer_is_awaited_or_after_the_lease():
     host.follower.ask("asked", NOW)
     assert (host.read("asked"), host.read("k", NOW_MS + 2_999)[VALUE]) == (None, 1)
     assert host.read("k", NOW_MS + 3_000) is None
-    host.follower.review_mirror()
+    host.follower.review_shared_memory()
     assert (host.follower.lease_ms, host.read("k")) == (NEVER, None)
 
 
@@ -178,11 +178,11 @@ def test_a_file_of_another_layout_is_not_read(caplog):
     host, other = Host(), compiled.new_memory_file()
     os.write(other, b"mirror2\0" + bytes(100))
     with pytest.raises(ValueError, match="another release"):
-        compiled.MirrorReader(other, Packed, None, None, None, 0)
-    host.follower.use_mirror(None)
-    shared_memory._warn_of_no_mirror.cache_clear()  # a process logs each cause once
+        compiled.SharedMemoryReader(other, Packed, None, None, None, 0)
+    host.follower.use_shared_memory(None)
+    shared_memory._warn_of_no_shared_memory.cache_clear()  # a process logs each cause once
     shared_memory._open(host.follower, other)
-    assert host.follower.mirror is None
+    assert host.follower.shared_memory is None
     assert "the shared memory cannot be mapped" in caplog.text
 
 
@@ -252,7 +252,7 @@ def test_no_key_of_the_table_is_ever_absent_even_in_a_crowded_filter():
     assert not any(map(host.is_absent, range(4_096)))
 
 
-def test_keys_from_before_the_mirror_and_counters_are_not_absent():
+def test_keys_from_before_shared_memory_and_counters_are_not_absent():
     host = Host(entries=[("early", live_entry(OLD, 7, 0, 1))])
     host.table.replace(register_key("counter", 7), (*live_entry(OLD, 7, 0, 1)[:STATE], COUNT, 1), None)
     assert [host.is_absent(key) for key in ("early", "counter", "other")] == [False, False, True]
@@ -264,7 +264,7 @@ def test_only_a_replica_that_has_just_served_guarantees_absences_and_expiries():
     for key in ("absent", "expired"):
         assert host.is_absent(key)
         assert not host.is_absent(key, NOW_MS + TIMEOUTS.shared_absence_ms)
-    host.table.mirror = None
+    host.table.shared_memory = None
     assert not host.is_absent("absent")
 
 

@@ -1,9 +1,9 @@
-/* A reader of a mirror, in a follower. */
+/* A reader of shared memory, in a follower. */
 #include "parts.h"
 
 #ifdef __linux__
 
-#include "mirror_file.h"
+#include "shared_memory_file.h"
 
 enum { WRITE, ADD, TOUCH }; /* of `crdtcache.followers.protocol.messages` */
 
@@ -21,17 +21,17 @@ static PyObject *attribute(PyObject *owner, int name)
 }
 
 /* An answer on its way may be older than the copy, and would then take the follower back. */
-static bool is_asked(const Mirror *mirror, PyObject *key)
+static bool is_asked(const SharedMemory *shared, PyObject *key)
 {
-    PyObject *asked = attribute(mirror->calls, ASKED);
+    PyObject *asked = attribute(shared->calls, ASKED);
     return asked == NULL || !PyDict_Check(asked) || (PyDict_GET_SIZE(asked) && PyDict_Contains(asked, key));
 }
 
 /* Set `own` to the follower's last write of `key` that may not be applied yet, if there is one. False if that is no
  * set or delete, so that only the upstream knows its result. */
-static bool find_own_write(const Mirror *mirror, PyObject *key, Entry *own)
+static bool find_own_write(const SharedMemory *shared, PyObject *key, Entry *own)
 {
-    PyObject *of_key = attribute(mirror->queue, OF_KEY);
+    PyObject *of_key = attribute(shared->queue, OF_KEY);
     if (of_key == NULL || !PyDict_Check(of_key))
         return false;
     PyObject *writes = PyDict_GET_SIZE(of_key) ? PyDict_GetItem(of_key, key) : NULL;
@@ -55,12 +55,12 @@ static bool find_own_write(const Mirror *mirror, PyObject *key, Entry *own)
 }
 
 /* The follower's next stamp must be above what it has read, and only a frame of the upstream moves its clock. */
-static bool is_behind_clock(const Mirror *mirror, const Entry *entry, int64_t now_ms)
+static bool is_behind_clock(const SharedMemory *shared, const Entry *entry, int64_t now_ms)
 {
     uint64_t newest = Py_MAX(entry->stamp, entry->touch);
     if ((int64_t)(newest >> COUNTER_BITS) < now_ms)
         return true;
-    PyObject *last = attribute(mirror->clock, LAST);
+    PyObject *last = attribute(shared->clock, LAST);
     return last != NULL && newest <= PyLong_AsUnsignedLongLong(last) && !PyErr_Occurred();
 }
 
@@ -75,13 +75,13 @@ static bool beats(const Entry *a, const Entry *b)
 static bool has_expired(const Entry *entry, int64_t now_ms) { return entry->expires && (int64_t)entry->expires <= now_ms; }
 
 /* The value that `content` stands for. It has passed the check of the floor. Steals the reference. */
-static PyObject *value_of(const Mirror *mirror, int kind, PyObject *content)
+static PyObject *value_of(const SharedMemory *shared, int kind, PyObject *content)
 {
     if (kind == ASCII || kind == BYTES)
         return content;
     union { int64_t integer; double real; } number = {0};
     memcpy(&number, PyBytes_AS_STRING(content), Py_MIN((size_t)PyBytes_GET_SIZE(content), sizeof number));
-    PyObject *value = kind == PACKED    ? PyObject_CallOneArg(mirror->packed, content)
+    PyObject *value = kind == PACKED    ? PyObject_CallOneArg(shared->packed, content)
                       : kind == UTF8    ? PyUnicode_FromEncodedObject(content, "utf-8", NULL)
                       : kind == INTEGER ? PyLong_FromLongLong(number.integer)
                       : kind == REAL    ? PyFloat_FromDouble(number.real)
@@ -91,16 +91,16 @@ static PyObject *value_of(const Mirror *mirror, int kind, PyObject *content)
 }
 
 /* Read the copy at `position`, if it has this key. Until the last check, the writer may be overwriting what is read. */
-static bool read_copy(const Mirror *mirror, const Address *address, uint64_t position, Copy *copy, PyObject **content)
+static bool read_copy(const SharedMemory *shared, const Address *address, uint64_t position, Copy *copy, PyObject **content)
 {
-    uint64_t room = mirror->capacity - position % mirror->capacity;
-    const char *bytes = (const char *)mirror->header + ring_offset(mirror->buckets) + position % mirror->capacity;
-    if (room < sizeof *copy || position < atomic_load(&mirror->header->floor))
+    uint64_t room = shared->capacity - position % shared->capacity;
+    const char *bytes = (const char *)shared->header + ring_offset(shared->buckets) + position % shared->capacity;
+    if (room < sizeof *copy || position < atomic_load(&shared->header->floor))
         return false;
     memcpy(copy, bytes, sizeof *copy);
     atomic_thread_fence(memory_order_acquire); /* and the compiler may not read the sizes again */
     if (copy->kind == TOMBSTONE) {
-        if (position < atomic_load(&mirror->header->tombstone_floor))
+        if (position < atomic_load(&shared->header->tombstone_floor))
             return false;
         copy->key_size = (uint16_t)copy->value_size;
         copy->value_size = 0;
@@ -117,14 +117,14 @@ static bool read_copy(const Mirror *mirror, const Address *address, uint64_t pos
         memcpy(target, bytes + sizeof *copy + copy->key_size, size);
     }
     atomic_thread_fence(memory_order_acquire);
-    bool is_valid = position >= atomic_load_explicit(&mirror->header->floor, memory_order_relaxed);
+    bool is_valid = position >= atomic_load_explicit(&shared->header->floor, memory_order_relaxed);
     if (!is_valid && content != NULL)
         Py_CLEAR(*content);
     return is_valid;
 }
 
 /* The entry in the copy of a key, if there is one. Its value is NULL or a new reference. */
-static bool find_copy(const Mirror *mirror, const Address *address, bool wants_value, Entry *entry)
+static bool find_copy(const SharedMemory *shared, const Address *address, bool wants_value, Entry *entry)
 {
     for (int i = 0; i < WAYS; i++) {
         uint64_t slot = atomic_load_explicit(&address->bucket[i], memory_order_acquire);
@@ -132,10 +132,10 @@ static bool find_copy(const Mirror *mirror, const Address *address, bool wants_v
             continue;
         Copy copy;
         PyObject *content = NULL;
-        if (read_copy(mirror, address, position_of(slot), &copy, wants_value ? &content : NULL)) {
+        if (read_copy(shared, address, position_of(slot), &copy, wants_value ? &content : NULL)) {
             uint64_t state = copy.kind == TOMBSTONE ? DEAD : LIVE;
             *entry = (Entry){copy.stamp, copy.origin, copy.touch, copy.toucher, copy.expires, copy.as_of, state, NULL};
-            return content == NULL || (entry->value = value_of(mirror, copy.kind, content)) != NULL;
+            return content == NULL || (entry->value = value_of(shared, copy.kind, content)) != NULL;
         }
         if (PyErr_Occurred())
             return false;
@@ -144,70 +144,70 @@ static bool find_copy(const Mirror *mirror, const Address *address, bool wants_v
 }
 
 /* If the table certainly lacks `key`: a tombstone with the stamp 0, as of the latest change that the key may have had. */
-static bool find_absence(const Mirror *mirror, PyObject *key, const Address *address, Entry *entry)
+static bool find_absence(const SharedMemory *shared, PyObject *key, const Address *address, Entry *entry)
 {
-    Filter *filter = mirror->filter;
+    Filter *filter = shared->filter;
     if (filter == NULL || key_named(key) != key || (filter->counts[address->counts[0]] && filter->counts[address->counts[1]]))
         return false;
     *entry = (Entry){.as_of = filter->traceless, .state = DEAD};
     return true;
 }
 
-/* N9, N12: whether `entry`, which the mirror shows, may stand for an answer of the upstream. */
-static bool is_answer(const Mirror *mirror, const Entry *entry, int64_t now_ms)
+/* N9, N12: whether `entry`, which shared memory shows, may stand for an answer of the upstream. */
+static bool is_answer(const SharedMemory *shared, const Entry *entry, int64_t now_ms)
 {
     bool is_absent = entry->stamp == 0;
-    if (is_absent && (int64_t)(entry->as_of >> COUNTER_BITS) >= now_ms - mirror->max_drift_ms)
+    if (is_absent && (int64_t)(entry->as_of >> COUNTER_BITS) >= now_ms - shared->max_drift_ms)
         return false; /* the `as_of` of a load would depend on whether that change was of this key */
     if (is_absent || has_expired(entry, now_ms)) {
-        if (mirror->filter == NULL || now_ms >= (int64_t)mirror->filter->trusted_until_ms)
+        if (shared->filter == NULL || now_ms >= (int64_t)shared->filter->trusted_until_ms)
             return false;
     } else if (entry->state == DEAD && entry->expires) {
         return false; /* it has expired by the replica's clock, which may have been set back since */
     }
-    return is_behind_clock(mirror, entry, now_ms);
+    return is_behind_clock(shared, entry, now_ms);
 }
 
 /* N1: merge the follower's own write into `entry`. Returns whether the result is certain. */
-static bool merge_own_write(const Mirror *mirror, int64_t now_ms, const Entry *own, Entry *entry)
+static bool merge_own_write(const SharedMemory *shared, int64_t now_ms, const Entry *own, Entry *entry)
 {
     bool is_absent = entry->stamp == 0;
     if (own->stamp != 0 && is_absent && own->as_of <= entry->as_of)
         return false; /* it may have been applied, and removed since */
     if (own->stamp == 0 || !beats(own, entry))
-        return is_answer(mirror, entry, now_ms);
+        return is_answer(shared, entry, now_ms);
     Py_XDECREF(entry->value);
     *entry = *own;
     Py_INCREF(entry->value);
     return true;
 }
 
-bool mirror_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry)
+bool shared_memory_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value, Entry *entry)
 {
-    Mirror *mirror = (Mirror *)table->mirror;
+    SharedMemory *shared = (SharedMemory *)table->shared_memory;
     Address address;
     Entry own = {0};
-    if (mirror == NULL || !Py_IS_TYPE(mirror, &MirrorReaderType) || is_asked(mirror, key)
-        || !find_own_write(mirror, key, &own) || !locate(mirror, key, &address))
+    if (shared == NULL || !Py_IS_TYPE(shared, &SharedMemoryReaderType) || is_asked(shared, key)
+        || !find_own_write(shared, key, &own) || !locate(shared, key, &address))
         return false;
-    Py_INCREF(mirror); /* making a `Packed` may start the collector, and so let other threads run */
+    Py_INCREF(shared); /* making a `Packed` may start the collector, and so let other threads run */
     Py_XINCREF(own.value);
     entry->value = NULL;
-    bool is_known = find_copy(mirror, &address, wants_value, entry)
-                    || (!PyErr_Occurred() && find_absence(mirror, key, &address, entry));
-    is_known = is_known && merge_own_write(mirror, now_ms, &own, entry);
+    bool is_known = find_copy(shared, &address, wants_value, entry)
+                    || (!PyErr_Occurred() && find_absence(shared, key, &address, entry));
+    is_known = is_known && merge_own_write(shared, now_ms, &own, entry);
     if (is_known && has_expired(entry, now_ms))
         entry->state = DEAD;
-    if (is_known && entry->state == LIVE && is_use && PySet_GET_SIZE(mirror->used) < MOST_USED)
-        is_known = PySet_Add(mirror->used, key) == 0;
+    if (is_known && entry->state == LIVE && is_use && PySet_GET_SIZE(shared->used) < MOST_USED)
+        is_known = PySet_Add(shared->used, key) == 0;
     if (!(is_known && entry->state == LIVE && wants_value))
         Py_CLEAR(entry->value);
     Py_XDECREF(own.value);
-    Py_DECREF(mirror);
+    Py_DECREF(shared);
     return is_known;
 }
 
-/* MirrorReader(descriptor, the class `Packed`, the follower's `Queue`, its `Calls`, its `Clock`, `max_drift_ms`).
+/* SharedMemoryReader(descriptor, the class `Packed`, the follower's `Queue`, its `Calls`, its `Clock`, `max_drift_ms`).
  * The caller closes the file. */
 static PyObject *reader_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
@@ -215,7 +215,7 @@ static PyObject *reader_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     PyObject *packed, *queue, *calls, *clock;
     long long max_drift_ms;
     struct stat status;
-    if (!PyArg_ParseTuple(arguments, "iO!OOOL:MirrorReader", &descriptor, &PyType_Type, &packed, &queue, &calls, &clock,
+    if (!PyArg_ParseTuple(arguments, "iO!OOOL:SharedMemoryReader", &descriptor, &PyType_Type, &packed, &queue, &calls, &clock,
                           &max_drift_ms))
         return NULL;
     for (int i = 0; i < ATTRIBUTES; i++)
@@ -224,43 +224,43 @@ static PyObject *reader_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     if (fstat(descriptor, &status) < 0)
         return PyErr_SetFromErrno(PyExc_OSError);
     uint64_t size = status.st_size;
-    Mirror *mirror = mirror_map(type, descriptor, size, PROT_READ); /* which fails for an empty file */
-    if (mirror == NULL)
+    SharedMemory *shared = shared_memory_map(type, descriptor, size, PROT_READ); /* which fails for an empty file */
+    if (shared == NULL)
         return NULL;
-    mirror->seed = mirror->header->seed;
-    mirror->buckets = mirror->header->buckets;
-    mirror->capacity = mirror->header->capacity;
-    mirror->packed = Py_NewRef(packed);
-    mirror->queue = Py_NewRef(queue);
-    mirror->calls = Py_NewRef(calls);
-    mirror->clock = Py_NewRef(clock);
-    mirror->max_drift_ms = max_drift_ms;
-    bool fits = mirror->header->magic == MAGIC && 0 < mirror->buckets && mirror->buckets <= UINT32_MAX
-                && 0 < mirror->capacity && mirror->capacity < size && ring_offset(mirror->buckets) == size - mirror->capacity;
+    shared->seed = shared->header->seed;
+    shared->buckets = shared->header->buckets;
+    shared->capacity = shared->header->capacity;
+    shared->packed = Py_NewRef(packed);
+    shared->queue = Py_NewRef(queue);
+    shared->calls = Py_NewRef(calls);
+    shared->clock = Py_NewRef(clock);
+    shared->max_drift_ms = max_drift_ms;
+    bool fits = shared->header->magic == MAGIC && 0 < shared->buckets && shared->buckets <= UINT32_MAX
+                && 0 < shared->capacity && shared->capacity < size && ring_offset(shared->buckets) == size - shared->capacity;
     if (!fits)
         PyErr_SetString(PyExc_ValueError, "the shared memory has the layout of another release");
-    else if (mirror->header->filter_size == filter_size(mirror->buckets) && filter_size(mirror->buckets) < mirror->capacity)
-        mirror->filter = (Filter *)((char *)mirror->header + ring_offset(mirror->buckets));
-    if (!fits || !(mirror->used = PySet_New(NULL)))
-        Py_CLEAR(mirror);
-    return (PyObject *)mirror;
+    else if (shared->header->filter_size == filter_size(shared->buckets) && filter_size(shared->buckets) < shared->capacity)
+        shared->filter = (Filter *)((char *)shared->header + ring_offset(shared->buckets));
+    if (!fits || !(shared->used = PySet_New(NULL)))
+        Py_CLEAR(shared);
+    return (PyObject *)shared;
 }
 
-static PyObject *get_small_bytes(Mirror *mirror, void *unused)
+static PyObject *get_small_bytes(SharedMemory *shared, void *unused)
 {
-    return PyLong_FromLong(mirror->filter != NULL ? SMALL_BYTES : 0);
+    return PyLong_FromLong(shared->filter != NULL ? SMALL_BYTES : 0);
 }
 
-PyTypeObject MirrorReaderType = {
+PyTypeObject SharedMemoryReaderType = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "crdtcache.native.MirrorReader",
-    .tp_doc = "A follower's view of a mirror. `used`: keys that it has read there.",
-    .tp_basicsize = sizeof(Mirror),
+    .tp_name = "crdtcache.native.SharedMemoryReader",
+    .tp_doc = "A follower's view of shared memory. `used`: keys that it has read there.",
+    .tp_basicsize = sizeof(SharedMemory),
     .tp_flags = Py_TPFLAGS_DEFAULT,
     .tp_new = reader_new,
-    .tp_dealloc = (destructor)mirror_free,
+    .tp_dealloc = (destructor)shared_memory_free,
     .tp_getset = (PyGetSetDef[]){{"clock", (getter)get_clock}, {"small_bytes", (getter)get_small_bytes}, {NULL}},
-    .tp_members = (PyMemberDef[]){{"used", T_OBJECT_EX, offsetof(Mirror, used), READONLY}, {NULL}},
+    .tp_members = (PyMemberDef[]){{"used", T_OBJECT_EX, offsetof(SharedMemory, used), READONLY}, {NULL}},
 };
 
 #endif
