@@ -93,11 +93,11 @@ class PartitionTtl:
         began_ms = stamp_ms(entry[AS_OF])
         if state.wall_ms() - written_ms < limit_ms:
             return False
-        is_doubted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
-        return bool(is_doubted) and not self._is_counter(self._converter.as_key(key))
+        is_untrusted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
+        return bool(is_untrusted) and not self._is_counter(self._converter.as_key(key))
 
     def must_reread(self, key: Any) -> bool:
-        """Whether the entry that has passed `rejects` may have replaced a doubted one, which the caller has found."""
+        """Whether the entry that has passed `rejects` may have replaced an untrusted one that the caller found."""
         unreachable, periods = self._cuts()
         if unreachable:
             return True

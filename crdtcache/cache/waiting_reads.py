@@ -99,7 +99,7 @@ class Lookups:
         self._until = partial(Poll, state.waiters)
         # An outage is a time in which this node cannot tell whether a key is missing. These are the start of the
         # current outage, and the last time at which a call noticed it.
-        self._outage_s = self._doubted_s = -inf
+        self._outage_s = self._unready_miss_s = -inf
 
     def is_behind(self) -> bool:
         """Whether local entries may be stale."""
@@ -143,14 +143,14 @@ class Lookups:
         cluster = self._state.cluster
         readiness = cluster.readiness()
         if readiness.is_authoritative:
-            self._doubted_s = -inf
+            self._unready_miss_s = -inf
             return True
         if not strict and readiness is Readiness.BOOTSTRAPPING and not cluster.can_serve():
             return True  # the program skipped `wait_ready`, so it accepts misses during the first bootstrap
         at_s = now()
-        if at_s - self._doubted_s > _QUIET_S:
+        if at_s - self._unready_miss_s > _QUIET_S:
             self._outage_s = at_s - self._state.remote.silent_s()
-        self._doubted_s = at_s
+        self._unready_miss_s = at_s
         return False
 
     def is_missing(self, key: Any, *, strict: bool = False) -> bool:

@@ -15,7 +15,7 @@ from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, is_localhost, machine_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.arrivals import Arrival, unix_ms
-from crdtcache.core.wire.messages import Doubts
+from crdtcache.core.wire.messages import Untrusted
 
 _SEEDS: Final = "the hosts in peers="
 #: Stands for the unknown members while a replica is not ready, although all its seeds answer. That is no fault.
@@ -27,7 +27,7 @@ class Cuts(NamedTuple):
 
     #: The names of the members, and the addresses of the seeds, that are unreachable now.
     unreachable: tuple[str, ...] = ()
-    #: The start and end, in Unix ms, of each past period whose values are in doubt.
+    #: The start and end, in Unix ms, of each past period whose values are untrusted.
     periods: tuple[tuple[int, int], ...] = ()
 
 
@@ -39,7 +39,7 @@ class Partitions:
         self._members = state.members
         self._book = state.directory.book
         self._tuning = state.members.tuning
-        self._doubted = state.doubted
+        self._untrusted = state.untrusted
         self._joining = joining
         self._arrivals: dict[int, Arrival] = {}  # of the members whose writes are awaited, by origin
         self._behind_since_ms: dict[int, int] = {}  # for those that are behind: up to when their writes had arrived
@@ -55,20 +55,20 @@ class Partitions:
         names += self._review_seeds(reading)
         if not (names or self._joining.ready):
             names = [UNJOINED]
-        self._doubted.end_by(reading.wall_ms + self._tuning.max_drift_ms)
-        if self._doubted.all_until_ms > self._told_ms:
+        self._untrusted.end_by(reading.wall_ms + self._tuning.max_drift_ms)
+        if self._untrusted.all_until_ms > self._told_ms:
             for link in self._state.links.values():
                 self._tell(link)
-        self._told_ms = self._doubted.all_until_ms
-        return Cuts(tuple(names), self._doubted.periods)
+        self._told_ms = self._untrusted.all_until_ms
+        return Cuts(tuple(names), self._untrusted.periods)
 
     def met(self, link: Link, reading: Reading) -> None:
         """Send the periods to a newly linked member, before it can get any value from here."""
         if link.is_ready and machine_of(link.hello.advertise) != machine_of(self._joining.own_address()):
             self._book.has_joined = True
-        if self._arrivals or self._cut_seeds or self._doubted.periods:
+        if self._arrivals or self._cut_seeds or self._untrusted.periods:
             self.review(reading)  # it may be the successor of a member whose writes are missing
-        if self._doubted.periods:
+        if self._untrusted.periods:
             self._tell(link)
 
     def lacks_writes(self) -> bool:
@@ -76,8 +76,8 @@ class Partitions:
         return bool(self._cut_seeds) or any(arrival.is_overdue for arrival in self._arrivals.values())
 
     def _tell(self, link: Link) -> None:
-        starts, ends = zip(*self._doubted.periods, strict=True)
-        self._state.send(link, Doubts(starts, ends))
+        starts, ends = zip(*self._untrusted.periods, strict=True)
+        self._state.send(link, Untrusted(starts, ends))
 
     def forget(self, name: str, reading: Reading) -> list[str]:
         """Declare that the members with this name, address or IP address have ended, and return their names.
@@ -104,7 +104,7 @@ class Partitions:
 
     def _give_up(self, reading: Reading) -> None:
         """B3: some invalidations may never come, and any value until now may be one that they would have removed."""
-        self._doubted.add_all_until(reading.wall_ms)
+        self._untrusted.add_all_until(reading.wall_ms)
 
     # ---- members --------------------------------------------------------------------------------------------------
 
@@ -127,7 +127,7 @@ class Partitions:
         self._judged = judged
 
     def _follow(self, member: Member, reading: Reading) -> Arrival:
-        """B1, B2: how far the writes of `member` are here. If they have just caught up, doubt the time until now."""
+        """B1, B2: how far the writes of `member` are here. If they have just caught up, distrust the time until now."""
         origin = member.row.origin
         arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
         before_ms = unix_ms(arrival.upto_ns, reading)
@@ -136,7 +136,7 @@ class Partitions:
             self._behind_since_ms.setdefault(origin, before_ms)
         if not arrival.is_behind and origin in self._behind_since_ms:
             start_ms = max(0, self._behind_since_ms.pop(origin) - self._tuning.max_drift_ms)
-            self._doubted.add([(start_ms, reading.wall_ms)])
+            self._untrusted.add([(start_ms, reading.wall_ms)])
         return arrival
 
     def _first_arrival(self, member: Member, reading: Reading) -> Arrival:
@@ -154,7 +154,7 @@ class Partitions:
         if member.claim.state == MemberState.LEFT:
             return self._arrivals[origin].is_overdue  # else it has left in order, after handing over its writes
         # A joiner hears of members that the others have given up already.
-        return bool(member.up_ns) or unix_ms(member.down_ns, reading) > self._doubted.all_until_ms
+        return bool(member.up_ns) or unix_ms(member.down_ns, reading) > self._untrusted.all_until_ms
 
     # ---- seeds ----------------------------------------------------------------------------------------------------
 

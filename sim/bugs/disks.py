@@ -31,7 +31,7 @@ def d2_an_old_disk_ends_touched_entries() -> list[Patch]:
     def broken(self: ExpiredEntries, reading: Any) -> int:  # noqa: ARG001
         return 0
 
-    return [Patch(ExpiredEntries, "doubted_until_ms", broken)]
+    return [Patch(ExpiredEntries, "untrusted_until_ms", broken)]
 
 
 @bug("overwritten-on-disk", "evicted-to-disk")

@@ -65,7 +65,7 @@ def indirect_ack_from_hearsay() -> list[Patch]:
 
 @bug("who-is-alive")
 def stall_accuses() -> list[Patch]:
-    """The stall rule: doubts and suspicions count the time in which this process stalled."""
+    """The stall rule: probes and suspicions count the time in which this process stalled."""
 
     def broken(self: Detector, now_ns: int) -> None:  # noqa: ARG001
         return None

@@ -23,8 +23,8 @@ def unsettled(nodes: Sequence[SimNode]) -> str:
         now_ms = node.reading().wall_ms
         if any(is_note(key) and replica.map.table.expiry_of(key) > now_ms for key in replica.table.entries):
             return f"n{node.index} holds the entries of a round"
-        doubted_ms = replica.map.expired_entries.doubted_until_ms(node.reading())
-        if any(0 < replica.map.table.expiry_of(key) <= doubted_ms for key in replica.map.expired_entries.overdue):
+        untrusted_ms = replica.map.expired_entries.untrusted_until_ms(node.reading())
+        if any(0 < replica.map.table.expiry_of(key) <= untrusted_ms for key in replica.map.expired_entries.overdue):
             return f"n{node.index} has expired entries of an old disk, which wait for touches"
         up = {m.row.origin for m in replica.members.known.values() if m.link is not None}
         apart = [origins[o] for o in origins if o not in up | {replica.origin} and replica.members.worth(o)]

@@ -119,6 +119,12 @@ class _OldTable:
         return getattr(self.budget, "counted" if name == "sums" else name)
 
 
+class _OldAccounted(Accounted):
+    """Today's `Accounted`, as the releases up to 0.9.0 read it."""
+
+    doubted = property(lambda self: self.untrusted)
+
+
 class _WithoutHorizon:
     """Releases before 0.4.0 save no horizon."""
 
@@ -165,6 +171,7 @@ def _translated(release: str) -> Any:
     base, links, persistence = rename() if rename else (old.Replica, old.Links, old.Persistence)
     old_hello = module("core.messages" if release == "0.2.0" else "core.wire.messages", release).Hello
     say_hello, connect, save = links.hello, links.connected, persistence.checkpoint
+    account = persistence.account
     keyword = "own_origin" if "own_origin" in inspect.signature(connect).parameters else "greeted_as"
 
     def hello(self: Any, reading: Any) -> Hello:
@@ -177,6 +184,7 @@ def _translated(release: str) -> Any:
         entries, accounted, *rest = save(self)
         return Checkpoint(entries, Accounted(*accounted), *rest)
 
+    persistence.account = lambda self, saved, **how: account(self, saved and _OldAccounted(*saved), **how)
     links.hello, links.connected, persistence.checkpoint, base.release = hello, connected, checkpoint, release
     return base
 

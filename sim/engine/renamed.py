@@ -10,6 +10,7 @@ __all__ = ["add_current_names"]
 # Each attribute that the simulator reads and that was renamed: its name in the releases up to 0.9.0, and today's.
 RENAMED: Final[tuple[tuple[str, str], ...]] = (
     # The map and its context.
+    ("doubted_until_ms", "untrusted_until_ms"),
     ("clear_mark", "clear_version"),
     ("prune_mark", "prune_point"),
     ("mark_of", "version_for"),

@@ -150,7 +150,7 @@ def test_a_leaving_replica_expects_no_peer_once_its_seeds_have_no_address():
 def test_a_member_that_is_still_searching_is_not_ready():
     world = World("ab")
     world["b"].joining.begin()
-    world["b"].joining.doubt("a seed has no address", holds=True)
+    world["b"].joining.set_blocker("a seed has no address", holds=True)
     world["a"].joining.begin()
     world.link_all()
     world.run(100)

@@ -74,7 +74,7 @@ BUGS = {
         (*_LOSSES, "the later write wins", "a log-out is final"),
         suited.deploys_as_a_cut_ends,
     ),
-    "replaced-host-ends-doubt": Bug(
+    "replaced-host-ends-distrust": Bug(
         "crdtcache.core.partitions.Partitions._give_up",
         lambda *_: None,
         _STALE,

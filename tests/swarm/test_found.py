@@ -123,7 +123,7 @@ def test_the_simulated_network_bears_a_close_that_overtakes_the_answer_to_a_conn
 
 
 @pytest.mark.parametrize("way", ["function", "namespace"])
-def test_a_doubted_value_is_not_served_because_a_new_one_arrives_during_the_lookup(way, monkeypatch):
+def test_an_untrusted_value_is_not_served_because_a_new_one_arrives_during_the_lookup(way, monkeypatch):
     def role(node):
         if way == "function":
             return node.cached(key="role:ada", partition_ttl=1)(lambda: "admin")()

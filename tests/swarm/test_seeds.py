@@ -38,7 +38,7 @@ HINTS = {
     "other-region-ends-lock": 2,
     "dogpile-stores-invalidated-load": 3,
     "close-gives-up-in-an-outage": 371,
-    "replaced-host-ends-doubt": 184,
+    "replaced-host-ends-distrust": 184,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
 }

@@ -124,16 +124,16 @@ def _from_redis(
     """Copy from Redis, read the result back, and yield what has gone wrong."""
     present = {title: [name for name in both.ours.names() if name in own[title]] for title, both in caches.items()}
     for title, both in caches.items() if evicted != "delete" else ():
-        doubtful, why = copying.doubtful_keys(both, present[title])
-        if doubtful and not evicted:
+        uncertain, why = copying.uncertain_keys(both, present[title])
+        if uncertain and not evicted:
             yield (
-                f"{title}: nothing was copied, because crdtcache has {len(doubtful):,} keys that Redis lacks, "
+                f"{title}: nothing was copied, because crdtcache has {len(uncertain):,} keys that Redis lacks, "
                 f"and {why}. Add `--evicted delete` to delete them, or `--evicted keep`, which may undo log-outs."
             )
             return
-        if doubtful:
-            present[title] = sorted({*present[title]} - {*doubtful})
-            sys.stdout.write(f"{title}: {len(doubtful):,} keys that Redis lacks are kept\n")
+        if uncertain:
+            present[title] = sorted({*present[title]} - {*uncertain})
+            sys.stdout.write(f"{title}: {len(uncertain):,} keys that Redis lacks are kept\n")
     # First delete from crdtcache the keys that Redis no longer has. Do that for all caches before copying any: the
     # prefix of one cache may cover the keys of another, whose fresh copies would be deleted.
     for title, both in caches.items():
@@ -181,10 +181,10 @@ def _to_redis(caches: Mapping[str, DualWriter], own: Mapping[str, OwnKeys], evic
         for title, both in caches.items()
     }
     for title, both in caches.items():
-        if doubtful := copying.doubtful_numbers(both, names[title]):
+        if uncertain := copying.uncertain_numbers(both, names[title]):
             raise copying.CopyFailed(
-                f"{title}: nothing was copied, because it would change {len(doubtful):,} numbers that do not have the "
-                f"VERSION of this alias, such as {both.redis.prefix + min(doubtful)!r}. If they belong to another "
+                f"{title}: nothing was copied, because it would change {len(uncertain):,} numbers that do not have the "
+                f"VERSION of this alias, such as {both.redis.prefix + min(uncertain)!r}. If they belong to another "
                 "program, exclude them with `--skip PATTERN`. If they are the site's, delete them in Redis."
             )
     # Copy caches with sessions last, because several caches may share a full Redis.
@@ -196,7 +196,7 @@ def _to_redis(caches: Mapping[str, DualWriter], own: Mapping[str, OwnKeys], evic
                 "them. Run this with the site's code and SECRET_KEY. If the site cannot read them either, delete them."
             )
         if undecided := outcomes[copying.UNDECIDED]:
-            why = caches[title].evidence.history.doubt() or "it has evicted values, or cannot reach their nodes"
+            why = caches[title].evidence.history.loss_reason() or "it has evicted values, or cannot reach their nodes"
             yield (
                 f"{title}: Redis still has {undecided:,} keys that crdtcache may have lost: {why}. If no process has "
                 "run without the bridge since the copy, and Redis has missed no write, they are current: add "

@@ -112,7 +112,7 @@ def _shares_replica_process(both: DualWriter) -> bool:
     return has_process and sum(peer.connected for peer in both.ours.node.peers) > 1
 
 
-def doubtful_keys(both: DualWriter, names: Sequence[str]) -> tuple[list[str], str]:
+def uncertain_keys(both: DualWriter, names: Sequence[str]) -> tuple[list[str], str]:
     """Those of `names` that `prune` would delete without evidence, and why there is none."""
     history = both.evidence.history
     if history.has_redis_lost_keys():
@@ -214,7 +214,7 @@ def copy_back(both: DualWriter, names: Sequence[str], evicted: str | None = None
 def _may_have_lost(both: DualWriter, unexplained: Sequence[str]) -> bool:
     """Whether crdtcache may have lost keys. It has, if it still knows one of those for which it has no value."""
     has_lost_values = any(both.ours.has(name) and both.ours.value(name) is MISSING for name in unexplained)
-    return has_lost_values or bool(both.evidence.history.doubt() or reach(both).problems)
+    return has_lost_values or bool(both.evidence.history.loss_reason() or reach(both).problems)
 
 
 def missing_in_redis(both: DualWriter, names: Sequence[str]) -> list[str]:
@@ -229,7 +229,7 @@ def evicted_again(both: DualWriter, names: Sequence[str]) -> list[str]:
     return missing_in_redis(both, missing)
 
 
-def doubtful_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
+def uncertain_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
     """Those of `names` that `copy_back` would change, although they may be the counters of another program.
 
     Django reads `shop:2026:invoices` as a key of version 2026. The other values of such a program are safe, because

@@ -74,7 +74,7 @@ class History:
         has_canary = self._ours.internals.trace(self._canary).entry is not None
         return has_canary and not self._client.hexists(self._hash, _BEGAN)
 
-    def doubt(self) -> str:
+    def loss_reason(self) -> str:
         """Why crdtcache may have lost keys since the last copy; "" if it has not."""
         began, complete = self._client.hmget(self._hash, _BEGAN, _COMPLETE)
         if complete == b"0":

@@ -104,7 +104,7 @@ def prune(lwwmap: LWWMap, origins: list[int], prune_point: int, links: Collectio
     lwwmap.log.prune(origins, prune_point)
     for link in links:
         queue = link.send_queue
-        notes = queue.cursors, queue.runs, queue.doubted, queue.pulled, queue.ahead, queue.deletes
+        notes = queue.cursors, queue.runs, queue.deferred_pulls, queue.pulled, queue.ahead, queue.deletes
         for of_origin in (link.rows, link.gossip.said, link.too_old, *notes):
             for origin in origins:
                 of_origin.pop(origin, None)

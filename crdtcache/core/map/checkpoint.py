@@ -34,7 +34,7 @@ class Accounted(NamedTuple):
     isolated: bool = False  # no other node has ever heard of an entry of this replica
     since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
     hosts: int = 0  # how many hosts were up when the replica was last ready (R3); 0 if it never was
-    doubted: tuple[tuple[int, int], ...] = ()  # the periods that `partition_ttl` does not trust (B2, B3)
+    untrusted: tuple[tuple[int, int], ...] = ()  # the periods that `partition_ttl` does not trust (B2, B3)
     origin: int = 0  # the process that saved it, which has ended once another one has its folder (M4)
 
 
@@ -53,7 +53,7 @@ class Recent(NamedTuple):
     read: list[tuple[Key, Entry]]  # entries that were restored as ghosts, now with their values
 
 
-def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = ()) -> Checkpoint:
+def take(lwwmap: LWWMap, hosts: int = 0, untrusted: tuple[tuple[int, int], ...] = ()) -> Checkpoint:
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
@@ -61,7 +61,7 @@ def take(lwwmap: LWWMap, hosts: int = 0, doubted: tuple[tuple[int, int], ...] = 
     accounted = Accounted(
         lwwmap.clock.last, context.clear_version, *known, lwwmap.isolated, lwwmap.horizon.since, hosts
     )
-    return Checkpoint(changed, accounted._replace(doubted=doubted, origin=lwwmap.origin))
+    return Checkpoint(changed, accounted._replace(untrusted=untrusted, origin=lwwmap.origin))
 
 
 def restore(lwwmap: LWWMap, entries: EntryColumns, clear_version: tuple[int, int], stamp: int, now: Reading) -> None:

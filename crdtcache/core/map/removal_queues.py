@@ -55,13 +55,14 @@ class ExpiredEntries:
         # them, so key GC must forget neither (F2).
         self.sessions = SizedGroup()
         self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
-        self._begun_ns: int | None = None  # when the first member was met or the disk was read; see `doubted_until_ms`
+        # When the first member was met or the disk was read; see `untrusted_until_ms`.
+        self._begun_ns: int | None = None
 
     def begin(self, now_ns: int, *, met: bool) -> None:
         """Start the grace period in which entries that have already expired do not become tombstones.
 
         It starts when a disk is read, and again when the first member is met (`met`). Later calls do not restart it.
-        See `doubted_until_ms` for the reason.
+        See `untrusted_until_ms` for the reason.
         """
         self.restored |= not met
         if not self._met:
@@ -84,9 +85,9 @@ class ExpiredEntries:
         """Whether `entry` may become a tombstone: it has expired, and not after `cutoff_ms`. Never if that is None."""
         expires = entry[EXPIRES]
         is_expired = bool(expires) and cutoff_ms is not None and expires <= min(reading.wall_ms, cutoff_ms)
-        return is_expired and expires > self.doubted_until_ms(reading)
+        return is_expired and expires > self.untrusted_until_ms(reading)
 
-    def doubted_until_ms(self, reading: Reading) -> int:
+    def untrusted_until_ms(self, reading: Reading) -> int:
         """The time in Unix ms up to which expired entries may not become tombstones yet; 0 after the grace period.
 
         Entries from an old disk may look expired although another member has extended them. The first members that this

@@ -117,7 +117,7 @@ class Member:
     suspicion: Suspicion | None = None  # the countdown to declaring it down; None unless it is a suspect
     indirect_ack_ns: int = 0  # when another member last heard it
     refuted_ns: int = 0  # when it last showed that it is alive, after some member had suspected it
-    doubt_ns: int = 0  # the failure detector skips this member until then, because it was heard lately
+    next_check_ns: int = 0  # the failure detector skips this member until then, because it was heard lately
     asked_ns: int = 0  # when others were asked whether they hear it; 0: not asked
     # Whether this replica has itself found the member silent, and no peer that it asked hears the member. Only such a
     # first-hand suspicion shortens the countdown to "down".

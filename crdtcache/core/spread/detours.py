@@ -36,7 +36,7 @@ class Detours:
         self._sent: dict[int, Routes] = {}
         # After this much silence a link counts as broken for routing. Writes then take a detour, long before
         # `silent_ms` closes the link.
-        self._doubt_ns = state.tuning.keepalive_ms * MS * 3 // 2
+        self._silence_limit_ns = state.tuning.keepalive_ms * MS * 3 // 2
 
     def take(self, link: Link, routes: Routes, now_ns: int) -> None:
         """Store a peer's report of the regions that it reaches, and select the detours again."""
@@ -58,7 +58,7 @@ class Detours:
         """
         state = self._state
         far = [link for link in state.links.values() if link.hello.region != state.region and not link.hello.partial]
-        working = [link for link in far if now_ns - link.heard_ns < self._doubt_ns]
+        working = [link for link in far if now_ns - link.heard_ns < self._silence_limit_ns]
         reached: dict[str, int] = {}
         for link in working:
             round_trip_ms = state.members.round_trip_ms(link.hello.origin)
@@ -73,7 +73,7 @@ class Detours:
                 state.send(link, routes[link.hello.region])
         if len(routes) < 2:
             return NEVER  # a detour needs links to at least two other regions
-        return min((link.heard_ns + self._doubt_ns for link in working), default=NEVER)
+        return min((link.heard_ns + self._silence_limit_ns for link in working), default=NEVER)
 
     def _select(self, working: list[Link], reached: dict[str, int]) -> dict[str, str]:
         """Map each region that we do not reach directly to the third region with the shortest route to it.

@@ -164,10 +164,10 @@ class _Batch(Miss):
                     by_key.setdefault(key, result[each])
                     del unasked[each]
         missing = {self._ids[load.key]: load for load in loads if load.key not in by_key}
-        doubted, strays = id_spellings.match(missing, unasked, result)
+        ambiguous, strays = id_spellings.match(missing, unasked, result)
         self._strays.update(strays)
-        for each, row in doubted.items():
-            by_key[missing[each].key], missing[each].is_doubted = row, True
+        for each, row in ambiguous.items():
+            by_key[missing[each].key], missing[each].is_ambiguous = row, True
         return [by_key.get(load.key) for load in loads]
 
     def calls(self, produce: functools.partial[Any]) -> list[Any]:

@@ -83,20 +83,20 @@ def writing(
         return unless_failing(lambda: begin_at(key_of(*call), call))
 
     async def finish(running: Awaitable[Any], call: Call, begun: _Begun | None) -> Any:
-        doubt = functools.partial(_doubt, cache, begun, call)
+        invalidate_instead = functools.partial(_invalidate_instead, cache, begun, call)
         try:
             with learning(cache) as run:
                 run.late_tags = []
                 result = await running
                 await run.add_late_tags()
         except Exception:
-            await make(cache, key_of.name, reads(call, begun), doubt, doubt)
+            await make(cache, key_of.name, reads(call, begun), invalidate_instead, invalidate_instead)
             raise
         except BaseException:
-            cache.without_waiting(doubt)
+            cache.without_waiting(invalidate_instead)
             raise
         keys = [*reads(call, begun), *(tag_version[0] for tag_version in run.learned or ())]
-        await make(cache, key_of.name, keys, functools.partial(store, call, result, begun, run), doubt)
+        await make(cache, key_of.name, keys, functools.partial(store, call, result, begun, run), invalidate_instead)
         return result
 
     if inspect.iscoroutinefunction(function):
@@ -113,12 +113,12 @@ def writing(
     @functools.wraps(function)
     def writer(*args: Any, **kwargs: Any) -> Any:
         begun = begin((args, kwargs))
-        with _in_doubt(cache, begun, (args, kwargs)), learning(cache) as run:
+        with _invalidating_on_error(cache, begun, (args, kwargs)), learning(cache) as run:
             result = function(*args, **kwargs)
         # A synchronous decorator around an `async def` returns a coroutine. Store the result once that is awaited.
         if inspect.iscoroutine(result):
             return finish(result, (args, kwargs), begun)
-        with _in_doubt(cache, begun, (args, kwargs)):  # a job's time limit must not leave the former value
+        with _invalidating_on_error(cache, begun, (args, kwargs)):  # a job's time limit must not leave the former value
             store((args, kwargs), result, begun, run)
         return result
 
@@ -265,16 +265,16 @@ def _key_after(key_of: KeyOf, call: Call, begun: _Begun | None) -> Hashable:
 
 
 @contextmanager
-def _in_doubt(cache: LoaderApi, begun: _Begun | None, call: Call) -> Iterator[None]:
+def _invalidating_on_error(cache: LoaderApi, begun: _Begun | None, call: Call) -> Iterator[None]:
     """Invalidate the key if the block raises, because it is then unknown what the database has kept."""
     try:
         yield
     except BaseException:
-        _doubt(cache, begun, call)
+        _invalidate_instead(cache, begun, call)
         raise
 
 
-def _doubt(cache: LoaderApi, begun: _Begun | None, call: Call) -> None:
+def _invalidate_instead(cache: LoaderApi, begun: _Begun | None, call: Call) -> None:
     if begun is not None:
         with suppress_not_saved(cache, begun.saving.name):
             invalidate(cache, begun.saving.key, _arguments(call))

@@ -65,7 +65,7 @@ _MOST_FUNCTIONS: Final = 1_000
 class SourceStats:
     """How long the runs of a function take, and which have failed."""
 
-    __slots__ = ("_by_code", "_hang_ended_s", "_is_doubted", "far_s", "outages", "took_s", "usual_s")
+    __slots__ = ("_by_code", "_hang_ended_s", "_is_provisional", "far_s", "outages", "took_s", "usual_s")
 
     def __init__(self, *, one_source: bool = False) -> None:
         #: The estimated duration of a run. It starts high, so that the first load is announced to other nodes, and
@@ -77,7 +77,7 @@ class SourceStats:
         #: The duration of the slower ones among the recent runs that have returned. None before the first.
         self.usual_s: float | None = None
         self._hang_ended_s = inf  # when a hung run returned, if no timely one has since
-        self._is_doubted = False  # whether `usual_s` rests only on runs that may have hung
+        self._is_provisional = False  # whether `usual_s` rests only on runs that may have hung
         self.outages = Outages(one_source=one_source)
         self._by_code: dict[object, SourceStats] = {}
 
@@ -102,9 +102,9 @@ class SourceStats:
         Nor does a hang, however many runs it holds. But if the run after it is overdue too, the function has slowed.
         An overdue first run is believed only until the next one.
         """
-        if self.usual_s is None or self._is_doubted:
-            self._is_doubted = took_s > TIMEOUTS.flight_s and began_s < self._hang_ended_s
-            self._hang_ended_s = min(self._hang_ended_s, began_s + took_s) if self._is_doubted else inf
+        if self.usual_s is None or self._is_provisional:
+            self._is_provisional = took_s > TIMEOUTS.flight_s and began_s < self._hang_ended_s
+            self._hang_ended_s = min(self._hang_ended_s, began_s + took_s) if self._is_provisional else inf
             self.usual_s = took_s
             return
         is_overdue = took_s > self.hung_after_s

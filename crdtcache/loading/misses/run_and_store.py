@@ -479,7 +479,7 @@ class Execution:
         for load, value in zip(loads, values, strict=False):
             load.value = value
             source.pace.outages.succeeded(load.key)
-            if load.is_private or is_private or load.is_doubted or not fits:
+            if load.is_private or is_private or load.is_ambiguous or not fits:
                 cache.unstored_in_transaction += bool(load.is_private or is_private)
                 if load.flight is not None:
                     load.flight.shared = False

@@ -122,7 +122,7 @@ class RouteGate:
             self._report(terms)
             return True
         if terms.unnamed:
-            self._doubt(terms.unnamed)
+            self._warn_of_unnamed(terms.unnamed)
         return not terms.admits(routed.scope["method"])
 
     def _is_url(self, key: Hashable, scope: dict[str, Any]) -> bool:
@@ -177,7 +177,7 @@ class RouteGate:
     def _is_among(self, key: Hashable, urls: list[str]) -> bool:
         return any(key == self._rule.stored_key(self.key_of.with_version(url)) for url in urls)
 
-    def _doubt(self, unnamed: Sequence[str]) -> None:
+    def _warn_of_unnamed(self, unnamed: Sequence[str]) -> None:
         name = self._rule.name
         self._cache.note_once(
             f"request {name}",

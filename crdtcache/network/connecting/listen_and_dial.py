@@ -156,7 +156,7 @@ class Listener:
             # The worker that owns the port must look for other nodes on this machine before it may found a cluster,
             # because they may have entries. The other workers need not: they dial the owner.
             self._unasked = not self.shared
-            self._replica.joining.doubt("neighbours", holds=self._unasked)
+            self._replica.joining.set_blocker("neighbours", holds=self._unasked)
             # Without `peers=`, use the port's owner and the parent process as seeds right now. `_find_seeds` does so
             # too, but a short-lived node may stop before that task runs.
             if self._near and not self._seeds and (self._parent or not WORKER):
@@ -361,7 +361,7 @@ class Listener:
 
     def look_for_neighbours(self) -> None:
         """If this node is about to found a cluster, first look for other nodes on this machine."""
-        if self._unasked and self._replica.joining.only_doubts and self._nursery is not None:
+        if self._unasked and self._replica.joining.only_blockers_remain and self._nursery is not None:
             self._unasked = False
             self._nursery.start_soon(await_neighbours, self._replica, self._lock, self._on_change)
 
@@ -471,7 +471,7 @@ class Listener:
             for seed, why in failures.items():
                 self.conditions.begin(f"seed {seed}", f"no address for {seed}: {why}; asking again")
             with self._lock:
-                self._replica.joining.doubt("names", holds=bool(failures) or not addresses)
+                self._replica.joining.set_blocker("names", holds=bool(failures) or not addresses)
             addresses += self._near
             if addresses != known:
                 known = addresses

@@ -64,5 +64,5 @@ async def await_neighbours(replica: Replica, lock: AbstractContextManager[object
             with lock:
                 names -= {peer.name for peer in replica.report.peers() if peer.connected}
     with lock:
-        replica.joining.doubt("neighbours", holds=False)
+        replica.joining.set_blocker("neighbours", holds=False)
     wake()

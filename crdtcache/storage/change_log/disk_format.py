@@ -226,10 +226,10 @@ def encode_accounted(accounted: Accounted) -> bytes:
     """Encode the replica's context, with its clear version and prune point, for row 0 of the file."""
     stamps = accounted.stamp, accounted.clear_version, accounted.prune_point
     items = [*stamps, accounted.rows, accounted.dots, accounted.isolated]
-    if accounted.since or accounted.hosts or accounted.doubted or accounted.origin:
+    if accounted.since or accounted.hosts or accounted.untrusted or accounted.origin:
         items += [accounted.since, accounted.hosts]
-    if accounted.doubted or accounted.origin:
-        items += [accounted.doubted, accounted.origin]
+    if accounted.untrusted or accounted.origin:
+        items += [accounted.untrusted, accounted.origin]
     data: bytes = msgpack.packb(items)
     return data
 
@@ -246,7 +246,7 @@ def decode_accounted(data: bytes) -> Accounted:
         isolated=more[:1] == [True],
         since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,
         hosts=more[2] if len(more) > 2 and more[2].__class__ is int else 0,
-        doubted=tuple((int(start), int(end)) for start, end in more[3]) if len(more) > 3 else (),
+        untrusted=tuple((int(start), int(end)) for start, end in more[3]) if len(more) > 3 else (),
         origin=int(more[4]) if len(more) > 4 else 0,
     )
 

@@ -42,14 +42,14 @@ def checks(calls, promises):
 
 
 def _is_due(read, revoke, promises):
-    doubt = 2 * promises.clock_error(read.ended)
-    if revoke.began - doubt <= read.result[1] <= revoke.ended:  # clocks order a load and an invalidation
+    margin = 2 * promises.clock_error(read.ended)
+    if revoke.began - margin <= read.result[1] <= revoke.ended:  # clocks order a load and an invalidation
         return False
     if promises.must_see(read, revoke):
         return True
     if promises.in_outage(revoke):  # it is only queued, in a process that is no member
         return False
-    return read.began > revoke.ended + doubt + _BOUND_S and not _is_taken_for_ended(read, revoke, promises)
+    return read.began > revoke.ended + margin + _BOUND_S and not _is_taken_for_ended(read, revoke, promises)
 
 
 def _is_taken_for_ended(read, revoke, promises):

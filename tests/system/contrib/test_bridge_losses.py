@@ -64,7 +64,7 @@ def test_a_rollback_after_a_restore_asks_about_the_later_keys(bridge, tmp_path, 
         cache.set_many({"later": 1, "logged-out": 1})
         cache._both.evidence.send()
     with worker_of_site(path=tmp_path / "live") as worker:
-        assert bridge("crdtcache", worker)._both.evidence.history.doubt() == ""
+        assert bridge("crdtcache", worker)._both.evidence.history.loss_reason() == ""
     with worker_of_site(path=tmp_path / "restored") as worker:
         cache = bridge("crdtcache", worker)
         cache.new.delete("logged-out")

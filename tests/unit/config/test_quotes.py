@@ -93,7 +93,7 @@ def test_a_form_means_the_clean_value(setting, name, typed, meant):
         ("PEERS", "redis://:hush@10.0.0.1", "a URL with redis:// is not an address; write 'host' or 'host:port'$"),
     ],
 )
-def test_a_doubtful_form_is_an_error_that_names_the_cause(setting, name, typed, cause):
+def test_an_ambiguous_form_is_an_error_that_names_the_cause(setting, name, typed, cause):
     with pytest.raises(ConfigError, match=f"^CRDTCACHE_{name}.*{cause}"):
         setting(name, typed)
 

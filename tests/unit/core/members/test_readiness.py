@@ -38,16 +38,16 @@ def test_a_refusal_stops_a_new_replica_but_not_the_successor_of_a_member(former,
     assert replica.joining.stage is stage
 
 
-def test_a_doubt_of_the_driver_delays_the_founding_until_it_ends():
+def test_a_blocker_of_the_driver_delays_the_founding_until_it_ends():
     world = World("a")
     replica, reading = world["a"], world.reading("a")
     replica.joining.begin()
-    replica.joining.doubt("neighbours", holds=True)
+    replica.joining.set_blocker("neighbours", holds=True)
     replica.links.learn_seeds(["127.0.0.1:2738"], reading)
     replica.links.directory.book.failed("127.0.0.1:2738", reading.mono_ns, own=True)
     world.run(50)
     assert not replica.joining.ready
-    replica.joining.doubt("neighbours", holds=False)
+    replica.joining.set_blocker("neighbours", holds=False)
     assert replica.joining.due_ns <= world.reading("a").mono_ns
     world.step(0)
     assert replica.joining.ready
@@ -94,7 +94,7 @@ def test_only_an_answer_ends_the_wait_before_the_join_timeout(seed):
     world = World("a", tuning=Tuning(join_ms=100_000))
     replica = world["a"]
     replica.joining.begin()
-    replica.joining.doubt("names", holds=seed == "unresolved")
+    replica.joining.set_blocker("names", holds=seed == "unresolved")
     replica.links.learn_seeds(["10.0.0.2:2738"], world.reading("a"))
     world.run(200)
     replica.links.dial_failed("10.0.0.2:2738", world.reading("a"), port_closed=seed != "silent")

@@ -8,15 +8,15 @@ from typing import Final
 _MOST_PERIODS: Final = 16
 
 
-class DoubtedPeriods:
+class UntrustedPeriods:
     """A union of periods, each a start and an end in Unix ms. Replicas merge theirs in any order.
 
-    >>> doubted = DoubtedPeriods()
-    >>> doubted.add([(50, 60), (10, 20), (15, 30)])
-    >>> doubted.periods, doubted.all_until_ms
+    >>> untrusted = UntrustedPeriods()
+    >>> untrusted.add([(50, 60), (10, 20), (15, 30)])
+    >>> untrusted.periods, untrusted.all_until_ms
     (((10, 30), (50, 60)), 0)
-    >>> doubted.add_all_until(40)
-    >>> doubted.periods, doubted.all_until_ms
+    >>> untrusted.add_all_until(40)
+    >>> untrusted.periods, untrusted.all_until_ms
     (((0, 40), (50, 60)), 40)
     """
 
@@ -25,11 +25,11 @@ class DoubtedPeriods:
 
     @property
     def all_until_ms(self) -> int:
-        """The time up to which every value is in doubt, or 0."""
+        """The time up to which every value is untrusted, or 0."""
         return next((end for start, end in self.periods if start == 0), 0)
 
     def add_all_until(self, end_ms: int) -> None:
-        """Doubt every value up to this time."""
+        """Distrust every value up to this time."""
         self.add([(0, end_ms)])
 
     def add(self, periods: Iterable[tuple[int, int]]) -> None:
@@ -45,6 +45,6 @@ class DoubtedPeriods:
         self.periods = tuple(merged)
 
     def end_by(self, latest_ms: int) -> None:
-        """Cut off what lies in the future, as after a clock was set back. New values would be in doubt until then."""
+        """Cut off what lies in the future, as after a clock was set back. New values would be untrusted until then."""
         if self.periods and self.periods[-1][1] > latest_ms:
             self.periods = tuple((start, min(end, latest_ms)) for start, end in self.periods if start < latest_ms)
