@@ -100,11 +100,11 @@ class NodeConditions:
         replica, connection = self._roles.replica, self._roles.connection
         with self._state.lock:
             follower = connection.follower if connection is not None else None
-            if follower is not None and follower.attached and follower.home != self._roles.settings.region:
-                why = "is in another region" if follower.home else "runs an older release"
+            if follower is not None and follower.attached and follower.allowed_region != self._roles.settings.region:
+                why = "is in another region" if follower.allowed_region else "runs an older release"
                 text = f"regional values are not stored beyond this process: its replica {why}"
                 return [Condition("regional", "", text)]
-            names = replica.links.without_home() if replica is not None else []
+            names = replica.links.too_old_for_regional() if replica is not None else []
         return [
             Condition("regional", name, f"regional values are not stored on {name}: it runs an older release")
             for name in names[:1]

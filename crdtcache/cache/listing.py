@@ -16,7 +16,7 @@ from crdtcache.cache.special_tag_versions import is_shared
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.full_cache.evicted_keys import is_note
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
 
 T = TypeVar("T")
@@ -100,7 +100,7 @@ class Listing:
                 opened, verdicts = 0, {}
             entry = self._table.shown(key)
             tag_versions = tag_versions_in(entry)
-            if (is_valid := verdicts.get(tag_versions)) is None or home_of(key) is not None:
+            if (is_valid := verdicts.get(tag_versions)) is None or key_region(key) is not None:
                 shared, own = tuple(filter(is_shared, tag_versions)), tuple(filterfalse(is_shared, tag_versions))
                 # Check the shared tag versions separately, and only once. All results of a batch have the same ones,
                 # even if their own tags differ.
@@ -109,7 +109,7 @@ class Listing:
                 is_valid = verdicts[shared] and accept_all(self._entry_of, key, own, max_drift_ms, self._reading)
                 # Do not reuse the result for a regional value, because its guard may accept a tag version for one key
                 # only.
-                if home_of(key) is None:
+                if key_region(key) is None:
                     verdicts[tag_versions] = is_valid
             if entry is None or not is_valid:
                 invalid.add(key)

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from crdtcache.core.entry import Key, is_key, key_bytes
-from crdtcache.core.wire.regional import home_of, plain_key_of
+from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.errors import EncodeError, KeyTypeError
 from crdtcache.values.size_precheck import least_size
 from crdtcache.values.subclasses import plain_key
@@ -70,9 +70,9 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         if _fits(key, limit):
             return key
     except KeyTypeError:
-        listed: object = key if home_of(key) is None else plain_key_of(key)
+        listed: object = key if key_region(key) is None else plain_key_of(key)
         if isinstance(listed, Listed):
-            return listed.guard if home_of(key) is None else listed.value
+            return listed.guard if key_region(key) is None else listed.value
         plain = plain_key(key)
         # If the conversion has changed nothing, the key's type is unsupported. `is` catches NaN, which does not equal
         # itself and would recurse for ever.

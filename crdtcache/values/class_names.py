@@ -17,12 +17,12 @@ def _module(kind: type) -> str:
     return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__
 
 
-def home(kind: type) -> str:
+def full_name(kind: type) -> str:
     """The module and name of a class: "shop.models.Order", or "api.Page[shop.models.Order]"."""
     return f"{_module(kind)}.{own_name(kind)}"
 
 
-def own_name(kind: type, name_of: Callable[[type], str] = home) -> str:
+def own_name(kind: type, name_of: Callable[[type], str] = full_name) -> str:
     """The name of a class within its module. `name_of` names the classes among its type arguments.
 
     The type arguments are named with their modules, because pydantic gives the same name, "Page[Item]", to its classes
@@ -56,15 +56,18 @@ def _text(hint: Any, name_of: Callable[[type], str]) -> str:
 def fingerprint(kind: type) -> str:
     """A checksum of the fields, attributes and bases of `kind`, to tell apart classes with the same module and name."""
     names = sorted({name for name in dir(kind) if not name.startswith("_")}.union(*_declarations(kind)))
-    arguments = own_name(kind, lambda each: home(each) + fingerprint(each))
-    return f"{zlib.crc32(repr((names, [*map(home, kind.__bases__)], arguments)).encode()):08x}"
+    arguments = own_name(kind, lambda each: full_name(each) + fingerprint(each))
+    return f"{zlib.crc32(repr((names, [*map(full_name, kind.__bases__)], arguments)).encode()):08x}"
 
 
 def _declarations(kind: type) -> list[list[str]]:
     constants = {name: value for name, value in vars(kind).items() if type(value) in (str, int, float, bool)}
     return [
         [f"{name} = {value!r}" for name, value in constants.items() if not name.startswith("_")],
-        [f"{name}: {_text(field.annotation, home)}" for name, field in described_fields(kind).items()],
-        [f"{name}: {_text(field.type, home)}" for name, field in getattr(kind, "__dataclass_fields__", {}).items()],
+        [f"{name}: {_text(field.annotation, full_name)}" for name, field in described_fields(kind).items()],
+        [
+            f"{name}: {_text(field.type, full_name)}"
+            for name, field in getattr(kind, "__dataclass_fields__", {}).items()
+        ],
         [field.name for field in getattr(kind, "__attrs_attrs__", ())],
     ]

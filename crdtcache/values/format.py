@@ -35,7 +35,7 @@ from crdtcache.core.entry import Packed, Value
 from crdtcache.core.wire.array_heads import check_heads, walk
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.native import compiled, extension
-from crdtcache.values.class_names import home
+from crdtcache.values.class_names import full_name
 from crdtcache.values.libraries.arrays import is_raw_array
 from crdtcache.values.native_format import new_format
 from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
@@ -399,7 +399,7 @@ def _plain(obj: object) -> object:
     """The equal object of a built-in type. Raises `NoEncoding` if there is none."""
     write = _plain_writer(type(obj))
     if write is None:
-        raise NoEncoding(f"{home(type(obj))} has no encoding")
+        raise NoEncoding(f"{full_name(type(obj))} has no encoding")
     return write(obj)
 
 
@@ -506,7 +506,9 @@ def explained(value: object, error: Exception) -> EncodeError:
     if is_old_model(kind) and kind not in WRITERS:
         return EncodeError(f"{place} is {TOO_OLD}")
     if kind not in BUILT_IN and writer_of(kind) is None and _plain_writer(kind) is None:
-        return EncodeError(f"{place} is a {home(kind)}, which has no encoding: convert it, or register() its class")
+        return EncodeError(
+            f"{place} is a {full_name(kind)}, which has no encoding: convert it, or register() its class"
+        )
     return EncodeError(f"{place} cannot be encoded: {error}")
 
 

@@ -24,7 +24,7 @@ from typing import Any, Final
 from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
-from crdtcache.values.class_names import home
+from crdtcache.values.class_names import full_name
 from crdtcache.values.format import HALVES, NoEncoding, explained, pack
 from crdtcache.values.second_attempt import fails_again
 
@@ -159,7 +159,7 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Pa
     except Exception as error:
         if not fails_again(error, pickle.dump, value, _Pieces(limit), _PROTOCOL):
             raise
-        raise NotPicklable(f"a {home(type(value))} has no encoding and cannot be pickled: {error!r}") from error
+        raise NotPicklable(f"a {full_name(type(value))} has no encoding and cannot be pickled: {error!r}") from error
     body = b"".join(pieces)
     pieces.clear()
     return Packed(b"%c%b%b" % (PICKLED, _signature(secret, key, body), body))

@@ -29,7 +29,7 @@ from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import Codec, Layout
-from crdtcache.values.class_names import fingerprint, home, own_name, parametrized
+from crdtcache.values.class_names import fingerprint, full_name, own_name, parametrized
 from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
 from crdtcache.values.native_format import handles
 from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
@@ -154,8 +154,10 @@ def _claim(kind: type, name: str, *, is_explicit: bool) -> str:
         return name
     owns = is_explicit or _is_in_module(kind)
     if holder.writing is not None:
-        if home(holder.kind) != home(kind):
-            raise ConfigError(f"register({home(kind)}): the name {name!r} is taken by {home(holder.kind)}; give name=")
+        if full_name(holder.kind) != full_name(kind):
+            raise ConfigError(
+                f"register({full_name(kind)}): the name {name!r} is taken by {full_name(holder.kind)}; give name="
+            )
         if owns or not (holder.is_explicit or _is_in_module(holder.kind)):
             codec, write = holder.writing
             _learned.pop(holder.kind, None)
@@ -227,7 +229,7 @@ def _learn(kind: type) -> None:
         codec = codec_of(kind)
     except ConfigError:
         return
-    name = home(kind)
+    name = full_name(kind)
     # A class that a factory has made may share its name with another, which another process has met first.
     if name in _named or not _is_in_module(parametrized(kind)[0] or kind):
         name = _with_suffix(kind, name)
@@ -256,7 +258,7 @@ def _register_found(kinds: Iterable[type]) -> None:
         if kind not in WRITERS and (is_record(kind) or is_mapped(kind)):
             # Skip a class that cannot be registered. `set` raises if an object of it is ever stored.
             with suppress(ConfigError):
-                _register(kind, home(kind), None, is_explicit=False)
+                _register(kind, full_name(kind), None, is_explicit=False)
 
 
 def _named_writer(name: str, to_plain: Callable[[Any], object], end: msgpack.ExtType) -> Callable[[Any], object]:
@@ -291,8 +293,8 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
 @functools.lru_cache(maxsize=512)
 def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
     """The function that encodes an unregistered class, such as a library's or a named tuple; None if there is none."""
-    if home(kind) in _MARKUP:
-        _know_markup(home(kind))
+    if full_name(kind) in _MARKUP:
+        _know_markup(full_name(kind))
         return WRITERS[kind]
     if (encoding := writer_for(kind)) is not None:
         return _plain_first(kind, _named_writer(*encoding, _NAMED_END))
@@ -307,8 +309,8 @@ def _writer_of_family(kind: type) -> Callable[[Any], object] | None:
             # plain named tuple, which would lack them.
             return None
         # If a registered class has this name, append "_", so that the tuple is not decoded as that other class.
-        is_taken = home(kind) in _named and _named[home(kind)].kind is not kind
-        name = home(kind) + "_" * is_taken
+        is_taken = full_name(kind) in _named and _named[full_name(kind)].kind is not kind
+        name = full_name(kind) + "_" * is_taken
         return _named_writer(name, lambda obj: dict(zip(fields, obj, strict=True)), _LIKE_END)
     known = [base for base in kind.__mro__ if str(base.__module__).partition(".")[0] == "pathlib"]
     is_path = any(base.__name__ == "PurePath" for base in known)

@@ -15,10 +15,10 @@ from sim.bugs import Patch, bug
 
 @bug("regional-values")
 def sessions_export_regional_values() -> list[Patch]:
-    """H1: deltas keep regional values at home, but the offers of anti-entropy do not."""
+    """H1: deltas keep regional values in their region, but the offers of anti-entropy do not."""
 
-    def broken(message: Message, home: str) -> Message:
-        return message if isinstance(message, Offer) else regional.restricted(message, home)
+    def broken(message: Message, region: str) -> Message:
+        return message if isinstance(message, Offer) else regional.restricted(message, region)
 
     return [Patch(frames, "restricted", broken)]
 

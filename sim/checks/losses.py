@@ -11,7 +11,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import AS_OF, DEAD, STATE, Entry, Key, Version
 from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 
 __all__ = ["CONFIRMED", "FILLER", "LOCK", "dropped_early", "forgotten", "is_unrecorded", "watch"]
 
@@ -26,7 +26,7 @@ LOCK = f"{CONFIRMED}lock:"
 
 def is_unrecorded(key: Key) -> bool:
     """Whether the oracle knows no write of `key`: it is a filler, a lock, a note of a round, or regional."""
-    return key.startswith((FILLER, LOCK)) if key.__class__ is str else is_note(key) or home_of(key) is not None
+    return key.startswith((FILLER, LOCK)) if key.__class__ is str else is_note(key) or key_region(key) is not None
 
 
 def forgotten(lwwmap: LWWMap) -> dict[tuple[int, int], int]:

@@ -9,18 +9,18 @@ from collections import deque
 
 from crdtcache.core.entry import DEAD, LIVE, STATE, VALUE
 from crdtcache.core.events import Change
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.testing.engine.timeline import MS, SECOND
 from sim.checks.base import Check, Watched, text_of
 from sim.checks.oracle import Write
 from sim.engine.adapter import SimNode
 from sim.engine.released import release_of
 
-__all__ = ["REGIONS", "AsksAtOnce", "Detoured", "LagEnds", "StaysHome"]
+__all__ = ["REGIONS", "AsksAtOnce", "Detoured", "LagEnds", "StaysInRegion"]
 
 
-class StaysHome(Check):
-    """H1: only processes of this release in its home region hold a regional value, its size or its hash."""
+class StaysInRegion(Check):
+    """H1: only processes of this release in its region hold a regional value, its size or its hash."""
 
     name = "H1"
 
@@ -31,9 +31,9 @@ class StaysHome(Check):
     def sample(self) -> None:
         """Look at every regional entry."""
         for node in self.world.nodes if self._is_used else ():
-            home = node.machine.region_name if release_of(node.replica) not in ("0.2.0", "0.3.0") else ""
+            region = node.machine.region_name if release_of(node.replica) not in ("0.2.0", "0.3.0") else ""
             for key, entry in node.replica.table.entries.items() if node.replica is not None else ():
-                if home_of(key) not in (None, home) and entry[STATE] != DEAD and entry[VALUE] is not None:
+                if key_region(key) not in (None, region) and entry[STATE] != DEAD and entry[VALUE] is not None:
                     raise self.fail(f"holds {entry[VALUE]!r:.40}", node=node.index, key=key)
 
 
@@ -110,4 +110,4 @@ class AsksAtOnce(Check):
                 raise self.fail("has not found a value that a member has", node=op.node, key=op.key)
 
 
-REGIONS: tuple[type[Check], ...] = (StaysHome, LagEnds, Detoured, AsksAtOnce)
+REGIONS: tuple[type[Check], ...] = (StaysInRegion, LagEnds, Detoured, AsksAtOnce)

@@ -189,7 +189,7 @@ def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
     cluster, work, tuning = raw.get("cluster", {}), raw.get("workload", {}), raw.get("tuning", {})
     nodes = cluster.get("nodes", 5)
     names, matrix = _regions(file, cluster)
-    homes = [names[node % len(names)] for node in range(nodes)]
+    node_regions = [names[node % len(names)] for node in range(nodes)]
     limits = {name: cluster[name] for name in ("maxsize", "max_bytes") if name in cluster}
     mix = {kind: work[kind] for kind in _MIX if kind in work} or dict(workload.MIX)
     if not sum(mix.values()):
@@ -204,13 +204,13 @@ def _plan(file: _File, raw: dict[str, Any], seed: int) -> Plan:
         seed,
         nodes=nodes,
         calm_ms=1_000 * seconds,
-        faults=[_fault(file, i, table, homes, 1_000 * seconds) for i, table in enumerate(raw.get("fault", []))],
+        faults=[_fault(file, i, table, node_regions, 1_000 * seconds) for i, table in enumerate(raw.get("fault", []))],
         count=rate * seconds,
         keys=work.get("keys", 50),
         skew=work.get("skew", 0.8),
         mix=mix,
         ttl_ms=(max(1, ttl // 16), ttl),
-        machines={i: {**limits, "region_name": homes[i]} for i in range(nodes)},
+        machines={i: {**limits, "region_name": node_regions[i]} for i in range(nodes)},
         regions=len(names),
     ).but(tuning=tuning)
     try:
@@ -243,7 +243,7 @@ def _regions(file: _File, cluster: dict[str, Any]) -> tuple[list[str], tuple[tup
     return names, tuple(map(tuple, rows))
 
 
-def _fault(file: _File, index: int, table: dict[str, Any], homes: list[str], end_ms: int) -> Fault:
+def _fault(file: _File, index: int, table: dict[str, Any], node_regions: list[str], end_ms: int) -> Fault:
     """Check the fields that belong together: the nodes, the length and the amount that the kind needs."""
 
     def mistake(field: str | None, text: str) -> PlanError:
@@ -263,8 +263,8 @@ def _fault(file: _File, index: int, table: dict[str, Any], homes: list[str], end
         if name in table:
             raise mistake(name, f"{kind!r} has no {name!r}; {meaning}")
     needs(where)
-    nodes = _nodes(table.get("nodes", []), homes, partial(mistake, where))
-    pairs = _pairs(table.get("between", [[], []]), homes, partial(mistake, where))
+    nodes = _nodes(table.get("nodes", []), node_regions, partial(mistake, where))
+    pairs = _pairs(table.get("between", [[], []]), node_regions, partial(mistake, where))
     if kind not in _AT_ONCE:
         needs("for")
     if kind in _AMOUNTS:
@@ -280,26 +280,28 @@ def _fault(file: _File, index: int, table: dict[str, Any], homes: list[str], end
     return Fault(kind, start, end, tuple(nodes), pairs, table.get("amount", 0))
 
 
-def _nodes(group: str | list[int | str], homes: list[str], mistake: Callable[[str], PlanError]) -> list[int]:
-    """The numbers of the nodes in a group. `homes` has the region of each node."""
+def _nodes(group: str | list[int | str], node_regions: list[str], mistake: Callable[[str], PlanError]) -> list[int]:
+    """The numbers of the nodes in a group. `node_regions` has the region of each node."""
     if isinstance(group, str):
         group = [group]
     numbers = []
     for each in group:
-        if each in homes:
-            numbers += [node for node, home in enumerate(homes) if home == each]
+        if each in node_regions:
+            numbers += [node for node, region in enumerate(node_regions) if region == each]
         elif isinstance(each, str):
-            known = ", ".join(map(repr, dict.fromkeys(homes)))
+            known = ", ".join(map(repr, dict.fromkeys(node_regions)))
             raise mistake(f"no node is in a region {each!r}; by 'regions' or 'rtt' of [cluster], there are {known}")
-        elif 0 <= each < len(homes):
+        elif 0 <= each < len(node_regions):
             numbers.append(each)
         else:
-            raise mistake(f"no node {each}; there are 0..{len(homes) - 1}")
+            raise mistake(f"no node {each}; there are 0..{len(node_regions) - 1}")
     return list(dict.fromkeys(numbers))
 
 
-def _pairs(sides: list[Any], homes: list[str], mistake: Callable[[str], PlanError]) -> tuple[tuple[int, int], ...]:
-    left, right = (_nodes(side, homes, mistake) for side in sides)
+def _pairs(
+    sides: list[Any], node_regions: list[str], mistake: Callable[[str], PlanError]
+) -> tuple[tuple[int, int], ...]:
+    left, right = (_nodes(side, node_regions, mistake) for side in sides)
     both = sorted(set(left) & set(right))
     if both:
         raise mistake(f"node {both[0]} is on both sides")

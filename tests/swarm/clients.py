@@ -28,7 +28,7 @@ class Clients:
         self._stickiness = random.choice([0, 0.8, 1])
         self._echoes = random.choice([0, 0.5, 1])
         self._hang_ups = random.choice([0, 0.3])
-        self._homes: dict[str, tuple[str, int]] = {}
+        self._worker_of: dict[str, tuple[str, int]] = {}
 
     def keys(self, call: str, kind: str, count: int) -> list[str]:
         """Keys such as "django-lock-0". Each names its entry point, which is one that offers `call`."""
@@ -50,7 +50,7 @@ class Clients:
         """A request to any worker. With `sticky`, the load balancer may prefer one worker for each key."""
         worker = self.random.choice(self._workers)
         if sticky and self.random.random() < self._stickiness:
-            worker = self._homes.setdefault(key, worker)
+            worker = self._worker_of.setdefault(key, worker)
         return Request(at, *worker, entry_point_of(key), name, (key, *args))
 
     def may_hang_up(self, request: Request) -> Request:

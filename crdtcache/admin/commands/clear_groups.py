@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from crdtcache.core.map.internal_keys import is_tag, named, text_of
-from crdtcache.core.wire.regional import home_of, plain_key_of
+from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.telemetry.usage.host_table import MOST_DETAILS
 from crdtcache.telemetry.usage.key_groups import Group, group_of
 
@@ -60,7 +60,7 @@ def beginnings_with(keys: Iterable[Any], name: str) -> dict[str, int]:
 
 
 def _plain(stored: Any) -> Any:
-    return plain_key_of(stored) if home_of(stored) is not None else named(stored)
+    return plain_key_of(stored) if key_region(stored) is not None else named(stored)
 
 
 def _grouped(keys: Iterable[Any], name: str) -> Iterator[tuple[Any, Group]]:

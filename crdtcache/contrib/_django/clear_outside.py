@@ -19,7 +19,7 @@ from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.entry import key_bytes
 from crdtcache.core.map.excluding_clears import excluding_name
 from crdtcache.core.map.internal_keys import TAG, cleared_namespace_of, named, namespace_clear_key
-from crdtcache.core.wire.regional import home_of, plain_key_of
+from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.loading.loader_api import FENCE
 from crdtcache.tuning import LONGEST_KEY
 
@@ -80,7 +80,7 @@ def _prefix_of(key: Any) -> str:
         return ""
     if cleared_namespace_of(key) is not None:
         return FENCE  # the record of an earlier clear, which stays
-    if home_of(key) is not None:
+    if key_region(key) is not None:
         return _prefix_of(plain_key_of(key))
     if (counter := named(key)) is not key:
         return _prefix_of(counter)

@@ -146,7 +146,8 @@ class WarmUp:
         link.values.copies_until_ns = 0
         if request.number == _END.number:
             return
-        if self._wake is None or link.hello.home != self._state.region:  # H1: no value leaves the region this way
+        # H1: no value leaves the region this way.
+        if self._wake is None or link.hello.allowed_region != self._state.region:
             self.answer(link, request, b"")
             return
         link.values.copies_until_ns = now_ns + _TIMEOUT_NS

@@ -50,7 +50,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.load_order import following, is_presumed
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 
 _REVIEW_NS: Final = 250 * MS
 _KEYS_PER_REVIEW: Final = 64
@@ -189,7 +189,7 @@ class Reservations:
         was_released = earlier is not None and earlier[AS_OF] == earlier[STAMP]
         if was_released or lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, winner):
             return False
-        if len(self._winners) >= _MOST_KEYS or home_of(key) is not None:  # H1: no hash of a regional value may leave
+        if len(self._winners) >= _MOST_KEYS or key_region(key) is not None:  # H1: no hash of a regional value may leave
             return False
         stamp = lwwmap.clock.issue(reading.wall_ms)
         as_of = winner.stamp  # so the delete of `follow_touch` beats it, however long ago that was made

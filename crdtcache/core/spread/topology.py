@@ -145,8 +145,8 @@ class Topology:
         order = self.order(self.region, group_of(origin))
         if role is Role.WRITER and len(order) > self._star and order[0] != self.origin:
             return False  # in a large region, the writer leaves that to the region's gateway
-        at_home = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
-        return role is not Role.MEMBER and at_home
+        is_from_here = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
+        return role is not Role.MEMBER and is_from_here
 
     def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
         """Choose the members through which writes enter a region, and add them to `deliveries`.

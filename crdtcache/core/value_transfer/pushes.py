@@ -51,7 +51,7 @@ class Pushes:
         for key, version, size in announced:
             entry = self._map.table.entries[key]
             is_new = key not in values.takes or values.takes[key][0] != version
-            is_here = entry[STATE] == LIVE and not is_foreign(key, link.hello.home)
+            is_here = entry[STATE] == LIVE and not is_foreign(key, link.hello.allowed_region)
             if not (is_new and is_here and (key in values.pushes or len(values.pushes) < _MOST_PROMISED)):
                 continue
             # In another region, only the gateway gets values pushed. The others find them nearby.

@@ -1,17 +1,17 @@
-"""H1: a regional value is sent only to processes of its home region.
+"""H1: a regional value is sent only to processes of its region.
 
-Its key names the home, so every process applies the rule without any setting:
+Its key names the region, so every process applies the rule without any setting:
 
 >>> key = regional_key("eu", "user:42")
->>> home_of(key), home_of("user:42")
+>>> key_region(key), key_region("user:42")
 ('eu', None)
 
-Both encoders (`frames.encode`, `followers.protocol.messages.portable`) take the home of the receiver, and remove
+Both encoders (`frames.encode`, `followers.protocol.messages.portable`) take the region of the receiver, and remove
 all other regional values. The entry remains as a ghost without size and hash, so logs and digests are the same in all
 regions.
 
-Decision: the default receiver has no home. So a sender that forgets the argument withholds a value, and leaks none.
-Processes of releases before this rule have no home either, because they would pass the values on.
+Decision: the default receiver has no region. So a sender that forgets the argument withholds a value, and leaks none.
+Processes of releases before this rule count as having no region, because they would pass the values on.
 """
 
 from __future__ import annotations
@@ -39,49 +39,49 @@ def plain_key_of(key: Any) -> Any:
     return key[2]
 
 
-def home_of(key: object) -> str | None:
+def key_region(key: object) -> str | None:
     """The region that the value of `key` must not leave; None for an ordinary key."""
     if key.__class__ is tuple and len(key) == 3 and key[0].__class__ is bytes and key[0] == _MAGIC:
         return key[1] if key[1].__class__ is str else None
     return None
 
 
-def is_foreign(key: object, home: str) -> bool:
-    """Whether `key` has a regional value that must not be sent to a process in the region `home`.
+def is_foreign(key: object, region: str) -> bool:
+    """Whether `key` has a regional value that must not be sent to a process in `region`.
 
-    If `home` is "", the process gets no regional values at all.
+    If `region` is "", the process gets no regional values at all.
     """
-    needed = home_of(key)
-    return needed is not None and not (home and needed == home)
+    needed = key_region(key)
+    return needed is not None and not (region and needed == region)
 
 
-def exported(key: object, entry: Entry, home: str) -> Entry:
-    """`entry` for a receiver in the region `home`. Another region's regional value becomes a ghost."""
-    return (*entry[:STATE], GHOST, None) if entry[STATE] in (LIVE, GHOST) and is_foreign(key, home) else entry
+def exported(key: object, entry: Entry, region: str) -> Entry:
+    """`entry` for a receiver in `region`. Another region's regional value becomes a ghost."""
+    return (*entry[:STATE], GHOST, None) if entry[STATE] in (LIVE, GHOST) and is_foreign(key, region) else entry
 
 
-def restricted(message: Message, home: str) -> Message:
-    """`message` for a member in the region `home`, without the regional values of other regions."""
+def restricted(message: Message, region: str) -> Message:
+    """`message` for a member in `region`, without the regional values of other regions."""
     if message.__class__ is Delta:
         items = ItemColumns.of(message.items)
-        if not _has_foreign(items.keys, home):
+        if not _has_foreign(items.keys, region):
             return message
-        entries = [exported(key, entry, home) for key, entry in zip(items.keys, items.entries, strict=True)]
+        entries = [exported(key, entry, region) for key, entry in zip(items.keys, items.entries, strict=True)]
         return message._replace(items=ItemColumns(items.keys, entries, items.odd))
     if message.__class__ is Part or message.__class__ is Push:
-        return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, home) else message
+        return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, region) else message
     # Filter any message that has an `entries` field, so that a future message type cannot leak regional values.
     pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())
-    if not pairs or not _has_foreign([key for key, _ in pairs], home):
+    if not pairs or not _has_foreign([key for key, _ in pairs], region):
         return message
-    allowed = [(key, exported(key, entry, home)) for key, entry in pairs]
+    allowed = [(key, exported(key, entry, region)) for key, entry in pairs]
     return cast("Message", cast("Any", message)._replace(entries=allowed))
 
 
 def has_regional(keys: list[Key]) -> bool:
     """Whether a message with these keys depends on the region of its receiver."""
-    return tuple in map(type, keys) and any(home_of(key) is not None for key in keys)
+    return tuple in map(type, keys) and any(key_region(key) is not None for key in keys)
 
 
-def _has_foreign(keys: list[Key], home: str) -> bool:
-    return tuple in map(type, keys) and any(is_foreign(key, home) for key in keys)
+def _has_foreign(keys: list[Key], region: str) -> bool:
+    return tuple in map(type, keys) and any(is_foreign(key, region) for key in keys)

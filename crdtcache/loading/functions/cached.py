@@ -261,7 +261,7 @@ class Cached(functools.partial[Any], Generic[P, R]):
     def _put_now(self, key: Hashable, value: object, ttl: Seconds | Default | None, tags: list[str]) -> Version:
         """Store `value`. If the function may yet turn out to learn tags, `Source.rejects` can recognize the value."""
         cache = self._cache
-        if self.rule.home is None and self._loader.trust is Trust.UNTIL_ANY_INVALIDATION:
+        if self.rule.region is None and self._loader.trust is Trust.UNTIL_ANY_INVALIDATION:
             tag_versions = cache.writer.tag_versions(tags)
             stored = cache.converter.encoded(value, key=key, tag_versions=tag_versions)
             as_of = cache.began(key, writes=True)
@@ -435,7 +435,7 @@ def _caller(
     """
     stored_key, remembered = loader.rule.stored_key, _remembered(key_of)
     key_for, cache, checks_age, in_transaction, in_run = (
-        remembered if loader.rule.home is None else lambda *args, **kwargs: stored_key(remembered(*args, **kwargs)),
+        remembered if loader.rule.region is None else lambda *args, **kwargs: stored_key(remembered(*args, **kwargs)),
         loader.cache,
         loader.checks_age,
         entered.get,
@@ -563,11 +563,11 @@ class Options(NamedTuple):
             name, self.ttl, stale_ms, self.negative_ttl, self.cache_if, self.single_flight, errors, share, soft_s
         )
         is_uniform = self.cache_if is None and self.negative_ttl is None and not callable(self.ttl)
-        lag_ms, home = cache.lag_ms(self.source_lag), cache.home(self.regional)
+        lag_ms, region = cache.lag_ms(self.source_lag), cache.region_for(self.regional)
         if soft_s is not None and self.background is None:
             cache.note_once(f"choose {name}", f"{name} {_CHOOSE}")
         rule = rule._replace(partition_ms=cache.partition.checked(self.partition_ttl))
-        return rule._replace(lag_ms=lag_ms, home=home, is_uniform=is_uniform, background=self.background)
+        return rule._replace(lag_ms=lag_ms, region=region, is_uniform=is_uniform, background=self.background)
 
     def _soft_timeout_s(self, stale_ms: int) -> float | None:
         """How long a caller waits for a refresh in the background; None if refreshes run in their callers."""

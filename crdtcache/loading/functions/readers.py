@@ -52,7 +52,7 @@ class Readers:
     def add_namespace(self, name: str, rule: Rule, *, has_loader: bool) -> None:
         """Note a namespace, if it is regional, or has a loader, a time to live or a stale time of its own."""
         is_reader = has_loader or rule.stale_ms or rule.partition_ms or not isinstance(rule.ttl, Default)
-        if rule.home is not None or (is_reader and len(self._namespaces) < _MOST_NAMESPACES):
+        if rule.region is not None or (is_reader and len(self._namespaces) < _MOST_NAMESPACES):
             self._namespaces[name] = rule
 
     def prefixes(self) -> list[str]:

@@ -184,7 +184,7 @@ def _begin_at(
                 cache.learning.add(each.rule.name)
             else:
                 each.function.note_learning()
-    if cache.is_guard(at) or any(each.rule.home is not None for each in found):
+    if cache.is_guard(at) or any(each.rule.region is not None for each in found):
         tag_versions = None  # delete instead of storing: a value under the plain key would reach all regions
     elif replaced.learns_tags or any(each.learns_tags or each.rule.name in cache.learning for each in found):
         # Delete instead of storing. The tags depend on the data, and those of the replaced value may be wrong now, as

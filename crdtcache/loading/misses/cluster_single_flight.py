@@ -179,7 +179,7 @@ def announce(cache: LoaderApi, rule: Rule, loads: list[Load], near_s: float, far
     for load in loads:
         load.announced = cache.announcement_key(load.key, refreshes_ahead=bool(rule.refresh_ahead))
     sent = cache.announce_new([load.announced for load in loads], _LEASE_MS)
-    far_s = min(far_s, _FAR_PAUSE_S) if sent and rule.home is None else 0.0
+    far_s = min(far_s, _FAR_PAUSE_S) if sent and rule.region is None else 0.0
     have_answered, end_s = cache.ask_regions(far_s), now() + far_s
     yield from _await_acks(cache, rule.name, [*sent], near_s)
     if not have_answered():

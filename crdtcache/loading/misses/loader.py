@@ -100,7 +100,7 @@ class Loader(Source):
         cache, rule, key = self.cache, self.rule, load.key
         self.check_place()
         pace = self.pace_of(produce)
-        if load.tags or pace.took_s >= SLOW_S or rule.home is not None or not rule.single_flight:
+        if load.tags or pace.took_s >= SLOW_S or rule.region is not None or not rule.single_flight:
             return None
         arguments = arguments_of(produce)
         if cache.interrupts() or Flights.interrupts() or current(arguments):
@@ -149,7 +149,7 @@ class Loader(Source):
 
     def present_keys(self, below: str) -> list[Any]:
         """The keys with the prefix `below` that have values. Regional values are listed by their plain keys."""
-        return self.cache.reader.keys_below(below) if self.rule.home is None else [*regional_keys(self.cache, below)]
+        return self.cache.reader.keys_below(below) if self.rule.region is None else [*regional_keys(self.cache, below)]
 
     def known_keys(self, below: str = "") -> list[Any]:
         """All keys that have an entry or are being loaded.

@@ -6,22 +6,22 @@ from typing import Any
 
 from crdtcache.cache.long_keys import Listed, may_be_short
 from crdtcache.core.map.internal_keys import is_tag
-from crdtcache.core.wire.regional import home_of, regional_key
+from crdtcache.core.wire.regional import key_region, regional_key
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.values.tag_envelope import tag_versions_in
 
 
 def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
     """Map each plain key with the prefix `below` to the key of its regional value, if that is in memory."""
-    reader, home = cache.reader, cache.converter.region
+    reader, region = cache.reader, cache.converter.region
     guards = reader.known_keys(below)
-    found = {guard: key for guard in guards if (key := regional_key(home, guard)) in cache.mapping}
+    found = {guard: key for guard in guards if (key := regional_key(region, guard)) in cache.mapping}
     short = {guard for guard in guards if guard not in found and may_be_short(guard)}
     # The key of a regional value cannot be derived from a guard whose long key was shortened. Find such values by
     # scanning all keys, and read each value's guard from its tag versions.
     for key in reader.snapshot() if short else ():
-        if home_of(key) == home and may_be_short(key):
+        if key_region(key) == region and may_be_short(key):
             guard = next((tag for tag, _, _ in tag_versions_in(reader.shown(key)) if not is_tag(tag)), None)
             if guard is not None and guard in short:
-                found[guard] = regional_key(home, Listed(guard, key))
+                found[guard] = regional_key(region, Listed(guard, key))
     return found

@@ -437,7 +437,7 @@ class Execution:
     def _lasting_ms(self) -> int | None:
         """For how long a regional result will probably be kept; None for ever."""
         rule = self._source.rule
-        if rule.home is None or callable(rule.ttl):
+        if rule.region is None or callable(rule.ttl):
             return 0
         ttl_ms = self._cache.converter.expiry(rule.ttl, None, 0)
         return ttl_ms + rule.stale_ms if ttl_ms else None

@@ -302,7 +302,7 @@ class Namespace(MutableMapping[K, V]):
 
         Entering it raises `LockError` at once if that entry is a value. A regional namespace refuses all locks.
         """
-        if self._loading.rule.home is not None:
+        if self._loading.rule.region is not None:
             raise ConfigError("a regional value cannot be a lock; use the node or an ordinary namespace for lock()")
         if self._loader is not None:
             text = f"readers of {self.name} get the token of a lock in place of the loader's value: {advice(self.name)}"
@@ -313,7 +313,7 @@ class Namespace(MutableMapping[K, V]):
 
     def _ttl_of_add(self, ttl: Seconds | Default | None, confirm: object, *, counter: bool) -> Seconds | Default | None:
         """The time to live of an `add`. Raises ValueError for options that a regional value cannot have."""
-        if self._loading.rule.home is not None and (confirm or counter):
+        if self._loading.rule.region is not None and (confirm or counter):
             raise ConfigError(
                 "a regional value can be neither pinned nor a counter; use an ordinary namespace for add(confirm=...) "
                 "and add(counter=True)"

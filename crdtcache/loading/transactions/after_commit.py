@@ -20,7 +20,7 @@ from typing import Final
 
 from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.core.entry import Value, Version
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.tracking import Transaction, at_end
 from crdtcache.process.fork_hooks import in_children
@@ -51,7 +51,7 @@ class Saving:
             cache,
             name,
             key,
-            tag_versions if home_of(key) is None else None,
+            tag_versions if key_region(key) is None else None,
         )
         self._as_of = cache.began(key, writes=True)
 

@@ -411,7 +411,7 @@ class ReplicaView:
         entry, clear_version, seen, peers, *rest = self.trace(checked_key(key))
         own, caller = self.upstream.peers(0)[0]._replace(connected=False, standing="left"), served.identity.name
         others = [peer for peer in peers if (peer.name, peer.origin) != (caller, served.origin)]
-        return Done((portable(entry, key, served.home), clear_version, seen, [own, *others], *rest))
+        return Done((portable(entry, key, served.allowed_region), clear_version, seen, [own, *others], *rest))
 
     def _replicated_for(
         self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: int

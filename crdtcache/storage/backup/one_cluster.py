@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from crdtcache.core.entry import VALUE, Entry, Key
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.backup.contents import Contents, Place
 from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted
 from crdtcache.storage.value_log.log import VALUES, ValueLog
@@ -110,7 +110,7 @@ def _complete(
 
 def unasked(ghosts: Sequence[tuple[Key, Entry]]) -> list[Place]:
     """The places of values for which no node can be asked."""
-    return [Place.UNKNOWN if home_of(key) is None else Place.REGION for key, _ in ghosts]
+    return [Place.UNKNOWN if key_region(key) is None else Place.REGION for key, _ in ghosts]
 
 
 def _batches(ghosts: Iterable[tuple[Key, Entry]]) -> Iterator[list[tuple[Key, Entry]]]:

@@ -51,7 +51,7 @@ from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
-from crdtcache.core.wire.regional import exported, home_of
+from crdtcache.core.wire.regional import exported, key_region
 
 T = TypeVar("T")
 E = TypeVar("E", bound="Entry | None")
@@ -87,10 +87,12 @@ def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -
     keys = [key for key, entry in changes if entry is not None]
     entries = [entry for _, entry in changes if entry is not None]
     forgotten = [key for key, entry in changes if entry is None]
-    indexes = [index for index, key in enumerate(keys) if home_of(key) is not None] if tuple in map(type, keys) else []
+    indexes = (
+        [index for index, key in enumerate(keys) if key_region(key) is not None] if tuple in map(type, keys) else []
+    )
     regional = (indexes, _columns([entries[index] for index in indexes])) if indexes else None
     for index in indexes:
-        entries[index] = exported(keys[index], entries[index], home="")
+        entries[index] = exported(keys[index], entries[index], region="")
     more: list[object] = [regional] if regional or in_memory else []
     if in_memory:
         more.append(bytes(map(in_memory.__contains__, keys)))

@@ -22,7 +22,7 @@ from crdtcache.config.overflow_url import shown_url, without_password
 from crdtcache.config.settings import Settings
 from crdtcache.core.entry import EXPIRES, GHOST, LIVE, STATE, Entry, Key
 from crdtcache.core.replica import Replica
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exit_hooks import at_exit, despite_signals, not_at_exit
 from crdtcache.process.fork_hooks import rng
@@ -151,7 +151,7 @@ class OverflowStore(EvictedValues):
 
     def _keep(self, key: Key, entry: Entry) -> bool:
         # Regional values never go to the store, which might be outside their region (H1).
-        if home_of(key) is not None or entry[STATE] != LIVE:
+        if key_region(key) is not None or entry[STATE] != LIVE:
             return False
         if (loaded := self._loaded.pop(key, None)) is not None:
             if loaded.version != entry[:2]:
@@ -190,7 +190,8 @@ class OverflowStore(EvictedValues):
         earlier = [self.read_earlier and self.read_earlier(key, ghost) for key, ghost in ghosts]
         # The store never has a regional value, so its silence says nothing about one.
         asks = [
-            not isinstance(old, tuple) and home_of(key) is None for (key, _), old in zip(ghosts, earlier, strict=True)
+            not isinstance(old, tuple) and key_region(key) is None
+            for (key, _), old in zip(ghosts, earlier, strict=True)
         ]
         stored = iter(self._read_records(client, list(compress(ghosts, asks))) if any(asks) else ())
         return [(next(stored) if is_asked else None) or old for old, is_asked in zip(earlier, asks, strict=True)]
@@ -393,7 +394,7 @@ class OverflowStore(EvictedValues):
         """Take the next `_STEP` of `keys`, and return their non-regional entries in `state`. None at the end."""
         with self._lock:
             found = [(key, self._replica.table.entries.get(key)) for key in islice(keys, _STEP)]
-        chosen = [(key, entry) for key, entry in found if entry and entry[STATE] == state and home_of(key) is None]
+        chosen = [(key, entry) for key, entry in found if entry and entry[STATE] == state and key_region(key) is None]
         return chosen if found else None
 
     def _current(self, key: Key, version: tuple[int, int]) -> Entry | None:

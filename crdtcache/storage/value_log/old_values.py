@@ -17,7 +17,7 @@ from xxhash import xxh3_64_intdigest
 
 from crdtcache.core.entry import LIVE, ORIGIN, STAMP, STATE, Entry, Key, key_bytes
 from crdtcache.core.value_bytes import value_of
-from crdtcache.core.wire.regional import home_of
+from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.sqlite_file import SqliteFile
 
 Current: TypeAlias = "Callable[[Key], Entry | None]"
@@ -52,7 +52,7 @@ def _ids(key: Key, entry: Entry) -> Iterator[int]:
 
     The first id of a regional value is salted, so releases before 0.4.0 cannot send that value to other regions.
     """
-    salt = b"" if home_of(key) is None else b"regional"
+    salt = b"" if key_region(key) is None else b"regional"
     yield _hash(salt + key_bytes(key), entry[STAMP] ^ entry[ORIGIN])
     yield _hash(b"%016x%016x" % entry[:2] + key_bytes(key), 0)
 

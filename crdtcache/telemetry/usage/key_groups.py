@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.map.internal_keys import cleared_namespace_of, named
-from crdtcache.core.wire.regional import home_of, plain_key_of
+from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.telemetry.redaction import token_start, without_tokens
 
 
@@ -65,7 +65,7 @@ def group_of(key: Any) -> Group:
             return INTERNAL
         if (namespace := cleared_namespace_of(key)) is not None:
             return Group(CLEARS, group_of((namespace,)).prefix)
-        if (inner := plain_key_of(key) if home_of(key) is not None else named(key)) is not key:
+        if (inner := plain_key_of(key) if key_region(key) is not None else named(key)) is not key:
             return group_of(inner)
         if key and key[0].__class__ is str and (function := _FUNCTION.match(key[0])):
             return Group(f"{function[1]}()")

@@ -202,8 +202,10 @@ class OwnModules:
             raise
         _name_in_parent(name)
         if source is not None and original is None:
-            for home in {each.home for each in source.statements if each.is_shared and each.home is not None}:
-                stand_ins.put_into(home)
+            for defined_in in {
+                each.defined_in for each in source.statements if each.is_shared and each.defined_in is not None
+            }:
+                stand_ins.put_into(defined_in)
         return module
 
     def _share(self, statement: Statement) -> None:

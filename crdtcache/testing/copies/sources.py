@@ -30,18 +30,18 @@ from crdtcache.testing.virtual.system import collect_garbage
 
 @dataclass
 class Statement:
-    """A top-level statement. `results` has the names that its first run has bound, in the module `home`."""
+    """A top-level statement. `results` has the names that its first run has bound, in the module `defined_in`."""
 
     code: CodeType
     names: list[str]
     syntax: ast.stmt
-    home: ModuleType | None = None
+    defined_in: ModuleType | None = None
     results: dict[str, Any] = field(default_factory=dict)
     is_rejected_class: bool = False
 
     def note_run(self, module: ModuleType) -> None:
         """Take the results from `module`."""
-        self.home = module
+        self.defined_in = module
         self.results = {name: vars(module)[name] for name in self.names if name in vars(module)}
 
     def run(self, module: ModuleType) -> None:
@@ -83,7 +83,7 @@ class Source(Loader):
         for statement in self.statements:
             if isinstance(statement.syntax, ast.Import | ast.ImportFrom):
                 statement.run(module)
-            elif statement.home is None:
+            elif statement.defined_in is None:
                 statement.run(module)
                 statement.note_run(module)
             elif statement.is_shared or not self._run_again(statement, module):
@@ -120,7 +120,7 @@ class Source(Loader):
 
     def create_module(self, _spec: ModuleSpec) -> ModuleType | None:
         """For an ordinary import: the first copy, whose globals the methods of shared classes use."""
-        return next((statement.home for statement in self.statements if statement.defines_a_class), None)
+        return next((statement.defined_in for statement in self.statements if statement.defines_a_class), None)
 
     def exec_module(self, module: ModuleType) -> None:
         """For an ordinary import."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
-from crdtcache.values.class_names import home
+from crdtcache.values.class_names import full_name
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
 
@@ -32,7 +32,7 @@ def _order(array: Any) -> str:
 
 def is_raw_array(part: Any) -> bool:
     """Whether `part` is an array that is stored as the bytes of its items."""
-    return home(type(part)) == "numpy.ndarray" and not part.dtype.hasobject
+    return full_name(type(part)) == "numpy.ndarray" and not part.dtype.hasobject
 
 
 def with_content(array: Any, content: object) -> list[object]:

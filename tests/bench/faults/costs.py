@@ -84,7 +84,7 @@ class _Traffic:
         self._fleet = fleet
         self._healthy = healthy
         self._anywhere = itertools.cycle(healthy)
-        self._home = [host for host in healthy if _region_of(host) == "eu"]
+        self._local = [host for host in healthy if _region_of(host) == "eu"]
         self._tokens: list[str] = []
 
     def warm_up(self) -> None:
@@ -106,8 +106,8 @@ class _Traffic:
     def second(self, second: int) -> Iterator[Request]:
         """Make the requests of one second."""
         sim = self._fleet.sim
-        home = [host for host in self._home if self._fleet.is_ready(host)]
-        host = home[second % len(home)]
+        local = [host for host in self._local if self._fleet.is_ready(host)]
+        host = local[second % len(local)]
         users = range(second % _ROUND_S, USERS, _ROUND_S)
         yield sim.request("log_in", USERS + second % USERS, at=host)
         yield sim.request("logged_out", [self._tokens[user] for user in users], at=host)

@@ -27,7 +27,7 @@ def test_a_write_is_encoded_once_for_all_other_regions(world):
 
 
 @pytest.mark.parametrize("order", ["bc", "cb"])
-def test_a_regional_value_reaches_only_its_home(world, order):
+def test_a_regional_value_reaches_only_its_region(world, order):
     key = regional_key("us", "k")
     world.put("a", key, "v")
     for name in order:

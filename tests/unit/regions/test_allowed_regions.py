@@ -1,4 +1,4 @@
-"""H1 for the processes that have no home, or another one: older releases, and followers."""
+"""H1 for the processes that announce no region, or another one: older releases, and followers."""
 
 import pytest
 
@@ -22,7 +22,7 @@ CARRIERS = [
 
 
 @pytest.mark.parametrize("message", CARRIERS, ids=lambda message: type(message).__name__)
-def test_a_message_has_a_regional_value_only_for_its_home(message):
+def test_a_message_has_a_regional_value_only_for_its_region(message):
     assert b"PRIVATE" in encode(message, "eu")
     assert b"PRIVATE" not in encode(message, "us") + encode(message)
 
@@ -33,7 +33,7 @@ def test_these_are_all_messages_that_can_carry_a_value():
     assert able == {*map(type, CARRIERS), WarmReply}  # `test_warm_up` shows that this one stays in its region
 
 
-def test_a_member_that_announces_no_home_gets_no_value_and_is_named(monkeypatch):
+def test_a_member_that_announces_no_region_gets_no_value_and_is_named(monkeypatch):
     world = World(["a", "near", "old"], region="eu")
     hello = world["old"].links.hello
     monkeypatch.setattr(world["old"].links, "hello", lambda reading: hello(reading)._replace(regional=False))
@@ -44,4 +44,4 @@ def test_a_member_that_announces_no_home_gets_no_value_and_is_named(monkeypatch)
     world.run(100)
     assert world.held("near", KEY)[STATE:] == (LIVE, "PRIVATE")
     assert (world.held("old", KEY)[STATE], world.held("old", KEY)[VALUE]) == (GHOST, None)
-    assert world["a"].links.without_home() == ["old"]
+    assert world["a"].links.too_old_for_regional() == ["old"]
