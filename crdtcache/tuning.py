@@ -137,10 +137,10 @@ class Tuning:
     # The least time that a suspect gets to prove that it is alive, scaled by log10 of the number of members. Raising it
     # tolerates longer pauses, but detects failures later.
     suspect_ms: int = 4_000
-    # How long the addresses and rows of former members are kept (90 days). Raising it allows longer absences.
+    # How long the addresses and frontiers of former members are kept (90 days). Raising it allows longer absences.
     forget_ms: int = 7_776_000_000
-    # The most origins that keep a row in the version vector. Beyond it, the rows of the processes that ended first are
-    # pruned. Raising it costs memory and traffic.
+    # The most origins that keep a frontier in the version vector. Beyond it, those of the processes that ended first
+    # are pruned. Raising it costs memory and traffic.
     origins: int = 4_096
 
     # Links
@@ -215,7 +215,7 @@ class Tuning:
         return self.min_dead_age_ms // 2
 
     def least_prune_ms(self) -> int:
-        """How old an origin's last write must be before its row may be pruned from the version vector.
+        """How old an origin's last write must be before its frontier may be pruned from the version vector.
 
         By then, the tombstones of that origin's deletes have been collected.
         """

@@ -36,7 +36,7 @@ from crdtcache.core.wire.messages import (
     Late,
     Leaving,
     List,
-    MemberRow,
+    MemberRecord,
     Nodes,
     Offer,
     Open,
@@ -104,10 +104,12 @@ def entries(draw: st.DrawFn, versions: st.SearchStrategy[tuple[int, int]] | None
     return (stamp, origin, touch, toucher, draw(expiries), load_time(stamp, origin), state, value)
 
 
-rows = st.builds(lambda origin, last, more: (origin, last, min(last + more, (1 << 64) - 1)), origins, words64, words64)
+frontiers = st.builds(
+    lambda origin, last, more: (origin, last, min(last + more, (1 << 64) - 1)), origins, words64, words64
+)
 clear_versions = st.tuples(words64, words64)
 texts = st.text(max_size=10)
-members = st.builds(MemberRow, origins, words64, texts, texts, texts, texts, words64)
+members = st.builds(MemberRecord, origins, words64, texts, texts, texts, texts, words64)
 
 
 @st.composite
@@ -148,7 +150,7 @@ messages = st.one_of(
     deltas(),
     st.builds(
         ContextMessage,
-        st.lists(rows, max_size=4),
+        st.lists(frontiers, max_size=4),
         words64,
         clear_versions,
         st.lists(members, max_size=2),
@@ -162,7 +164,7 @@ messages = st.one_of(
     st.builds(
         Ready,
         sessions,
-        st.lists(rows, max_size=4),
+        st.lists(frontiers, max_size=4),
         words64,
         clear_versions,
         words64,

@@ -78,7 +78,7 @@ class FolderSource:
         saved = decode_accounted(copied.context)
         if saved.isolated:
             return []
-        has_other_writers = len(saved.rows) > 1  # releases up to 0.7 do not save the number of hosts
+        has_other_writers = len(saved.frontiers) > 1  # releases up to 0.7 do not save the number of hosts
         if _is_locked(self._folder) and (saved.hosts or has_other_writers):
             return [f"{self.checked}: {_AS_THE_SERVICE}"]
         if saved.hosts:

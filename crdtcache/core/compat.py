@@ -35,7 +35,7 @@ def full_links(links: Iterable[Link]) -> list[Link]:
 
 def full_members(members: Iterable[Member]) -> list[Member]:
     """The members that know all keys."""
-    return [member for member in members if not member.row.partial]
+    return [member for member in members if not member.record.partial]
 
 
 # ---- pulls from a partial member ------------------------------------------------------------------------------------
@@ -124,7 +124,7 @@ class PartialMembers:
         """Queue a partial member's question about a key that it does not store. `answer` replies later."""
         behind = self._answer(question, reading).behind
         # Empty the list of writes that the asker has forgotten before queuing the question. The list may have thousands
-        # of rows, and was needed only to compute `behind`.
+        # of frontiers, and was needed only to compute `behind`.
         link.compat.questions.append((question._replace(forgotten=[]), behind))
         self._ready[link.number] = None
 

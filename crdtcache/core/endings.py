@@ -20,7 +20,7 @@ from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, machine_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.arrivals import last_heard_ms
-from crdtcache.core.wire.messages import MemberRow
+from crdtcache.core.wire.messages import MemberRecord
 
 _TOGETHER: Final = 20  # members that are lost within this multiple of `silent_ms` may be behind one cut
 _LONGEST_MINORITY_MS: Final = 86_400_000  # after so long, the other side was more likely shut down than cut off
@@ -55,17 +55,17 @@ class Endings:
     def _is_missing(self, member: Member) -> bool:
         return self._members.is_absent(member) and self._members.may_return(member) and not member.claim.ended
 
-    def _own_row(self) -> MemberRow:
+    def _own_record(self) -> MemberRecord:
         state = self._state
         generation = state.detector.own.generation
         address = self._joining.own_address()
-        return MemberRow(state.map.origin, generation, self._members.name, state.region, "", address, 0)
+        return MemberRecord(state.map.origin, generation, self._members.name, state.region, "", address, 0)
 
     def _count_sides(self, missing: list[Member], now_ns: int) -> None:
         """M5: compare the hosts that were lost together with each member to those that are still linked."""
-        linked = [member.row for member in self._members.up() if member.link is not None]
-        here = set(map(_machine, [self._own_row(), *linked]))
-        latest_ns = {_machine(each.row): each.down_ns for each in sorted(missing, key=lambda each: each.down_ns)}
+        linked = [member.record for member in self._members.up() if member.link is not None]
+        here = set(map(_machine, [self._own_record(), *linked]))
+        latest_ns = {_machine(each.record): each.down_ns for each in sorted(missing, key=lambda each: each.down_ns)}
         losses_ns = sorted(at_ns for machine, at_ns in latest_ns.items() if machine not in here)
         span_ns = _TOGETHER * self._state.tuning.silent_ms * MS
         for member in missing:
@@ -76,34 +76,34 @@ class Endings:
                 member.majority_until_ns = min(now_ns + span_ns, limit_ns)
 
     def _judge(self, missing: list[Member], now_ns: int) -> None:
-        own = self._own_row()
-        by_host: defaultdict[tuple[str, str], list[MemberRow]] = defaultdict(list)
-        for row in own, *(member.row for member in self._members.known.values()):
-            by_host[row.region, host_of(row.advertise)].append(row)
-        present = [member.row for member in self._members.up() if not self._members.is_absent(member)]
+        own = self._own_record()
+        by_host: defaultdict[tuple[str, str], list[MemberRecord]] = defaultdict(list)
+        for record in own, *(member.record for member in self._members.known.values()):
+            by_host[record.region, host_of(record.advertise)].append(record)
+        present = [member.record for member in self._members.up() if not self._members.is_absent(member)]
         for member in missing:
-            neighbours = by_host[member.row.region, host_of(member.row.advertise)]
+            neighbours = by_host[member.record.region, host_of(member.record.advertise)]
             self._testify(member)
             if self._has_successor(member, neighbours) or self._seems_killed(member):
                 self._state.detector.declare_ended(member, now_ns)
             elif not member.is_given_up:
                 member.is_given_up = self._has_timed_out(member, present, now_ns)
 
-    def _has_successor(self, member: Member, neighbours: list[MemberRow]) -> bool:
+    def _has_successor(self, member: Member, neighbours: list[MemberRecord]) -> bool:
         """Whether a later process has the folder or address of `member`, or runs on its host beside its closed port."""
-        row = member.row
+        record = member.record
         if self._members.is_predecessor(member):
             return True
-        if not row.advertise:
+        if not record.advertise:
             return False
-        if any(each.advertise == row.advertise and each.generation > row.generation for each in neighbours):
+        if any(each.advertise == record.advertise and each.generation > record.generation for each in neighbours):
             return True
         last_ms = last_heard_ms(self._state, member)
         return self._state.directory.is_port_closed(member) and any(each.generation > last_ms for each in neighbours)
 
     def _testify(self, member: Member) -> None:
         """Tell the region if this replica has seen the link of `member` end, and finds its port closed."""
-        is_near = member.row.region == self._state.region
+        is_near = member.record.region == self._state.region
         if is_near and member.claim.gone and member.has_hung_up and self._state.directory.is_port_closed(member):
             self._state.detector.testify(member)
 
@@ -115,34 +115,37 @@ class Endings:
         """Whether most hosts of its region have testified. Behind a rejecting firewall, a minority sees the same."""
         if self._members.origin not in member.closed_for or member.may_be_majority:
             return False
-        voters = [self._own_row(), *(each.row for each in self._members.known.values() if self._votes(each, member))]
-        if not all(self._members.worth(row.origin) for row in voters[1:]):
+        voters = [
+            self._own_record(),
+            *(each.record for each in self._members.known.values() if self._votes(each, member)),
+        ]
+        if not all(self._members.worth(record.origin) for record in voters[1:]):
             return True  # in so large a region, only a few members had a link to it (W4)
-        witnesses = {_machine(row) for row in voters if row.origin in member.closed_for}
-        hosts = set(map(_machine, voters)) - {_machine(member.row)}
+        witnesses = {_machine(record) for record in voters if record.origin in member.closed_for}
+        hosts = set(map(_machine, voters)) - {_machine(member.record)}
         return 2 * len(witnesses) > len(hosts | witnesses)
 
     def _votes(self, voter: Member, member: Member) -> bool:
-        if voter is member or voter.row.region != member.row.region or self._members.has_ended(voter):
+        if voter is member or voter.record.region != member.record.region or self._members.has_ended(voter):
             return False
-        return voter.row.generation <= last_heard_ms(self._state, member)  # a later one has seen no link end
+        return voter.record.generation <= last_heard_ms(self._state, member)  # a later one has seen no link end
 
     def _is_unlisted(self, member: Member) -> bool:
         """Whether `member` is down and `peers=` has dropped it. A name server in a minority may drop all others."""
         if not member.claim.gone or (member.may_be_majority and not member.has_hung_up):
             return False
-        return self._state.directory.book.is_dropped(member.row.advertise)
+        return self._state.directory.book.is_dropped(member.record.advertise)
 
-    def _has_timed_out(self, member: Member, present: list[MemberRow], now_ns: int) -> bool:
+    def _has_timed_out(self, member: Member, present: list[MemberRecord], now_ns: int) -> bool:
         """Whether `member` has been silent for `gc_hold_ms`, while others of its region are heard."""
         if now_ns - member.down_ns < self._state.tuning.gc_hold_ms * MS:
             return False
-        hosts = {_machine(row) for row in present if row.region == member.row.region}
+        hosts = {_machine(record) for record in present if record.region == member.record.region}
         if member.may_be_majority:
-            hosts.discard(_machine(self._own_row()))  # a host that is cut off still hears its own workers
+            hosts.discard(_machine(self._own_record()))  # a host that is cut off still hears its own workers
         return bool(hosts)
 
 
-def _machine(row: MemberRow) -> tuple[str, str]:
+def _machine(record: MemberRecord) -> tuple[str, str]:
     """The workers of a host count once. Two regions may use the same private addresses."""
-    return row.region, machine_of(row.advertise) or row.name
+    return record.region, machine_of(record.advertise) or record.name

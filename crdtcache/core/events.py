@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.core.entry import Entry, Key
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 
 
 class Change(NamedTuple):
@@ -54,20 +54,20 @@ class PeerUp(NamedTuple):
     """The first link to a member is up."""
 
     link: int
-    hello: Hello | MemberRow
+    hello: Hello | MemberRecord
 
 
 class PeerDown(NamedTuple):
     """The last link to a member is gone."""
 
-    hello: Hello | MemberRow
+    hello: Hello | MemberRecord
     reason: str
 
 
 class PeerGone(NamedTuple):
     """A member is gone: no other member hears it, or it said that it was leaving."""
 
-    member: MemberRow
+    member: MemberRecord
     reason: str  # "down" or "left"
 
 

@@ -51,7 +51,7 @@ class Partitions:
     def review(self, reading: Reading) -> Cuts:
         """Note whether a partition has begun or ended."""
         self._review_members(reading)
-        names = [self._members.known[origin].row.name for origin in self._behind_since_ms]
+        names = [self._members.known[origin].record.name for origin in self._behind_since_ms]
         names += self._review_seeds(reading)
         if not (names or self._joining.ready):
             names = [UNJOINED]
@@ -92,10 +92,10 @@ class Partitions:
             self._give_up(reading)
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
-        places = [name, *(member.row.advertise for member in named)]
+        places = [name, *(member.record.advertise for member in named)]
         seeds = [address for address in self._book.seeds() if any(_is_at(address, place) for place in places)]
         self._state.detector.declare_gone(seeds, reading.mono_ns)
-        names = list(dict.fromkeys(member.row.name for member in named))
+        names = list(dict.fromkeys(member.record.name for member in named))
         return names or [address for address in seeds if address in self._book.gone]
 
     def ignoring_gone_seeds(self) -> list[str]:
@@ -128,7 +128,7 @@ class Partitions:
 
     def _follow(self, member: Member, reading: Reading) -> Arrival:
         """B1, B2: how far the writes of `member` are here. If they have just caught up, distrust the time until now."""
-        origin = member.row.origin
+        origin = member.record.origin
         arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
         before_ms = unix_ms(arrival.upto_ns, reading)
         arrival.update(self._state, member, reading, is_ready=self._joining.ready)
@@ -140,7 +140,7 @@ class Partitions:
         return arrival
 
     def _first_arrival(self, member: Member, reading: Reading) -> Arrival:
-        if member.row.origin in self._judged:  # it was cut off after all
+        if member.record.origin in self._judged:  # it was cut off after all
             return Arrival(member.lost_ns or member.down_ns, is_behind=True)
         if member.link is None and member.claim.state != MemberState.ALIVE:
             return Arrival(member.down_ns)
@@ -202,7 +202,7 @@ class Partitions:
 
 
 def _is_named(member: Member, name: str) -> bool:
-    return name == member.row.name or _is_at(member.row.advertise, name)
+    return name == member.record.name or _is_at(member.record.advertise, name)
 
 
 def _is_at(address: str, place: str) -> bool:

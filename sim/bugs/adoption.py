@@ -15,19 +15,19 @@ from sim.bugs import Patch, bug
 
 
 @bug("answered-late")
-def c3_some_rows_only() -> list[Patch]:
-    """C3: only the rows of origins whose log could not answer are adopted, not all rows of the peer in one step."""
+def c3_some_frontiers_only() -> list[Patch]:
+    """C3: only the frontiers of origins whose log could not answer are adopted, not all in one step."""
     adopt = AntiEntropy.__dict__["_adopt"]
 
-    def broken(self: AntiEntropy, link: Any, session: RepairSession, rows: list[Any], reading: Reading) -> None:
-        adopt(self, link, session, [row for row in rows if row[0] in session.own.adopts], reading)
+    def broken(self: AntiEntropy, link: Any, session: RepairSession, frontiers: list[Any], reading: Reading) -> None:
+        adopt(self, link, session, [frontier for frontier in frontiers if frontier[0] in session.own.adopts], reading)
 
     return [Patch(AntiEntropy, "_adopt", broken)]
 
 
 @bug("back-while-filled")
 def c3_peer_not_asked() -> list[Patch]:
-    """C3: rows are adopted although another peer has sent a value meanwhile, which this peer may know to be deleted."""
+    """C3: frontiers are adopted although another peer has since sent a value that this peer may know to be deleted."""
 
     def broken(*_: Any) -> None:
         return None

@@ -44,7 +44,7 @@ def g1_tombstones_forced_out() -> list[Patch]:
 
 @bug("deploy-in-a-cut")
 def f5_horizon_not_inherited() -> list[Patch]:
-    """F5: a joiner adopts the rows without the horizon."""
+    """F5: a joiner adopts the frontiers without the horizon."""
 
     def broken(*_: Any) -> int:
         return 0
@@ -66,7 +66,7 @@ def f5_horizon_only_since_the_start() -> list[Patch]:
 
 @bug("split-writers")
 def g1_hearsay_counts_at_once() -> list[Patch]:
-    """G1: a member's row that a third one passes on lets deletes go, before its followers' writes are known."""
+    """G1: a member's frontier that a third one passes on lets deletes go, before its followers' writes are known."""
 
     def broken(*_: Any) -> list[int]:
         return []

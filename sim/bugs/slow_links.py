@@ -17,11 +17,13 @@ from sim.bugs import Patch, bug
 
 @bug("slow-link")
 def second_member_gets_a_copy() -> list[Patch]:
-    """W2: the second member of another region is sent each write, where a row would do."""
+    """W2: the second member of another region is sent each write, where a frontier would do."""
     targets = Forwarding._targets  # noqa: SLF001 - a planted bug reaches inside
 
     def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Delivery]:
-        return {to: Delivery.COPY if form is Delivery.ROW else form for to, form in targets(self, origin, role).items()}
+        return {
+            to: Delivery.COPY if form is Delivery.FRONTIER else form for to, form in targets(self, origin, role).items()
+        }
 
     return [Patch(Forwarding, "_targets", broken)]
 

@@ -320,7 +320,7 @@ class Quiet(Check):
       - An entry expires that late, at a different time on each clock. A session may then be running.
       - Nodes stop waiting for a lost member at different times. The last offers its expired entries, and gets GONE.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
-      - Rows are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
+      - Frontiers are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
       - A timer begins a round. The world then lets all agree again, and the quiet phase starts anew.
     """
 
@@ -331,14 +331,14 @@ class Quiet(Check):
         super().__init__(world)
         self._before: dict[tuple[int, str], int] = {}
         self._dead: dict[int, set[tuple[int, int]]] = {}
-        self._rows: list[tuple[tuple[int, int], set[int]]] = []
+        self._frontiers: list[tuple[tuple[int, int], set[int]]] = []
         self._digests: dict[int, int] = {}
         self._expiries: dict[int, list[int]] = {}  # node -> those of its entries that had not died when all agreed
         self._round = 0
 
     def converged(self) -> None:
         """Remember all counters, so that only later changes count."""
-        self._rows, self._round = self._rows_now(), latest_round(self.world.nodes)
+        self._frontiers, self._round = self._frontiers_now(), latest_round(self.world.nodes)
         for node in self.world.nodes:
             if node.replica is not None:
                 stats = node.replica.report.stats()
@@ -354,13 +354,14 @@ class Quiet(Check):
         if latest_round(self.world.nodes) > self._round:
             raise self.fail("a second round in the quiet phase, when all had agreed")
         left = [_dead(node.replica) for node in self.world.nodes if node.replica is not None]
-        same = self._rows_now() == self._rows
+        same = self._frontiers_now() == self._frontiers
         for node in self.world.nodes:
             if node.replica is None or node.index not in self.world.core:
                 continue
             collected = len(self._dead.get(node.index, set()) - left[0].intersection(*left))
             expired = node.replica.report.digest() != self._digests.get(node.index)
-            # A node adopts the prune point of a peer in a session. Followers leave rows to prune until the very end.
+            # A node adopts the prune point of a peer in a session. Followers leave frontiers to prune until the very
+            # end.
             prunes = not same and isinstance(node.replica, Replica)  # 0.2.0 does not tell its gaps
             adopts = prunes and not any(map(node.replica.report.expected, self.world.oracle.last))
             if not (node.replica.report.caught_up() or collected or expired or adopts):
@@ -377,10 +378,10 @@ class Quiet(Check):
                 if same and more > allowed.get(name, 0):
                     raise self.fail(f"{more} {name} in the quiet phase, when all had agreed", node=node.index)
 
-    def _rows_now(self) -> list[tuple[tuple[int, int], set[int]]]:
-        """For each node, its origin and prune point, and the origins of its rows.
+    def _frontiers_now(self) -> list[tuple[tuple[int, int], set[int]]]:
+        """For each node, its origin and prune point, and the origins of its frontiers.
 
-        The prune point shows a row that came back and was pruned again.
+        The prune point shows a frontier that came back and was pruned again.
         """
         running = [node.replica for node in self.world.nodes if node.replica is not None]
         return [((r.origin, r.map.context.prune_point), set(r.map.context.frontier)) for r in running]

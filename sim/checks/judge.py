@@ -130,7 +130,7 @@ class Judge:
     def _may_be_forgotten(self, write: Call) -> bool:
         """Whether all traces of `write` may be gone after a long absence. A set that all could store leaves one.
 
-        That holds until the others have pruned the row of its writer.
+        That holds until the others have pruned the frontier of its writer.
         """
         given = self._given
         if any(last - first > self._tuning.forget_ms for first, last in given.long_absences):

@@ -114,7 +114,8 @@ class Level(FollowerCheck):
     peak of the first.
 
     Some containers need longer than a week to reach their limits, and are compared with these instead: the log, the
-    rows of processes, the members, and those in `_LIMITS`. An item that belongs to a row or a member is not counted.
+    frontiers of processes, the members, and those in `_LIMITS`. An item that belongs to a frontier or a member is not
+    counted.
     """
 
     name = "I21"
@@ -141,15 +142,15 @@ class Level(FollowerCheck):
         """The sizes of the containers on one host. Those with a limit of their own are checked, and left out."""
         assert self.crowd is not None
         replica.check()
-        tuning, rows = self.world.tuning, {*replica.map.context.frontier, *replica.members.known}
-        if len(rows) > tuning.origins * 17 // 16:
-            raise self.fail(f"knows {len(rows)} processes", node=node.index)
+        tuning, origins = self.world.tuning, {*replica.map.context.frontier, *replica.members.known}
+        if len(origins) > tuning.origins * 17 // 16:
+            raise self.fail(f"knows {len(origins)} processes", node=node.index)
         limits = _LIMITS | dict.fromkeys(_OF_MEMBERS, len(replica.members.known) + 2)
         if _END_SHARE * self.world.plan.calm_ms < tuning.fold_ms:  # the first days are too short for K5
-            limits[".registers[]"] = len(rows)
+            limits[".registers[]"] = len(origins)
         workers = [each.upstream_link for each in self._processes() if each.node is node]
         roots = {"replica": replica, "upstream": self.crowd.servers[node.index].upstream, "workers": workers}
-        sizes = _census(roots, rows)
+        sizes = _census(roots, origins)
         for path in [path for path in sizes if path.endswith(tuple(limits))]:
             if (size := sizes.pop(path)) > limits[path[path.rindex(".") :]]:
                 raise self.fail(f"{path} has {size} items, which is beyond its limit", node=node.index)
@@ -163,7 +164,7 @@ class Level(FollowerCheck):
                 raise self.fail(f"{path} had at most {peak} items, and now has at least {least}")
 
 
-def _census(roots: dict[str, object], rows: Container[object]) -> dict[str, int]:
+def _census(roots: dict[str, object], origins: Container[object]) -> dict[str, int]:
     """The size of the largest container at each path. Of several paths to one object, the shortest counts."""
     sizes: dict[str, int] = {}
     seen, waiting = set(), deque(roots.items())
@@ -173,7 +174,9 @@ def _census(roots: dict[str, object], rows: Container[object]) -> dict[str, int]
             continue
         seen.add(id(thing))
         if isinstance(thing, dict | list | set | deque):
-            sizes[path] = max(sizes.get(path, 0), sum(item.__class__ is not int or item not in rows for item in thing))
+            sizes[path] = max(
+                sizes.get(path, 0), sum(item.__class__ is not int or item not in origins for item in thing)
+            )
         elif isinstance(thing, Sized):
             sizes[path] = max(sizes.get(path, 0), len(thing))
         waiting += [(path + name, part) for name, part in _parts(thing) if _holds_any(part)]

@@ -5,8 +5,8 @@ Decision: a write is exempt only if neither the pruning replica nor the peers li
 the replica just before is used, and that of its peers a second before. Otherwise pruning must wait, and the other
 checks find the loss.
 
-A write may return in the very second in which its row would be pruned. It may be lost: it is as old as the pruned row,
-and no row has told of it.
+A write may return in the very second in which its frontier would be pruned. It may be lost: it is as old as that
+frontier, and no frontier has told of it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["Prunes"]
 
 
 class Prunes(Check):
-    """I8: a row is pruned only if its process is gone, or away for longer than members are waited for."""
+    """I8: a frontier is pruned only if its process is gone, or away for longer than members are waited for."""
 
     name = "I8"
 
@@ -36,7 +36,7 @@ class Prunes(Check):
         self._past: deque[dict[int, _State]] = deque([{}], maxlen=10)  # by origin, for a second
 
     def sample(self) -> None:
-        """Find the replicas that have pruned rows since the last sample."""
+        """Find the replicas that have pruned frontiers since the last sample."""
         if self._never:
             return
         running = [(node, node.replica) for node in self.world.nodes if node.replica is not None]
@@ -62,10 +62,10 @@ class Prunes(Check):
     def _pruned(self, node: SimNode, before: _State, now: _State) -> None:
         linked = before.linked & now.linked
         if missing := [origin for origin in linked if origin in before.frontier and origin not in now.frontier]:
-            raise self.fail(f"pruned the row of {missing[0]:016x}, which is connected", node=node.index)
+            raise self.fail(f"pruned the frontier of {missing[0]:016x}, which is connected", node=node.index)
         peers = [self._past[0][origin] for origin in linked if origin in self._past[0]]
         for stamp, origin in self.world.oracle.by_version:
-            # A dot may give a row back between two samples. Such a row begins at the new prune point.
+            # A dot may give a frontier back between two samples. Such a frontier begins at the new prune point.
             if origin in before.frontier and now.frontier.get(origin, now.prune_point) != now.prune_point:
                 continue
             unheard = before.frontier.get(origin, before.prune_point) < stamp <= now.prune_point
@@ -73,15 +73,16 @@ class Prunes(Check):
                 self.world.oracle.waived.add((stamp, origin))
 
     def _has_heard(self, peer: _State, version: tuple[int, int]) -> bool:
-        """Whether the peer knows of that write, by a row or by an entry.
+        """Whether the peer knows of that write, by a frontier or by an entry.
 
-        An entry does not count if its row may have been dropped (D7, S1), and it has been away ever since. Nor does it
-        if a wrong clock has dated it back by `forget_ms`: only a session spreads it, and pruning is due at once.
+        An entry does not count if its frontier may have been dropped (D7, S1), and it has been away ever since. Nor
+        does it if a wrong clock has dated it back by `forget_ms`: only a session spreads it, and pruning is due at
+        once.
         """
         world, write = self.world, self.world.oracle.by_version[version]
         at_ms = write.at / MS
         was_away = any(first <= at_ms and world.now / MS <= last for first, last in world.long_absences)
-        is_unnamed = was_away and peer.may_drop_rows and peer.frontier.get(version[1]) == 0
+        is_unnamed = was_away and peer.may_drop_frontiers and peer.frontier.get(version[1]) == 0
         is_unnamed |= is_misdated(world, write) and stamp_ms(version[0]) + world.tuning.forget_ms < EPOCH_MS + at_ms
         return peer.frontier.get(version[1], 0) >= version[0] or (version in peer.stored and not is_unnamed)
 
@@ -93,11 +94,11 @@ class _State(NamedTuple):
     frontier: dict[int, int]
     linked: set[int]
     stored: set[tuple[int, int]]
-    may_drop_rows: bool = False  # its machine has a disk or a memory limit
+    may_drop_frontiers: bool = False  # its machine has a disk or a memory limit
 
     @classmethod
     def of(cls, node: SimNode, replica: Replica) -> _State:
-        linked = {member.row.origin for member in replica.members.known.values() if member.link is not None}
+        linked = {member.record.origin for member in replica.members.known.values() if member.link is not None}
         stored = {entry[:2] for entry in replica.table.entries.values()}
-        context, may_drop_rows = replica.map.context, bool(node.machine.disk or node.machine.max_bytes)
-        return cls(context.prune_point, dict(context.frontier), linked, stored, may_drop_rows)
+        context, may_drop_frontiers = replica.map.context, bool(node.machine.disk or node.machine.max_bytes)
+        return cls(context.prune_point, dict(context.frontier), linked, stored, may_drop_frontiers)

@@ -429,7 +429,7 @@ class Acknowledged(Check):
     name = "I5"
 
     def sample(self) -> None:
-        """Compare the rows that each replica has of a peer with the peer itself."""
+        """Compare the frontiers that each replica has of a peer with the peer itself."""
         running = {node.replica.origin: node for node in self.world.nodes if node.replica is not None}
         for node in self.world.nodes:
             if node.replica is None:

@@ -26,7 +26,7 @@ def unsettled(nodes: Sequence[SimNode]) -> str:
         untrusted_ms = replica.map.expired_entries.untrusted_until_ms(node.reading())
         if any(0 < replica.map.table.expiry_of(key) <= untrusted_ms for key in replica.map.expired_entries.overdue):
             return f"n{node.index} has expired entries of an old disk, which wait for touches"
-        up = {m.row.origin for m in replica.members.known.values() if m.link is not None}
+        up = {m.record.origin for m in replica.members.known.values() if m.link is not None}
         apart = [origins[o] for o in origins if o not in up | {replica.origin} and replica.members.worth(o)]
         if apart:
             return f"n{node.index} has no link to n{apart[0]}"

@@ -16,7 +16,7 @@ from sim.engine.adapter import SimNode
 
 __all__ = ["SLOW_LINKS", "CatchesUp", "CrossesOnce", "NotStale"]
 
-_WRITE_BYTES = 250  # besides the value: key and version, once more ahead of it, the frame, its echo, and rows
+_WRITE_BYTES = 250  # besides the value: key and version, once more ahead of it, the frame, its echo, and frontiers
 _IDLE_BYTES = 250  # a second, of one connection
 _TAKEOVER = 5 * SECOND  # until another member has taken the place of one that crashed
 

@@ -96,4 +96,4 @@ class Verdicts(Check):
                 bound = bound_ms(world, 0 if node.replica.members.worth(origin) else world.tuning.gc_hold_ms)
                 if world.now - met > bound * MS and not known:
                     late = (world.now - ended) // MS
-                    raise self.fail(f"does not know that {member.row.name} has ended {late} ms ago", node=node.index)
+                    raise self.fail(f"does not know that {member.record.name} has ended {late} ms ago", node=node.index)

@@ -83,7 +83,9 @@ class Pipe:
 def is_sign_of_life(data: bytes) -> bool:
     """Whether a frame is only a keepalive. `advance` makes its link ready when it is due."""
     messages = decode(data, Limits(1_024, 32_768))[1]
-    return not messages or ([type(message) for message in messages] == [ContextMessage] and len(messages[0].rows) == 1)  # type: ignore[union-attr]
+    return not messages or (
+        len(messages) == 1 and isinstance(messages[0], ContextMessage) and len(messages[0].frontiers) == 1
+    )
 
 
 class World:
@@ -348,7 +350,7 @@ class World:
             self.run(50)
             if self.agree():
                 return self.now_ms - start
-        state = {name: (self.visible(name), self[name].map.context.rows()) for name in self.nodes}
+        state = {name: (self.visible(name), self[name].map.context.frontiers()) for name in self.nodes}
         raise AssertionError(f"no agreement within {limit_ms} ms of calm: {state}")
 
     def check(self) -> None:

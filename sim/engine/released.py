@@ -123,6 +123,7 @@ class _OldAccounted(Accounted):
     """Today's `Accounted`, as the releases up to 0.9.0 read it."""
 
     doubted = property(lambda self: self.untrusted)
+    rows = property(lambda self: self.frontiers)
 
 
 class _WithoutHorizon:

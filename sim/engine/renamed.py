@@ -16,8 +16,10 @@ RENAMED: Final[tuple[tuple[str, str], ...]] = (
     ("mark_of", "version_for"),
     ("mark_session", "flag_session"),
     # Members.
+    ("row", "record"),
     ("standing", "state"),
     # Links and repair.
+    ("rows", "frontiers"),
     # Calls.
     ("clear_space", "clear_namespace"),
 )

@@ -188,12 +188,12 @@ class TranscriptStage:
             covered = self.world[name].map.context.covers(stamp, origin)
             self._transcript.append(f"  {name} {'has' if covered else 'has not'} accounted for {version}")
 
-    def rows(self) -> None:
+    def frontiers(self) -> None:
         """Show the context of each node."""
         for name, replica in self.world.nodes.items():
             dots = replica.map.context.dot_count()
             self._transcript.append(
-                f"  {name} has accounted for {self._words.rows(replica.map.context.rows())}"
+                f"  {name} has accounted for {self._words.frontiers(replica.map.context.frontiers())}"
                 + (f" and {dots} beyond" if dots else "")
             )
 

@@ -103,7 +103,7 @@ def touch_meets_set(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def write_at_an_announced_row(seed: int, nodes: int | None) -> Plan:
-    """Rows are announced all the time, and writes fall into the same millisecond. No write is hidden by a row."""
+    """Frontiers are announced all the time, and writes fall into the same millisecond. They hide no write."""
     count = nodes or 3
     return make(
         "write-at-an-announced-row",
@@ -220,7 +220,10 @@ def full_logs(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def written_amid_a_session(seed: int, nodes: int | None) -> Plan:
-    """During a session, more is written than there is room for dots. The adopted rows must not cover those writes."""
+    """During a session, more is written than there is room for dots.
+
+    The adopted frontiers must not cover those writes.
+    """
     rng, count = rng_of("written-amid-a-session", seed), nodes or 2
     ops, wrong = [], []
     for number, start in enumerate((2_000, 6_000, 10_000, 14_000)):
@@ -336,12 +339,15 @@ def rogue_clears(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def dies_with_its_write(seed: int, nodes: int | None) -> Plan:
-    """A writer dies after the row that announces a write, and before any node has the write. No node waits for ever."""
+    """A writer dies after the frontier that announces a write, and before any node has the write.
+
+    No node waits for ever.
+    """
     rng, count = rng_of("dies-with-its-write", seed), max(4, nodes or 5)
     wrong, ops = [], []
     for number in range(6):
         at, writer = 3_000 + 1_400 * number, 2 * rng.randrange((count + 1) // 2)
-        # A node of the other region hears only a row. The one that should get a copy is cut off.
+        # A node of the other region hears only a frontier. The one that should get a copy is cut off.
         wrong.append(faults.cut(((writer, 1 + 2 * rng.randrange(count // 2)),), at - 50, at + 400))
         wrong += [faults.cut(((writer, other),), at - 50, at + 400) for other in range(0, count, 2) if other != writer]
         wrong.append(Fault("crash", at + rng.randrange(50, 95), at + rng.randrange(200, 900), nodes=(writer,)))

@@ -1,4 +1,4 @@
-"""Clusters that are large or old: trees with stalled parents, sparse links, and the rows of many former processes."""
+"""Large or old clusters: trees with stalled parents, sparse links, and the frontiers of many former processes."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def confirmed_writes(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def aged_cluster(seed: int, nodes: int | None) -> Plan:
-    """Deploys replace all processes again and again, until joiners need sessions and the oldest rows are pruned."""
+    """Deploys replace all processes again and again, until joiners need sessions and old frontiers are pruned."""
     rng, count = rng_of("aged-cluster", seed), nodes or 4
     restarts = faults.rolling_restart([index % count for index in range(24)], 2_000, 800, 200)
     return make(
@@ -79,7 +79,7 @@ def aged_cluster(seed: int, nodes: int | None) -> Plan:
 def with_small_thresholds(rng: random.Random, plan: Plan) -> Plan:
     """`plan` with thresholds at which its few nodes may behave as hundreds do, and its few restarts as thousands."""
     tuning = {"full_mesh": rng.choice((64, 2, 3)), "helpers": rng.choice((3, 3, 1))}
-    if "forget_ms" in plan.tuning:  # only then is a run long enough for a row to be pruned
+    if "forget_ms" in plan.tuning:  # only then is a run long enough for a frontier to be pruned
         tuning["origins"] = rng.choice((4_096, 8))
     thresholds = {
         "groups": rng.choice((20, 1, 3)),

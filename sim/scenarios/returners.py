@@ -210,7 +210,7 @@ _SOON_FORGOTTEN = {"gc_hold_ms": 1_500, "max_frame_age_ms": 500, "min_dead_age_m
 
 @scenario
 def older_than_the_mark(seed: int, nodes: int | None) -> Plan:
-    """A node is away until its row is pruned, with those of processes that came and went meanwhile. It revives nothing.
+    """A node is away until its frontier is pruned, with those of processes that came and went. It revives nothing.
 
     Others have deleted its earlier writes. It also holds writes of a process that is gone. It continues to write while
     it is away, and its writes beyond the prune point survive. A node that joins after the prune point gets all writes
@@ -250,9 +250,9 @@ def older_than_the_mark(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def back_while_others_prune(seed: int, nodes: int | None) -> Plan:
-    """Two parts meet after a long time, while rows are pruned. No row goes before each part knows the other's entries.
+    """Two parts meet after a long time, while frontiers are pruned. None goes before each knows the other's entries.
 
-    In one part processes write, come and go. So there is always a row old enough to prune, and there are values of
+    In one part processes write, come and go. So there is always a frontier old enough to prune, and there are values of
     pruned writers. In the other part a process writes and ends. They meet over slow links. So for some rounds of
     pruning, no node has heard yet what the other part knows.
     """

@@ -23,7 +23,7 @@ _NO_CONTENT = (
     *("_counts", "counts", "overwritten", "evicted", "expired", "unsafe_gc"),  # statistics
     *("_digest", "_delta", "replaced", "_turn"),  # follow from the rest; `_turn` matters only among many members
     *("young", "old", "_order", "groups"),  # the order of use: nothing is evicted
-    *("tuning", "_tuning", "rng", "_rng", "_limits", "hello", "row", "_spread"),  # the same for ever
+    *("tuning", "_tuning", "rng", "_rng", "_limits", "hello", "record", "_spread"),  # the same for ever
     *("_deliveries", "link_of"),  # worked out from the links
     *("addresses", "next_call_ns", "correction", "offset"),  # the search calls peers, and no clock is wrong
 )

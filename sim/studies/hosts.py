@@ -2,7 +2,7 @@
 
 Each host has a replica, and its other processes follow it. Every process writes a key of its own, and reads one that
 another region then changes. The same operations are also run with one process on each host. Idle traffic is measured
-after the writes, because each writer has left a row by then.
+after the writes, because each writer has left a frontier by then.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def measure(hosts: int, each: int, *, writers: int = 0, idle_ms: int = 30_000) -
     """Run `each` processes on every host. They make `writers` writes there, by default one each.
 
     Raises the `Violation` if a write is lost, or a follower differs from its replica. The idle time begins when
-    nearly every link has been told the new rows: a host tells them to one random peer at a time.
+    nearly every link has been told the new frontiers: a host tells them to one random peer at a time.
     """
     plan = _plan(hosts, each, writers or each, 3_000 * hosts + idle_ms)
     world, sent = PlannedWorld(plan, (NothingLost, EqualCopies, Tidy)), 0

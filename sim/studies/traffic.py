@@ -16,7 +16,7 @@ from typing import NamedTuple
 from crdtcache.core.events import Change
 from crdtcache.core.spread.topology import Receiver, Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Delta, MemberRow
+from crdtcache.core.wire.messages import Delta, MemberRecord
 from crdtcache.testing.engine.network import Endpoint, TcpConnection
 from crdtcache.testing.engine.timeline import MS, SECOND, Rank
 from sim.checks.base import Check, Watched
@@ -137,10 +137,10 @@ def _meet_ms(nodes: int) -> int:
 def _acquaint(world: PlannedWorld) -> None:
     """Let all nodes know all others, as if from a file, without links."""
     hellos = [node.replica.links.hello(node.reading()) for node in world.nodes if node.replica is not None]
-    rows = [MemberRow(h.origin, h.generation, h.name, h.region, h.zone, h.advertise, 0) for h in hellos]
+    records = [MemberRecord(h.origin, h.generation, h.name, h.region, h.zone, h.advertise, 0) for h in hellos]
     for node in world.nodes:
         if node.replica is not None:
-            node.replica.links.meet(rows, node.reading())
+            node.replica.links.meet(records, node.reading())
 
 
 def _name(world: PlannedWorld) -> None:

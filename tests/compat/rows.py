@@ -9,8 +9,8 @@ from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.storage.change_log.disk_format import encode_accounted, encode_changes
 
 
-class Row(NamedTuple):
-    """A row of the version vector. Releases up to 0.4.0 read its fields by name."""
+class Frontier(NamedTuple):
+    """An entry of the version vector. Releases up to 0.4.0 read its fields by name."""
 
     origin: int
     last: int
@@ -43,7 +43,7 @@ CHANGES = {
     "writers": [(n, (T, n, T, n, 0, T, 0, 0)) for n in range(1, 257)],
 }
 CONTEXT = Accounted(
-    T + 30, (T - 1, B), T - 2, [Row(A, T + 9, T + 30), Row(B, T + 1, T + 2)], [(T + 7, B)], isolated=True
+    T + 30, (T - 1, B), T - 2, [Frontier(A, T + 9, T + 30), Frontier(B, T + 1, T + 2)], [(T + 7, B)], isolated=True
 )
 
 if __name__ == "__main__":

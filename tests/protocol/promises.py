@@ -41,8 +41,8 @@ def a_delta_behind_a_gap_moves_no_frontier() -> bool:
     return world["b"].map.context.frontier[origin] < missing
 
 
-def a_row_moves_no_frontier_past_a_write_that_is_missing() -> bool:
-    """C4's `last`: the only push of a write is lost, and then a row comes."""
+def a_report_moves_no_frontier_past_a_write_that_is_missing() -> bool:
+    """C4's `last`: the only push of a write is lost, and then a frontier comes."""
     world = World("ab", tuning=LONG_HOLD)
     world.link("a", "b")
     world.run(100)

@@ -58,8 +58,12 @@ def gaps_ignored(patch: Patch) -> None:
 
 
 def last_ignored(patch: Patch) -> None:
-    apply_row = Context.apply_row
-    patch.setattr(Context, "apply_row", lambda self, row, limit: apply_row(self, (row[0], 0, row[2]), limit))
+    apply_frontier = Context.apply_frontier
+    patch.setattr(
+        Context,
+        "apply_frontier",
+        lambda self, frontier, limit: apply_frontier(self, (frontier[0], 0, frontier[2]), limit),
+    )
 
 
 def absent_items_left_out(patch: Patch) -> None:
@@ -145,12 +149,14 @@ def no_drift_guard(patch: Patch) -> None:
 # ---- sessions -------------------------------------------------------------------------------------------------------
 
 
-def rows_of_the_last_message(patch: Patch) -> None:
+def frontiers_of_the_last_message(patch: Patch) -> None:
     settle = AntiEntropy.settle
 
     def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
-        if link.session is not None and link.session.rows is not None:
-            link.session.rows = [(o, last, max(now, link.rows.get(o, 0))) for o, last, now in link.session.rows]
+        if link.session is not None and link.session.frontiers is not None:
+            link.session.frontiers = [
+                (o, last, max(now, link.frontiers.get(o, 0))) for o, last, now in link.session.frontiers
+            ]
         settle(self, link, reading)
 
     patch.setattr(AntiEntropy, "settle", settled)
@@ -249,7 +255,7 @@ def future_moved_to_now(patch: Patch) -> None:
 OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     "the dot of O5": (no_dot, promises.what_was_removed_in_a_gap_stays_removed),
     "the gap rule of C2": (gaps_ignored, promises.a_delta_behind_a_gap_moves_no_frontier),
-    "C4's last": (last_ignored, promises.a_row_moves_no_frontier_past_a_write_that_is_missing),
+    "C4's last": (last_ignored, promises.a_report_moves_no_frontier_past_a_write_that_is_missing),
     "absent items become dead in deltas": (
         absent_items_left_out,
         promises.what_is_absent_where_a_delta_is_made_dies_where_it_arrives,
@@ -276,14 +282,14 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
         deltas.test_a_relay_does_not_end_a_delta_between_a_record_and_what_it_stands_for,
     ),
     "records say since when": (since_forgotten, deltas.test_a_relay_reports_since_when_a_record_stands_for_its_key),
-    "announcing issues": (announced_not_issued, context.test_a_row_that_was_announced_is_issued),
+    "announcing issues": (announced_not_issued, context.test_a_frontier_that_was_announced_is_issued),
     "accepted stamps move the clock": (
         accepted_left_out,
         offers.test_what_is_accepted_moves_the_clock_so_that_the_next_write_wins,
     ),
     "the drift guard": (no_drift_guard, context.test_i7_a_lying_clock_moves_nobody_beyond_true_time_and_the_drift),
     "C3 from the first message": (
-        rows_of_the_last_message,
+        frontiers_of_the_last_message,
         promises.what_the_peer_learned_during_a_session_is_not_taken_for_compared,
     ),
     "C3 only when complete": (

@@ -52,7 +52,7 @@ class Hosts(World):
         reading = self.reading(name)
         shown = {peer.name for peer in node.report.peers() if not peer.connected and peer.standing != "left"}
         assert shown == set(node.partitions.review(reading).unreachable)
-        assert shown == {each.row.name for each in node._components.rounds._members(reading) if each.link is None}
+        assert shown == {each.record.name for each in node._components.rounds._members(reading) if each.link is None}
         return "".join(sorted(shown))
 
 

@@ -14,7 +14,7 @@ from crdtcache.core.wire.messages import (
     Delta,
     Item,
     List,
-    MemberRow,
+    MemberRecord,
     Message,
     Nodes,
     Offer,
@@ -169,8 +169,8 @@ def test_of_invented_members_nothing_is_kept_beyond_the_bound_and_the_view_is_no
 
     world["a"]._components.forwarding._spread.see = counted  # type: ignore[method-assign, assignment]
     for start in range(0, 12_000, 100):
-        rows = [MemberRow(i, i, f"m{i}", "r", "", f"m{i}:1", 0) for i in range(start + 10, start + 110)]
-        world.inject("b", "a", ContextMessage([], 0, (0, 0), rows, 0))
+        records = [MemberRecord(i, i, f"m{i}", "r", "", f"m{i}:1", 0) for i in range(start + 10, start + 110)]
+        world.inject("b", "a", ContextMessage([], 0, (0, 0), records, 0))
     members = world["a"].members
     assert len(members.known) <= 10_000
     assert len(members.latest) <= len(members.known) + 1
@@ -184,9 +184,9 @@ def test_of_more_origins_than_fit_a_message_those_are_sent_that_write() -> None:
     world.link("a", "c")
     world.inject("b", "a", ContextMessage([(i + 10, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))
     world.run(100)
-    rows, *_ = world["a"]._components.outbox.position(world.reading("a"), {})
-    assert len(rows) <= 8_000
-    assert {world[name].origin for name in "abc"} <= {origin for origin, _, _ in rows}
+    frontiers, *_ = world["a"]._components.outbox.position(world.reading("a"), {})
+    assert len(frontiers) <= 8_000
+    assert {world[name].origin for name in "abc"} <= {origin for origin, _, _ in frontiers}
 
 
 def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> None:
@@ -198,7 +198,7 @@ def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> N
     world["a"].check()
 
 
-def test_rows_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_ones_still_arrive() -> None:
+def test_frontiers_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_ones_still_arrive() -> None:
     world = linked()
     for start in range(10, 40_000, 8_000):
         world.inject("b", "a", ContextMessage([(start + i, 0, WALL_MS << 16) for i in range(8_000)], 0, (0, 0), [], 0))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from crdtcache.core.events import LinkBroken
 from crdtcache.core.wire.frames import encode, frame
-from crdtcache.core.wire.messages import ContextMessage, MemberRow
+from crdtcache.core.wire.messages import ContextMessage, MemberRecord
 from sim.engine.manual import FAST, MS, World
 from tests import strategies as draw
 
@@ -99,9 +99,9 @@ def test_a_member_that_names_more_members_than_a_node_keeps_harms_nothing(monkey
     monkeypatch.setattr("crdtcache.core.members.member_list._MOST_MEMBERS", 100)
     siege = Siege(corrected=False)
     for turn in range(1, 6):
-        rows = [MemberRow(1_000 * turn + number, 1, f"n{turn}-{number}", "", "", "", 0) for number in range(300)]
+        records = [MemberRecord(1_000 * turn + number, 1, f"n{turn}-{number}", "", "", "", 0) for number in range(300)]
         reading = siege.world.reading("b")
-        siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), rows, 1))]))
+        siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), records, 1))]))
         siege.world.run(100)
     siege.world.put("c", "k", "new")
     siege.world.run(1_000)
@@ -111,9 +111,9 @@ def test_a_member_that_names_more_members_than_a_node_keeps_harms_nothing(monkey
 def test_a_process_that_is_made_up_does_not_replace_a_real_one_for_ever() -> None:
     siege = Siege(corrected=False)
     world = siege.world
-    row = MemberRow(77, 1 << 60, "c", "", "", "", 1_000)
+    record = MemberRecord(77, 1 << 60, "c", "", "", "", 1_000)
     reading = world.reading("b")
-    siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), [row], 1))]))
+    siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), [record], 1))]))
     world.run(100)
     members = world["a"].members
     assert not members.succeeded(members.known[world["c"].origin])
@@ -125,9 +125,9 @@ def test_a_process_that_is_made_up_does_not_replace_a_real_one_for_ever() -> Non
 def test_a_process_that_is_down_since_before_all_time_can_be_reported_to_the_next_one_of_its_name() -> None:
     siege = Siege(corrected=False)
     world = siege.world
-    row = MemberRow(77, (1 << 60) - 1, "c", "", "", "", (1 << 64) - 1)
+    record = MemberRecord(77, (1 << 60) - 1, "c", "", "", "", (1 << 64) - 1)
     reading = world.reading("b")
-    siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), [row], 1))]))
+    siege.tell(frame(reading.mono_ns // MS, [encode(ContextMessage([], reading.wall_ms, (0, 0), [record], 1))]))
     world.run(100)
     world.cut("a", "c")
     assert world.link("a", "c")

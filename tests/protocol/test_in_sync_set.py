@@ -13,7 +13,7 @@ from tests.protocol.following import cluster
 def world():
     """c has just been told that it is late."""
     world = cluster("abc", tuning=Tuning())
-    slow = world["a"].members.known[world["c"].origin].row
+    slow = world["a"].members.known[world["c"].origin].record
     world["a"].slow_hosts.suspect([slow], 100, world.reading("a").mono_ns)
     return world
 

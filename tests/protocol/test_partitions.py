@@ -143,7 +143,7 @@ def test_a_tombstone_waits_for_the_writes_of_a_member_that_was_replaced_behind_t
     redeploy(world, "d", "c")
     world.link("a", "c")
     world.link("a", "d")
-    for _ in range(60):  # one frame at a time, so the rows come long before the entries
+    for _ in range(60):  # one frame at a time, so the frontiers come long before the entries
         for source, target in list(world.pipes):
             world.pump(source, target)
             world.deliver(source, target)

@@ -127,7 +127,7 @@ def test_so_is_a_value_that_comes_behind_a_gap() -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize("late_ms", [0, 30, 60])
 def test_so_is_a_value_that_only_the_prune_point_covers(late_ms: int) -> None:
-    """Its writer ended long ago, and p has pruned the row of that process."""
+    """Its writer ended long ago, and p has pruned the frontier of that process."""
     tuning = replace(AWAY, forget_ms=3_000, dots_per_origin=64, compare_ms=4_000, compare_remote_ms=4_000)
     world = Returns("pqyb", tuning=tuning)
     for i in range(60):
@@ -219,7 +219,7 @@ def test_the_version_that_a_delete_names_stays_covered_after_another_entry_took_
 
 
 def test_a_delete_is_not_forgotten_between_the_first_message_of_a_session_and_its_offers() -> None:
-    """p learns during the session what the delete had seen. b has its rows from before that."""
+    """p learns during the session what the delete had seen. b has its frontiers from before that."""
     tuning = replace(AWAY, gc_hold_ms=HOUR_MS, busy_ms=200)
     world = Returns("wypb", tuning=tuning, tunings={"y": replace(tuning, log_records=1_000)})
     for i in range(60):
@@ -254,7 +254,7 @@ def test_a_delete_is_not_forgotten_between_the_first_message_of_a_session_and_it
     assert world.get("y", "k") is None
 
 
-def test_all_rows_of_the_peer_are_adopted_also_those_of_origins_whose_log_could_answer() -> None:
+def test_all_frontiers_of_the_peer_are_adopted_also_those_of_origins_whose_log_could_answer() -> None:
     """A newcomer asks q for the log of y, and the answer takes long. Meanwhile a session with p covers the delete."""
     world = Returns("wypq")
     world.put("y", "k", "x")

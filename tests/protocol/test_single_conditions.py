@@ -262,8 +262,8 @@ def test_a_rebuild_logs_an_own_touch_that_was_interrupted():
 def test_a_member_that_answers_a_round_late_is_not_absent_from_the_next():
     world = Cluster("ab")
     rounds, member = world["a"]._components.rounds, world["a"].members.known[world["b"].origin]
-    rounds._unanswered[member.row.origin] = 5, 0
+    rounds._unanswered[member.record.origin] = 5, 0
     assert rounds._absent_since(member, world.reading("a")) == 5
-    world["b"]._components.rounds._write((b"crdtcache names", member.row.origin, 0), bytes(17), world.reading("b"))
+    world["b"]._components.rounds._write((b"crdtcache names", member.record.origin, 0), bytes(17), world.reading("b"))
     world.run(50)
     assert not rounds._absent_since(member, world.reading("a"))

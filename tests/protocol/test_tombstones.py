@@ -140,7 +140,7 @@ def test_of_the_tombstones_for_a_member_out_of_use_those_beyond_their_share_go_i
     for i in range(9):
         world.delete("c", i)
         world.run(10)
-    world.cut_off("c")  # before it has sent all its rows (G3)
+    world.cut_off("c")  # before it has sent all its frontiers (G3)
     world.run(FAST.min_dead_age_ms - 200)
     assert world["a"].report.stats()["dead"] == 9  # forced collection keeps to the least age as well
     world.run(500)

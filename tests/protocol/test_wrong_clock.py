@@ -114,8 +114,11 @@ def test_an_old_value_is_not_shown_for_ever_when_the_clock_is_set_back_while_the
     assert world["a"].table.shown("k") is None
 
 
-def test_a_row_from_beyond_the_own_clock_is_made_up_for_by_the_next_comparison() -> None:
-    """The writer is gone and `c` has told its row once, so no message repeats it. No context message is due either."""
+def test_a_frontier_from_beyond_the_own_clock_is_made_up_for_by_the_next_comparison() -> None:
+    """The writer is gone and `c` has told its frontier once, so no message repeats it.
+
+    No context message is due either.
+    """
     behind_ms = 5 * FAST.max_drift_ms
     world = World("abc", offsets={"b": -behind_ms}, tuning=replace(FAST, context_ms=10 * _MINUTE_MS))
     world.link("a", "c")

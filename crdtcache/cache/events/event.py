@@ -9,7 +9,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key, Packed, Version, version_of
 from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
 from crdtcache.core.events import Event as Outcome
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 from crdtcache.values.format import decode
 
 Kind: TypeAlias = Literal[
@@ -75,7 +75,7 @@ class Event:
         *,
         remote: bool = True,
         version: Version | None = None,
-        peer: Hello | MemberRow | None = None,
+        peer: Hello | MemberRecord | None = None,
         reason: str = "",
         count: int = 0,
         decode: Callable[[Packed, Key | None], object] = lambda packed, _: decode(packed),

@@ -311,7 +311,7 @@ class Rounds:
 
     def _absent_since(self, member: Member, reading: Reading) -> int:
         """The stamp since which a member cannot be heard, or does not answer; 0 if it is there."""
-        origin, now = member.row.origin, reading.mono_ns
+        origin, now = member.record.origin, reading.mono_ns
         if member.link is None and not self._is_healing:
             lost_ms = max(1, reading.wall_ms - (now - member.down_ns) // MS)
             # A member without a link is not absent if its frontier still advances, because others forward its writes.
@@ -329,7 +329,7 @@ class Rounds:
         """Whether `member` was cut off until lately. Its writes may come through others while it counts as down."""
         tuning = self._map.tuning
         if member.link is None and member.claim.state != MemberState.ALIVE:
-            origin = member.row.origin
+            origin = member.record.origin
             heard_ms = stamp_ms(self._map.context.frontier.get(origin, 0))
             return bool(self._state.gaps.target(origin)) or reading.wall_ms - heard_ms < tuning.keepalive_ms
         back_ns = max(member.up_ns, member.refuted_ns)
@@ -417,7 +417,7 @@ class Rounds:
         member, own = self._state.members.known.get(origin), self._state.detector.own.generation
         if member is None:
             return origin != self._map.origin
-        return member.row.generation > max(own, stamp_ms(stamp) - self._timeout_ms)
+        return member.record.generation > max(own, stamp_ms(stamp) - self._timeout_ms)
 
     def _name(self, current: _Round, reading: Reading) -> None:
         """Hash the next keys whose values are in memory, and their tags.
@@ -533,7 +533,7 @@ class Rounds:
         # A round from a disk may lack answers, and a disk names no members.
         current.blocked = current.version[0] < lwwmap.horizon.born and not self._state.members.known
         for member in self._members(reading):
-            origin = member.row.origin
+            origin = member.record.origin
             if lwwmap.context.reach(origin) >= current.done.get(origin, NEVER):
                 continue
             since = self._absent_since(member, reading)

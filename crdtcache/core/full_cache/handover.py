@@ -60,7 +60,7 @@ class Handover:
         self._state, self._map, self._links, self._book = state, state.map, state.links, state.directory.book
         self._sessions, self._drains, self._outbox = sessions, drains, outbox
         self._warm_up = warm_up
-        self._last_rows: dict[int, int] = {}  # what the staying peer whose link ended last had confirmed
+        self._last_frontiers: dict[int, int] = {}  # what the staying peer whose link ended last had confirmed
         self.reset()
 
     def reset(self) -> None:
@@ -96,7 +96,7 @@ class Handover:
     def parted(self, link: Link) -> None:
         """The last link to a member has ended."""
         if not link.peer.leaves:
-            self._last_rows = link.rows
+            self._last_frontiers = link.frontiers
 
     def owes(self) -> bool:
         """Whether some own writes were not sent to any peer, and none is connected.
@@ -127,7 +127,7 @@ class Handover:
             for origin, link in self._latest.items()
             if (member := members.known.get(origin)) is not None and member.link is None
             if members.may_return(member) and not link.peer.leaves
-            if (contact := self._book.addresses.get(member.row.advertise)) is None or not contact.port_closed
+            if (contact := self._book.addresses.get(member.record.advertise)) is None or not contact.port_closed
         ]
 
     @recovering
@@ -156,7 +156,7 @@ class Handover:
             return False
         if any(link.hello.region == state.region and not link.peer.leaves for link in self._links.values()):
             return False
-        near = [member for member in state.members.known.values() if member.row.region == state.region]
+        near = [member for member in state.members.known.values() if member.record.region == state.region]
         return any(self._is_unreachable(member) and now_ns - member.down_ns < _OUTAGE_NS for member in near)
 
     def _has_unconfirmed_writes(self) -> bool:
@@ -166,11 +166,11 @@ class Handover:
         """
         if any(not link.peer.leaves for link in self._links.values()):
             return False
-        return any(stamp > self._last_rows.get(origin, 0) for origin, stamp in self._map.context.last.items())
+        return any(stamp > self._last_frontiers.get(origin, 0) for origin, stamp in self._map.context.last.items())
 
     def _is_unreachable(self, member: Member) -> bool:
         """Whether a member has no link, although it may still run and has not said that it leaves."""
-        last_link = self._latest.get(member.row.origin)
+        last_link = self._latest.get(member.record.origin)
         if member.link is not None or (last_link is not None and last_link.peer.leaves):
             return False
         return self._state.members.may_return(member) and not self._state.directory.is_port_closed(member)
@@ -249,7 +249,7 @@ class Handover:
     def _ask_to_compare(self, links: list[Link], reading: Reading) -> None:
         self._state.rng.shuffle(links)  # vary the peer, so that one that always answers BUSY cannot block the handover
         for link in links:
-            self._sessions.open(link, reading, differs=True, rows=True)
+            self._sessions.open(link, reading, differs=True, frontiers=True)
             if link.session is not None:
                 self._state.ready[link.number] = None
 
@@ -304,7 +304,7 @@ class Handover:
 
     def left_behind(self) -> int:
         """The number of values that closing now would lose, because no connected or just lost member has them."""
-        lwwmap, links = self._map, [*self._links.values(), *(self._latest[each.row.origin] for each in self._lost())]
+        lwwmap, links = self._map, [*self._links.values(), *(self._latest[each.record.origin] for each in self._lost())]
         reach = {o: max((_reach(link, o) for link in links), default=0) for o in lwwmap.context.frontier}
         unshared = dict.fromkeys(lwwmap.large.unshared(lwwmap.origin))
         if self._unaccounted is False and not unshared and any(_has(link, lwwmap.context.last) for link in links):
@@ -316,9 +316,9 @@ class Handover:
 
 
 def _has(link: Link, last: dict[int, int]) -> bool:
-    return bool(link.rows) and all(_reach(link, o) >= stamp for o, stamp in last.items())
+    return bool(link.frontiers) and all(_reach(link, o) >= stamp for o, stamp in last.items())
 
 
 def _reach(link: Link, origin: int) -> int:
     """The stamp up to which the peer accounts for the writes of `origin`."""
-    return link.rows.get(origin, link.prune_point)
+    return link.frontiers.get(origin, link.prune_point)

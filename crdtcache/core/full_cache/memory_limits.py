@@ -106,10 +106,10 @@ class MemoryLimits:
         members = [self._members.known[link.hello.origin] for link in staying]
         larger = [member for member in members if is_larger(member, self._map.table)]
         nearest = min(larger, key=self._distance, default=None)
-        return nearest.row.advertise if nearest is not None else None
+        return nearest.record.advertise if nearest is not None else None
 
     def _distance(self, member: Member) -> tuple[bool, bool, int]:
-        return member.row.region != self._state.region, member.row.zone != self._zone, member.round_trip_ms
+        return member.record.region != self._state.region, member.record.zone != self._zone, member.round_trip_ms
 
     def _has_too_many_keys(self) -> bool:
         """F8: whether the index does not fit, and a round would make a much larger member forget keys, too."""
@@ -131,4 +131,4 @@ def is_larger(member: Member, table: Table) -> bool:
     would grow without end.
     """
     most = table.budget.max_bytes
-    return most is not None and (member.max_bytes or 0) > shares.MUCH_LARGER * most and bool(member.row.advertise)
+    return most is not None and (member.max_bytes or 0) > shares.MUCH_LARGER * most and bool(member.record.advertise)

@@ -68,13 +68,13 @@ class Absences:
     def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
         """G1: the frontiers of unlinked `members` as they were at least `session_idle_ms` ago.
 
-        Other members relay these frontiers. They pass on a member's row at once, but the rows of that member's
-        followers and earlier processes only after pulling their writes. The delay keeps tombstones until those rows
-        have arrived too.
+        Other members relay these frontiers. They pass on a member's own at once, but those of that member's
+        followers and earlier processes only after pulling their writes. The delay keeps tombstones until those
+        frontiers have arrived too.
         """
         before, self._relayed = self._relayed, {}
         for member in members:
-            origin, started = member.row.origin, member.row.generation << COUNTER_BITS
+            origin, started = member.record.origin, member.record.generation << COUNTER_BITS
             frontier = self._map.context.reach(origin)
             known = before.get(origin) or _RelayedFrontier(max(member.complete_at, started), frontier, now_ns)
             is_due = now_ns - known.since_ns >= self._tuning.session_idle_ms * MS
@@ -103,7 +103,7 @@ class Absences:
         usual_ms = reading.wall_ms - (min(tuning.max_drift_ms + steps_ms, tuning.load_ms()) if awaited else 0)
         present, absent, departed_ms = [], [], 0
         for member in awaited:
-            frontier = reach(member.row.origin)
+            frontier = reach(member.record.origin)
             if member.link is not None or not (alone or member.claim.gone or members.succeeded(member)):
                 present.append(frontier)
             else:
@@ -133,6 +133,6 @@ class Absences:
         horizon, reach = self._map.horizon, self._map.context.reach
         missing = dict.fromkeys(self.missing(now_ns))
         for member in self._members.in_use(now_ns):
-            origin = member.row.origin
+            origin = member.record.origin
             if member.link is None and reach(origin) and origin not in missing:
                 horizon.extend_back(reach(origin) - (self._tuning.load_ms() << COUNTER_BITS))

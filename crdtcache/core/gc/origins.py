@@ -1,4 +1,4 @@
-"""C6: forgets the rows of processes that ended long ago, once all connected peers agree on them."""
+"""C6: forgets the frontiers of processes that ended long ago, once all connected peers agree on them."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from crdtcache.core.map.lwwmap import LWWMap
 def to_prune(
     lwwmap: LWWMap, used: Container[int], links: Collection[Link], wall_ms: int, *, only: bool = False
 ) -> list[int]:
-    """The origins with rows that may go: their processes ended long ago, and all connected peers agree on the rows.
+    """The origins whose frontiers may go: their processes ended long ago, and all connected peers agree on them.
 
-    A row may go once it is older than `forget_ms`. If there are more rows than `tuning.origins`, the oldest may go
-    earlier. A replica without peers prunes nothing, because no peer could restore the rows.
+    A frontier may go once it is older than `forget_ms`. If there are more frontiers than `tuning.origins`, the oldest
+    may go earlier. A replica without peers prunes nothing, because no peer could restore the frontiers.
 
-    Nothing is pruned while a peer has a greater prune point. This replica may lack writes whose rows that peer has
+    Nothing is pruned while a peer has a greater prune point. This replica may lack writes whose frontiers that peer has
     pruned, and raising our prune point over them would make them count as deleted (GONE). For the same reason, the
-    first prune point is set only after a session with each region (D7, S1 and T5 drop rows).
+    first prune point is set only after a session with each region (D7, S1 and T5 drop frontiers).
 
     `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
-    service on one host would gain a row for each worker that ends.
+    service on one host would gain a frontier for each worker that ends.
     """
     context = lwwmap.context
     tuning = lwwmap.tuning
@@ -51,7 +51,7 @@ def _may_lack_pruned_writes(prune_point: int, least: int, links: Collection[Link
 
 
 def _may_go(lwwmap: LWWMap, origin: int, least: int, links: Collection[Link]) -> bool:
-    """Whether the row of another process ends before `least`, and all peers agree on it."""
+    """Whether the frontier of another process ends before `least`, and all peers agree on it."""
     context = lwwmap.context
     end = context.ends(origin)
     if origin == lwwmap.origin or end >= least:
@@ -61,7 +61,10 @@ def _may_go(lwwmap: LWWMap, origin: int, least: int, links: Collection[Link]) ->
 
 
 def youngest(lwwmap: LWWMap, wall_ms: int) -> int:
-    """The greatest prune point that any node can have at `wall_ms`. Rows with later writes still exist everywhere."""
+    """The greatest prune point that any node can have at `wall_ms`.
+
+    Frontiers with later writes still exist everywhere.
+    """
     return (wall_ms - lwwmap.tuning.least_prune_ms()) << COUNTER_BITS
 
 
@@ -69,7 +72,7 @@ def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
     """A hash of each origin's last write, by which two replicas check that neither has missed a write.
 
     Writes that are old enough to be pruned at `wall_ms` are left out, and both sides pass the same time. Otherwise a
-    row that only one side has pruned would make two equal replicas compare their whole maps again and again.
+    frontier that only one side has pruned would make two equal replicas compare their whole maps again and again.
     """
     return lwwmap.context.lasts(youngest(lwwmap, wall_ms))
 
@@ -81,31 +84,31 @@ def adopt(lwwmap: LWWMap, prune_point: int, reading: Reading) -> None:
 
 
 def _agrees(link: Link, origin: int, now: int, pruned: bool) -> bool:
-    """Whether the peer's frontier for `origin` equals ours, `now`. Only then may the row be pruned.
+    """Whether the peer's frontier for `origin` equals ours, `now`. Only then may it be pruned.
 
-    A peer without a row for `origin` also agrees if our prune point covers the row already (`pruned`). A peer that
-    joined after the others had pruned the row never gets it, and would otherwise block the pruning for good.
+    A peer without a frontier for `origin` also agrees if our prune point covers it already (`pruned`). A peer that
+    joined after the others had pruned the frontier never gets it, and would otherwise block the pruning for good.
     """
-    reported = link.rows.get(origin, 0)
-    # A peer that has sent no rows yet agrees with nothing: on a new link, it may still lack these writes.
-    return bool(link.rows) and (reported == now or (pruned and not reported))
+    reported = link.frontiers.get(origin, 0)
+    # A peer that has sent no frontiers yet agrees with nothing: on a new link, it may still lack these writes.
+    return bool(link.frontiers) and (reported == now or (pruned and not reported))
 
 
 def prune(lwwmap: LWWMap, origins: list[int], prune_point: int, links: Collection[Link]) -> None:
-    """Forget these origins: from now on, a process without a row here is accounted for up to `prune_point`.
+    """Forget these origins: from now on, a process without a frontier here is accounted for up to `prune_point`.
 
-    The cost: a process may be away until its row is pruned. Then its writes up to the prune point are lost if no other
-    node had heard of them, and the entries that they had replaced are lost as well. After a partition of that length,
-    this also holds for processes that began on the other side, even if all nodes there have their writes. Refused: to
-    let such a process begin anew with an empty context. Values that it had deleted and forgotten would come back, and a
-    miss does less harm.
+    The cost: a process may be away until its frontier is pruned. Then its writes up to the prune point are lost if no
+    other node had heard of them, and the entries that they had replaced are lost as well. After a partition of that
+    length, this also holds for processes that began on the other side, even if all nodes there have their writes.
+    Refused: to let such a process begin anew with an empty context. Values that it had deleted and forgotten would come
+    back, and a miss does less harm.
     """
     lwwmap.context.prune(origins, prune_point)
     lwwmap.log.prune(origins, prune_point)
     for link in links:
         queue = link.send_queue
         notes = queue.cursors, queue.runs, queue.deferred_pulls, queue.pulled, queue.ahead, queue.deletes
-        for of_origin in (link.rows, link.gossip.said, link.too_old, *notes):
+        for of_origin in (link.frontiers, link.gossip.said, link.too_old, *notes):
             for origin in origins:
                 of_origin.pop(origin, None)
         for origin in origins:

@@ -17,7 +17,7 @@ from types import MappingProxyType
 
 from xxhash import xxh3_64_intdigest
 
-from crdtcache.core.wire.messages import Row
+from crdtcache.core.wire.messages import Frontier
 
 MOST_SENT = 16_384
 """With this many origins known, only a write adds another one.
@@ -35,7 +35,7 @@ class Context:
         self.frontier: dict[int, int] = {}  # origin -> the stamp up to which it is accounted for
         self.last: dict[int, int] = {}  # origin -> the stamp of its last write within the frontier
         self.clear_version: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
-        self.prune_point = 0  # an origin without a row counts as accounted for up to this stamp (C6)
+        self.prune_point = 0  # an origin without a frontier counts as accounted for up to this stamp (C6)
         self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
         # Whether this replica has dropped entries that a context saved on disk may still cover. Such a context must
@@ -64,7 +64,7 @@ class Context:
             self.know(origin)
 
     def reach(self, origin: int) -> int:
-        """The stamp up to which `origin` is accounted for: its frontier, or the prune point if it has no row.
+        """The stamp up to which `origin` is accounted for: its frontier, or the prune point if it has none.
 
         The prune point keeps old writes of a pruned origin from being taken as new.
         """
@@ -73,14 +73,14 @@ class Context:
     def is_full(self, origin: int) -> bool:
         """Whether `origin` is unknown and the limit on the number of origins is reached.
 
-        A peer's row for such an origin is ignored. Only an actual write of the origin adds it.
+        A peer's frontier for such an origin is ignored. Only an actual write of the origin adds it.
         """
         return len(self.frontier) >= MOST_SENT and origin not in self.frontier
 
     def know(self, origin: int) -> None:
-        """Give `origin` a row if it has none.
+        """Give `origin` a frontier if it has none.
 
-        Both its frontier and its last write start at the prune point. The origin's row may have been pruned earlier, so
+        Both its frontier and its last write start at the prune point. The origin may have been pruned earlier, so
         this replica must assume that the origin wrote up to that stamp.
         """
         if origin not in self.frontier:
@@ -93,7 +93,7 @@ class Context:
         return max(self.frontier[origin], *self._dots.get(origin, ()), 0)
 
     def prune(self, origins: Iterable[int], prune_point: int) -> None:
-        """Drop the rows of these ended origins, and advance to `prune_point`, which covers all their writes."""
+        """Drop the frontiers of these ended origins, and advance to `prune_point`, which covers their writes."""
         for origin in origins:
             del self.frontier[origin]
             self.last.pop(origin, None)
@@ -116,8 +116,8 @@ class Context:
     def uncover(self, origin: int) -> None:
         """Remove all writes of `origin` from the context, so that they are accepted again when peers offer them.
 
-        The prune point is reset too, because it would cover these writes again as soon as the origin's row is pruned.
-        The replica adopts a peer's prune point after the next session (C6).
+        The prune point is reset too, because it would cover these writes again as soon as the origin's frontier is
+        pruned. The replica adopts a peer's prune point after the next session (C6).
         """
         self.frontier[origin] = self.prune_point = 0
         self.last.pop(origin, None)
@@ -125,7 +125,7 @@ class Context:
         self.uncovered = True
 
     def clear(self) -> None:
-        """Empty the context. Each origin keeps a row at 0, so that the low watermark still waits for it."""
+        """Empty the context. Each origin keeps a frontier at 0, so that the low watermark still waits for it."""
         for origin in self.frontier:
             self.frontier[origin] = 0
         self.last.clear()
@@ -138,18 +138,18 @@ class Context:
         if last > self.last.get(origin, 0):
             self.last[origin] = last
 
-    def apply_row(self, row: Row, limit: int) -> bool:
-        """C4: advance a frontier by a peer's row, unless writes are missing here. Returns False if some are.
+    def apply_frontier(self, reported: Frontier, limit: int) -> bool:
+        """C4: advance a frontier to a peer's, unless writes are missing here. Returns False if some are.
 
-        A row says that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last` can
-        move to `now`. The row's `last` is not recorded, because a partial member of 0.2.0 may have guessed it.
+        The peer reports that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last`
+        can move to `now`. The reported `last` is not recorded, because a partial member of 0.2.0 may have guessed it.
 
         No frontier is raised above `limit`, which is the local time plus the allowed clock drift.
         """
-        origin, last, now = row
+        origin, last, now = reported
         if origin not in self.frontier:
             if self.prune_point and now <= self.prune_point:
-                return True  # this replica has pruned the origin's row, and must not create it again
+                return True  # this replica has pruned the origin's frontier, and must not create it again
             if self.is_full(origin):
                 return True
             # From now on the low watermark waits for this origin, even if no write of it has arrived yet.
@@ -162,8 +162,8 @@ class Context:
             self.advance(origin, now)
         return True
 
-    def rows(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Row]:
-        """One row per known origin, omitting each frontier that equals the one in `sent`, which the peer has."""
+    def frontiers(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Frontier]:
+        """The frontier of each known origin, omitting each that equals the one in `sent`, which the peer has."""
         frontier, lasts = self.frontier, self.last
         moved = compress(frontier.items(), map(ne, frontier.values(), map(sent.get, frontier)))
         return [(origin, lasts.get(origin, 0), now) for origin, now in moved]
@@ -173,7 +173,7 @@ class Context:
 
         Two replicas have equal hashes if neither has missed a write that the other knows.
         """
-        flat = [number for row in sorted(self.last.items()) if row[1] > after for number in row]
+        flat = [number for pair in sorted(self.last.items()) if pair[1] > after for number in pair]
         return xxh3_64_intdigest(struct.pack(f">{len(flat)}Q", *flat))
 
     def dots(self) -> list[tuple[int, int]]:

@@ -20,7 +20,7 @@ from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.eviction import take_back
 from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.wire.messages import Row
+from crdtcache.core.wire.messages import Frontier
 
 
 class Accounted(NamedTuple):
@@ -28,8 +28,8 @@ class Accounted(NamedTuple):
 
     stamp: int  # the greatest stamp that the replica has seen
     clear_version: tuple[int, int]  # the version of the latest clear (D5)
-    prune_point: int  # origins without a row are accounted for up to this stamp (C6)
-    rows: list[Row]  # the frontier of each origin
+    prune_point: int  # origins without a frontier are accounted for up to this stamp (C6)
+    frontiers: list[Frontier]  # the frontier of each origin
     dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
     isolated: bool = False  # no other node has ever heard of an entry of this replica
     since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
@@ -57,7 +57,7 @@ def take(lwwmap: LWWMap, hosts: int = 0, untrusted: tuple[tuple[int, int], ...] 
     """The checkpoint of this moment. It copies no entries, so it takes microseconds."""
     changed, lwwmap.journal.unsaved = lwwmap.journal.unsaved or {}, {}
     context = lwwmap.context
-    known = context.prune_point, context.rows(), context.dots()
+    known = context.prune_point, context.frontiers(), context.dots()
     accounted = Accounted(
         lwwmap.clock.last, context.clear_version, *known, lwwmap.isolated, lwwmap.horizon.since, hosts
     )
@@ -140,7 +140,7 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     others = any(now for origin, now in context.frontier.items() if origin != lwwmap.origin)
     if saved is None or not whole or others or context.prune_point or context.uncovered:
         return False
-    for origin, last, now in saved.rows:
+    for origin, last, now in saved.frontiers:
         context.know(origin)
         context.advance(origin, now)
         context.note_last(origin, last)

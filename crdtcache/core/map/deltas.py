@@ -114,7 +114,7 @@ def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | 
         within = firsts.get(key, entry[STAMP]) <= hi
         # Enforce the limit on dots only for items that the new frontier will not cover. Refusing any other item could
         # block the frontier for ever: it may need a dot of another origin, whose dots never go away if no node has
-        # adopted that origin's rows.
+        # adopted that origin's frontiers.
         verdict = lwwmap.offer(key, entry, reading, cutoff_ms, upto=upto if within else (0, 0), capped=not within)
         if verdict is MergeResult.TAKEN:
             taken.append(key)

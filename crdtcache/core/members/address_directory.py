@@ -18,7 +18,7 @@ from crdtcache.core.clock import MS
 from crdtcache.core.members.clock_correction import ClockOffset, offset_of
 from crdtcache.core.members.member_list import Claim, Member, Members, MemberState
 from crdtcache.core.members.redial import AddressBook, Contact, is_localhost
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 
 
 class Directory:
@@ -28,63 +28,70 @@ class Directory:
         self.members, self.book = members, AddressBook(members, rng)
         self._tuning, self._rng = members.tuning, rng
 
-    def learn(self, row: MemberRow, now_ns: int) -> Member | None:
+    def learn(self, record: MemberRecord, now_ns: int) -> Member | None:
         """Learn of a member that a peer has met. Returns it, or None if it is this replica.
 
         A new member is dialled soon. Of the two nodes, the one with the greater origin first waits for `silent_ms`, so
         that they do not dial each other at once. A member that the peer reports as down is recorded too, so that our
         tombstones wait for it even if we never met it.
         """
-        member = self.members.known.get(row.origin)
+        member = self.members.known.get(record.origin)
         # Cap the absence at `forget_ms`, after which a member is forgotten anyway.
-        down_ns = now_ns - min(row.down_ms, self._tuning.forget_ms) * MS
+        down_ns = now_ns - min(record.down_ms, self._tuning.forget_ms) * MS
         # The peer says how long the member has been down. Transit makes that loss look more recent, by up to
         # `max_frame_age`, so ignore a smaller difference. Otherwise two peers that exchange such reports would keep
         # moving the time of the loss forward, and wait for the member for ever.
-        slack = self._tuning.max_frame_age_ms * MS if row.down_ms else 0
+        slack = self._tuning.max_frame_age_ms * MS if record.down_ms else 0
         if member is not None and member.link is None and down_ns > member.down_ns + slack:
             member.down_ns = down_ns
-        if member is not None and row.advertise and not row.down_ms and row.advertise not in self.book.addresses:
+        if (
+            member is not None
+            and record.advertise
+            and not record.down_ms
+            and record.advertise not in self.book.addresses
+        ):
             # We dropped this address because an unrelated node answered there. But a peer still has a link to the
             # member, so try the address again later.
-            again = Contact(now_ns + self._tuning.redial_slow_ms * MS, origin=row.origin)
-            self.book.note_due(self.book.addresses.setdefault(row.advertise, again))
-        if member is not None or row.origin == self.members.origin:
+            again = Contact(now_ns + self._tuning.redial_slow_ms * MS, origin=record.origin)
+            self.book.note_due(self.book.addresses.setdefault(record.advertise, again))
+        if member is not None or record.origin == self.members.origin:
             return member
         if self.members.is_full():
             self.forget(now_ns)
-        member = self.members.meet(row._replace(down_ms=0) if row.down_ms else row)
+        member = self.members.meet(record._replace(down_ms=0) if record.down_ms else record)
         member.down_ns = down_ns
-        self.members.note_generation(row)
-        self._schedule_first_dial(row, now_ns)
+        self.members.note_generation(record)
+        self._schedule_first_dial(record, now_ns)
         return member
 
-    def _schedule_first_dial(self, row: MemberRow, now_ns: int) -> None:
-        if not row.down_ms:
-            self.book.gone.pop(row.advertise, None)
-        due_ns = now_ns + (0 if self.members.origin < row.origin else self._tuning.silent_ms * MS)
-        entry = self.book.addresses.get(row.advertise)
-        if entry is None and row.advertise:
-            entry = self.book.addresses[row.advertise] = Contact(due_ns, origin=row.origin, reported_up=not row.down_ms)
+    def _schedule_first_dial(self, record: MemberRecord, now_ns: int) -> None:
+        if not record.down_ms:
+            self.book.gone.pop(record.advertise, None)
+        due_ns = now_ns + (0 if self.members.origin < record.origin else self._tuning.silent_ms * MS)
+        entry = self.book.addresses.get(record.advertise)
+        if entry is None and record.advertise:
+            entry = self.book.addresses[record.advertise] = Contact(
+                due_ns, origin=record.origin, reported_up=not record.down_ms
+            )
             self.book.note_due(entry)
         elif entry is not None:
             before = self.members.known.get(entry.origin)
-            if before is None or (before.link is None and before.row.generation < row.generation):
+            if before is None or (before.link is None and before.record.generation < record.generation):
                 # A newer process now has this address. Reset the back-off that its predecessor had built up.
-                entry.origin, entry.failures, entry.due_ns = row.origin, 0, min(entry.due_ns, due_ns)
+                entry.origin, entry.failures, entry.due_ns = record.origin, 0, min(entry.due_ns, due_ns)
                 entry.port_closed = False
                 self.book.note_due(entry)
 
     def up(self, hello: Hello, link: int, now_ns: int, dialed: str | None, paused_ms: int = 0) -> Member:
         """Record a new link to a member. `paused_ms` is how long a pause here may have delayed its handshake."""
-        row = _row_of(hello)
-        member = self.members.known.get(hello.origin) or self.members.meet(row)
+        record = _record_of(hello)
+        member = self.members.known.get(hello.origin) or self.members.meet(record)
         if member.link != link:
             member.up_ns = now_ns
-        member.row, member.link, member.max_bytes = row, link, hello.max_bytes
+        member.record, member.link, member.max_bytes = record, link, hello.max_bytes
         member.is_of_earlier_release = not hello.takes_verdicts
-        self.members.believe(member, max(member.claim, Claim(row.generation, 0, MemberState.ALIVE)))
-        self.members.note_generation(row)
+        self.members.believe(member, max(member.claim, Claim(record.generation, 0, MemberState.ALIVE)))
+        self.members.note_generation(record)
         # The handshake gives a first measurement of the peer's clock. If we dialled, its error is at most the duration
         # of the dial. If the peer dialled, the handshake may have waited for seconds in a busy process, so the error is
         # taken to be large. It is recorded anyway: if our clock jumps before the next frame, there must be another to
@@ -121,7 +128,7 @@ class Directory:
         ]
         return hello._replace(
             origin=0 if calling is not None and self.book.is_probe(calling) else hello.origin,
-            calls=member.row.name if member is not None else "",
+            calls=member.record.name if member is not None else "",
             seed=min(seeds, default=""),
         )
 
@@ -137,7 +144,7 @@ class Directory:
             return hello.calls not in ("", self.members.name)
         entry = self.book.addresses.get(dialed)
         member = self.members.known.get(entry.origin) if entry is not None and not entry.seed else None
-        if member is None or member.row.name == hello.name:
+        if member is None or member.record.name == hello.name:
             return False
         del self.book.addresses[dialed]
         return True
@@ -152,7 +159,7 @@ class Directory:
         self.book.note_due(entry)
         member = self.members.known.get(hello.origin)
         if entry.seed and (member is None or member.link is None):
-            self.learn(_row_of(hello), now_ns)
+            self.learn(_record_of(hello), now_ns)
             entry.origin = hello.origin  # link the seed to this member: behind NAT, its advertised address may not work
             direct = self.book.addresses.get(hello.advertise)
             if direct is not None and not direct.failures:
@@ -169,7 +176,7 @@ class Directory:
         member.down_ns = member.lost_ns = now_ns
         lasted = now_ns - member.up_ns >= self._tuning.silent_ms * MS
         for entry in self.book.addresses.values():
-            if entry.origin != member.row.origin:
+            if entry.origin != member.record.origin:
                 continue
             if lasted and (entry.seed or member.claim.state != MemberState.LEFT):
                 entry.failures = 0
@@ -181,7 +188,7 @@ class Directory:
     def back(self, member: Member, now_ns: int) -> None:
         """Dial a member soon, however many dials have failed, because it has refuted the claim that it is dead."""
         for address, entry in self.book.addresses.items():
-            if entry.origin == member.row.origin or address == member.row.advertise:
+            if entry.origin == member.record.origin or address == member.record.advertise:
                 entry.failures = 0
                 entry.due_ns = now_ns + round(self._rng.uniform(0.02, 1.0) * self._tuning.redial_ms * MS)
                 self.book.note_due(entry)
@@ -191,7 +198,7 @@ class Directory:
 
         A firewall can refuse too.
         """
-        entry = self.book.addresses.get(member.row.advertise)
+        entry = self.book.addresses.get(member.record.advertise)
         return entry is not None and entry.port_closed
 
     def misses(self, address: str, now_ns: int) -> bool:
@@ -227,6 +234,6 @@ class Directory:
             self.book.next_call_ns = min(self.book.next_call_ns, now_ns)
 
 
-def _row_of(hello: Hello) -> MemberRow:
+def _record_of(hello: Hello) -> MemberRecord:
     where = hello.region, hello.zone, hello.advertise
-    return MemberRow(hello.origin, hello.generation, hello.name, *where, 0, hello.partial)
+    return MemberRecord(hello.origin, hello.generation, hello.name, *where, 0, hello.partial)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import MS
 from crdtcache.core.members.clock_correction import ClockOffset, plausible
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 from crdtcache.tuning import Tuning
 
 MOST = 1 << 60
@@ -104,7 +104,7 @@ class Suspicion:
 class Member:
     """One member: its description of itself, its link if connected, and its clock as last heard."""
 
-    row: MemberRow
+    record: MemberRecord
     number: int  # counts members in the order in which they were met
     link: int | None = None
     up_ns: int = 0  # when its link came up
@@ -133,12 +133,12 @@ class Member:
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
-    # The member's stamp when it last sent all its rows and none of those writes was missing here. Its tombstones up to
-    # this stamp may be collected (G3).
+    # The member's stamp when it last sent all its frontiers and none of those writes was missing here. Its tombstones
+    # up to this stamp may be collected (G3).
     complete_at: int = 0
 
     def __post_init__(self) -> None:
-        self.claim = Claim(self.row.generation, 0, MemberState.ALIVE)
+        self.claim = Claim(self.record.generation, 0, MemberState.ALIVE)
 
 
 @dataclass(slots=True)
@@ -157,10 +157,10 @@ class Members:
     # need not scan all members that ended long ago.
     _recent: dict[int, Member] = field(default_factory=dict)
 
-    def meet(self, row: MemberRow) -> Member:
+    def meet(self, record: MemberRecord) -> Member:
         """Add a newly discovered member to the list, and give it the next sequence number."""
         self.met += 1
-        member = self.known[row.origin] = self._recent[row.origin] = Member(row, self.met)
+        member = self.known[record.origin] = self._recent[record.origin] = Member(record, self.met)
         return member
 
     def believe(self, member: Member, claim: Claim) -> None:
@@ -169,7 +169,7 @@ class Members:
         member.closed_for = {}
         if claim.state == MemberState.ALIVE or member.link is not None:
             member.is_given_up = member.may_be_majority = False
-        self._recent[member.row.origin] = member
+        self._recent[member.record.origin] = member
 
     def up(self) -> list[Member]:
         """The members that are connected, alive or suspect. The call does not scan members that are long gone."""
@@ -190,14 +190,16 @@ class Members:
 
     def raised(self, member: Member, generation: int) -> None:
         """Record a member's new generation, which it has raised to outrank an earlier process with its name."""
-        member.row = member.row._replace(generation=generation)
-        self.note_generation(member.row)
+        member.record = member.record._replace(generation=generation)
+        self.note_generation(member.record)
 
-    def note_generation(self, row: MemberRow) -> None:
+    def note_generation(self, record: MemberRecord) -> None:
         """Record the latest generation of a member's name, so that earlier processes of that name count as ended."""
         # The maximum is cached, because `succeeded` is called for every address whenever a dial is due. An invalid
         # generation is ignored, or it would make every later process of that name look outdated.
-        self.latest[row.name] = max(self.latest.get(row.name, 0), row.generation if row.generation < MOST else 0)
+        self.latest[record.name] = max(
+            self.latest.get(record.name, 0), record.generation if record.generation < MOST else 0
+        )
 
     def round_trip_ms(self, origin: int) -> int:
         """The time to a connected member and back, as last measured."""
@@ -224,11 +226,11 @@ class Members:
             return False
         if member.claim.state != MemberState.ALIVE or self.succeeded(member):
             return True
-        return self.worth(member.row.origin) and member.indirect_ack_ns <= member.lost_ns
+        return self.worth(member.record.origin) and member.indirect_ack_ns <= member.lost_ns
 
     def is_predecessor(self, member: Member) -> bool:
         """Whether this replica has the folder of `member`. If the two were ever linked, that folder is a copy."""
-        return member.row.origin == self.former_folder_owner and not member.up_ns
+        return member.record.origin == self.former_folder_owner and not member.up_ns
 
     def may_return(self, member: Member) -> bool:
         """Whether this member may come back: it has not left, and no later process has taken its name."""
@@ -262,10 +264,10 @@ class Members:
             member
             for member in self.known.values()
             if member.link is None
-            and member.row.name == hello.name
-            and hello.generation <= member.row.generation < MOST
+            and member.record.name == hello.name
+            and hello.generation <= member.record.generation < MOST
         ]
-        return sorted(ended, key=lambda member: member.row.generation)[-1:]
+        return sorted(ended, key=lambda member: member.record.generation)[-1:]
 
     def any_in_use(self, now_ns: int) -> bool:
         """Whether any member is in use."""
@@ -299,21 +301,21 @@ class Members:
         members = [self.known[origin] for down_ns, origin in gone if down_ns < named]
         # A process whose name a later one has taken is forgotten like a member that has left, the earliest first.
         # Otherwise the old process would keep that name in `latest` after its successors are forgotten.
-        left = [m.row.origin for m in members if not self.may_return(m)]
+        left = [m.record.origin for m in members if not self.may_return(m)]
         former = dict.fromkeys(left[:-_MOST_LEFT])
         for number, (down_ns, origin) in enumerate(gone):
             if number < most or down_ns < limit or origin in former:
                 del self.known[origin]
                 self._recent.pop(origin, None)
-        names = {self.name: None} | {member.row.name: None for member in self.known.values()}
+        names = {self.name: None} | {member.record.name: None for member in self.known.values()}
         self.latest = {name: generation for name, generation in self.latest.items() if name in names}
 
-    def rows(self, now_ns: int, members: Iterable[Member]) -> list[MemberRow]:
+    def records(self, now_ns: int, members: Iterable[Member]) -> list[MemberRecord]:
         """The descriptions of these members for a peer, so that it can dial them, and wait for those that are down."""
         return [
-            member.row
+            member.record
             if member.link is not None
-            else member.row._replace(down_ms=max(1, (now_ns - member.down_ns) // MS))
+            else member.record._replace(down_ms=max(1, (now_ns - member.down_ns) // MS))
             for member in members
         ]
 
@@ -326,4 +328,4 @@ class Members:
 
     def succeeded(self, member: Member) -> bool:
         """Whether a later process has taken the name of `member`, which has therefore ended for good."""
-        return member.row.generation < self.latest[member.row.name]
+        return member.record.generation < self.latest[member.record.name]

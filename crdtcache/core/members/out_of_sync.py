@@ -2,7 +2,7 @@
 
     replica -> member   "out of sync"           waits for the region may skip the replica
     replica -> member   "out of sync" PROBE     a catch-up, as Raft's read index
-    member -> replica   CONTEXT HEARD           the rows name every write that was confirmed without it
+    member -> replica   CONTEXT HEARD           the frontiers name every write that was confirmed without it
     replica -> member   "in sync" PROBE         the last catch-up; the members await it again
 
 A joiner says so by PROGRESS (R5), and a slow host by LAG (`spread.slow_hosts`).
@@ -43,7 +43,7 @@ class CatchUp:
 class OutOfSyncNotice:
     """Tracks whether this replica has told its `region` not to wait for its acks, and runs its catch-ups.
 
-    `tell` sends the member on a link whether the notice `stands`. If so, the member answers with its rows.
+    `tell` sends the member on a link whether the notice `stands`. If so, the member answers with its frontiers.
     `missing` notes the writes that are missing now, and returns a function that says whether they have come.
     """
 
@@ -158,12 +158,12 @@ class JoinerNotice:
         members: Members,
         links: Mapping[int, ControlLink],
         region: str,
-        send_after_rows: Callable[[int, bytes, Reading], None],
+        send_after_frontiers: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
         self._notice = OutOfSyncNotice(members, links, region, self._tell, missing)
         self._tuning = members.tuning
-        self._send_after_rows = send_after_rows
+        self._send_after_frontiers = send_after_frontiers
         self.reset()
 
     def reset(self) -> None:
@@ -190,4 +190,4 @@ class JoinerNotice:
 
     def _tell(self, link: int, reading: Reading) -> None:
         stage = JoinStage.OUT_OF_SYNC if self._notice.stands else JoinStage.SEARCHING
-        self._send_after_rows(link, encode(Progress(stage)), reading)
+        self._send_after_frontiers(link, encode(Progress(stage)), reading)

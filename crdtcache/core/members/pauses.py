@@ -29,7 +29,7 @@ _POLL_NS = 20 * MS  # how often a replica that is behind checks whether it has c
 class Pauses:
     """Detects pauses of one replica, and tracks whether it is still behind after one.
 
-    `send_after_rows` sends the replica's rows on a link, and then a message. `missing` notes the writes that
+    `send_after_frontiers` sends the replica's frontiers on a link, and then a message. `missing` notes the writes that
     are missing now, and returns a function that says whether they have come.
     """
 
@@ -37,13 +37,13 @@ class Pauses:
         self,
         directory: Directory,
         links: Mapping[int, ControlLink],
-        send_after_rows: Callable[[int, bytes, Reading], None],
+        send_after_frontiers: Callable[[int, bytes, Reading], None],
         missing: Callable[[], Callable[[Reading], bool]],
     ) -> None:
         self.due_ns = NEVER  # when `advance` must next run, to show that the process is not paused
         self._members, self._book = directory.members, directory.book
         self._links = links
-        self._send_after_rows = send_after_rows
+        self._send_after_frontiers = send_after_frontiers
         self._missing = missing
         # When `advance` last ran. It is NEVER while there is no link or seed, because a pause then misses no writes.
         self._ran_ns = NEVER
@@ -101,7 +101,7 @@ class Pauses:
             if link.number not in self._probed and self._has_come is None:
                 link.probes += 1
                 self._probed[link.number] = link.probes
-                self._send_after_rows(link.number, encode(Probe(link.hello.origin)), reading)
+                self._send_after_frontiers(link.number, encode(Probe(link.hello.origin)), reading)
         if self._has_come is None and self._is_answered(reading.mono_ns):
             self._has_come = self._missing()
         in_vain = reading.mono_ns - self._resumed_ns >= IN_VAIN_MS * MS
@@ -126,6 +126,6 @@ class Pauses:
             return True
         # A member without a listening address cannot be dialled, so give it time to dial this replica again.
         return now_ns - self._resumed_ns < members.tuning.redial_ms * MS and any(
-            member.link is None and member.down_ns > self._paused_ns and not member.row.advertise
+            member.link is None and member.down_ns > self._paused_ns and not member.record.advertise
             for member in members.alive(now_ns)
         )

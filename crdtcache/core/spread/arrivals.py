@@ -49,7 +49,7 @@ class Arrival:
         self.is_behind |= self.is_overdue
 
     def _follow(self, state: ReplicaState, link: Link, *, is_ready: bool) -> None:
-        if not link.rows:
+        if not link.frontiers:
             return  # a handshake names no writes
         named = self._named
         if named is not None and named.link == link.number:
@@ -70,7 +70,7 @@ class Arrival:
 
 def _missing_of(state: ReplicaState, link: Link) -> dict[int, int]:
     """The last stamp of each origin of which the peer has writes that are missing here."""
-    named = ((origin, min(last, link.rows.get(origin, 0))) for origin, last in state.gaps.targets().items())
+    named = ((origin, min(last, link.frontiers.get(origin, 0))) for origin, last in state.gaps.targets().items())
     return {origin: stamp for origin, stamp in named if _is_missing(state, origin, stamp)}
 
 
@@ -84,14 +84,14 @@ def _is_relayed(state: ReplicaState, member: Member, reading: Reading) -> bool:
     """Whether other members pass on the writes of `member`, which has no link here. Their frames then name those."""
     if member.claim.state != MemberState.ALIVE:
         return False
-    if not (member.up_ns and state.members.worth(member.row.origin)):
+    if not (member.up_ns and state.members.worth(member.record.origin)):
         return True  # others watch it
     return last_heard_ms(state, member) > unix_ms(member.lost_ns, reading) + state.tuning.max_drift_ms
 
 
 def last_heard_ms(state: ReplicaState, member: Member) -> int:
     """The latest Unix ms at which `member` is known to have run."""
-    return max(stamp_ms(state.map.context.reach(member.row.origin)), member.row.generation)
+    return max(stamp_ms(state.map.context.reach(member.record.origin)), member.record.generation)
 
 
 def unix_ms(mono_ns: int, reading: Reading) -> int:

@@ -18,9 +18,9 @@ class AwaitedWrites:
         self._state, self._map, self._links = state, state.map, state.links
 
     def caught_up(self) -> bool:
-        """Whether every connected member has sent its rows, and none of its writes is missing here."""
+        """Whether every connected member has sent its frontiers, and none of its writes is missing here."""
         return not self._state.gaps and all(
-            k.rows and (k.hello.partial or not k.too_old) and (k.session is None or k.session.rows is None)
+            k.frontiers and (k.hello.partial or not k.too_old) and (k.session is None or k.session.frontiers is None)
             for k in self._links.values()
         )
 
@@ -35,7 +35,7 @@ class AwaitedWrites:
             return False
         if late:
             return True
-        # A peer that has pruned the row of a writer does not name its writes. They come with the first session.
+        # A peer that has pruned the frontier of a writer does not name its writes. They come with the first session.
         if any(link.hello.origin not in context.frontier or link.prune_point > context.prune_point for link in full):
             return False
         started = (self._state.detector.own.generation + 1 << COUNTER_BITS) - 1
@@ -45,10 +45,10 @@ class AwaitedWrites:
         """A function that says whether the writes that are missing now have come, with their large values."""
         named = self._state.gaps.targets()
         unnamed: Iterable[int] = list(named)
-        # Find the origins for which no connected peer has a row. Nobody can send their writes, so they are not awaited.
-        # Usually the first link has all rows, and the later filters get no input.
+        # Find the origins for which no connected peer has a frontier. Nobody can send their writes, so they are not
+        # awaited. Usually the first link has all frontiers, and the later filters get no input.
         for link in self._links.values():
-            unnamed = filterfalse(link.rows.__contains__, unnamed)
+            unnamed = filterfalse(link.frontiers.__contains__, unnamed)
         for origin in unnamed:
             del named[origin]
         return self._arrival_of(named)
@@ -58,7 +58,7 @@ class AwaitedWrites:
         near = [link for link in self._links.values() if link.hello.region == self._state.region]
         named = {}
         for origin, target in self._state.gaps.targets().items():
-            nearby = max((link.rows.get(origin, 0) for link in near), default=0)
+            nearby = max((link.frontiers.get(origin, 0) for link in near), default=0)
             named[origin] = min(target, nearby)
         return self._arrival_of(named)
 

@@ -5,7 +5,8 @@
     eu -> us   DELTA      us -> ap   DELTA       the gateway in us passes each write to the gateway in ap
 
 Decision: the writer selects the detour. Only it can pick exactly one, so each write still crosses once to each region.
-Refused: a third region that infers missing links from rows. It would act a round of gossip late, and so would a fourth.
+Refused: a third region that infers missing links from frontiers. It would act a round of gossip late, and so would a
+fourth.
 
 Decision: one intermediate region at most. Writes with a longer way are pulled, as are those of older releases.
 """
@@ -47,7 +48,7 @@ class Detours:
         """The regions to which a gateway forwards the writes of `origin` that have come on `link`."""
         # None if the writer is a follower. Its region is unknown, so it is taken to be in the sender's region.
         writer = self._state.members.known.get(origin)
-        is_first_hop = writer is None or writer.row.region == link.hello.region
+        is_first_hop = writer is None or writer.record.region == link.hello.region
         return self._received.get(link.number, _NONE).forward if is_first_hop else ()
 
     def review(self, now_ns: int) -> int:

@@ -86,7 +86,7 @@ class Forwarding:
         self._directory.linked_anew(self._mesh(alive, now_ns), now_ns)
         # Leave out of the routes each member that should be linked to us but is not, because we cannot send it
         # anything. Members that need no link to us stay in the routes, since others forward the writes to them.
-        self._spread.see(_receivers(m for m in alive if m.link is not None or not self._members.worth(m.row.origin)))
+        self._spread.see(_receivers(m for m in alive if m.link is not None or not self._members.worth(m.record.origin)))
         self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
         self._deliveries.clear()
         self.detours.review(now_ns)
@@ -104,13 +104,13 @@ class Forwarding:
                 continue
             link.send_queue.carries = delivery
             link.send_queue.gateway[own] = delivery is Delivery.GATEWAY
-            # Send our row, so that the peer notices writes that it missed while the routes changed. A link that has
-            # just come up sends all rows anyway.
+            # Send our frontier, so that the peer notices writes that it missed while the routes changed. A link that
+            # has just come up sends all frontiers anyway.
             if delivery is not None and link.start_ns < now_ns:
-                link.send_queue.due_rows[own] = None
+                link.send_queue.due_frontiers[own] = None
                 self._ready[link.number] = None
             if delivery in (Delivery.COPY, Delivery.GATEWAY):
-                # A new receiver gets only future writes. Our row shows it which earlier ones it must pull.
+                # A new receiver gets only future writes. Our frontier shows it which earlier ones it must pull.
                 link.send_queue.cursors.setdefault(own, context.frontier[own])
             elif link.send_queue.cursors.get(own, 0) >= context.last.get(own, 0):
                 link.send_queue.cursors.pop(own, None)
@@ -137,7 +137,7 @@ class Forwarding:
             self._spread.see(_receivers(away))
             mesh |= self._spread.neighbours()
         if len(full) < most:
-            mesh |= dict.fromkeys([member.row.origin for member in full])
+            mesh |= dict.fromkeys([member.record.origin for member in full])
         return mesh
 
     def _targets(self, origin: int, role: Role) -> dict[int, Delivery]:
@@ -156,13 +156,13 @@ class Forwarding:
         for number, link in self._links.items():
             if link.send_queue.carries is not None:
                 self._ready[number] = None
-                if link.send_queue.carries is Delivery.ROW and self._is_row_due(link, last):
-                    link.send_queue.due_rows[self._map.origin] = None
+                if link.send_queue.carries is Delivery.FRONTIER and self._is_frontier_due(link, last):
+                    link.send_queue.due_frontiers[self._map.origin] = None
 
-    def _is_row_due(self, link: Link, last: int) -> bool:
-        """Whether to announce the own write with the stamp `last` to this peer by a row. If so, note it as announced.
+    def _is_frontier_due(self, link: Link, last: int) -> bool:
+        """Whether to announce the own write with the stamp `last` to this peer by a frontier. If so, note that.
 
-        Rows to another region are at least `graft_delay` apart, because one for each write could fill a slow link.
+        Frontiers to another region are at least `graft_delay` apart, because one for each write could fill a slow link.
         """
         if link.is_paced and (last - link.send_queue.last_announced >> COUNTER_BITS) * MS < self._wait_ns:
             return False
@@ -183,24 +183,24 @@ class Forwarding:
             if queue.behind_ns and queue.gateway.get(origin) and targets.get(member) is not Delivery.GATEWAY:
                 there = [each for each in targets if self.link_of[each].hello.region == link.hello.region]
                 if any(targets[each] is Delivery.GATEWAY for each in there):
-                    targets = targets | dict.fromkeys(there, Delivery.ROW) | {member: Delivery.GATEWAY}
+                    targets = targets | dict.fromkeys(there, Delivery.FRONTIER) | {member: Delivery.GATEWAY}
         return targets
 
     def _backlog(self) -> Iterator[tuple[int, int]]:
         """X2: yield pairs (origin, stamp) after which the log must keep its records, because peers still lack them.
 
-        For another region, both the writes that we have yet to send and those beyond its reported rows are kept, since
-        it pulls from this replica if the writer crashes. For members of this region, writes are kept while a backlog
-        arrives here: they are so old that the log would otherwise drop them before they are forwarded.
+        For another region, both the writes that we have yet to send and those beyond its reported frontiers are kept,
+        since it pulls from this replica if the writer crashes. For members of this region, writes are kept while a
+        backlog arrives here: they are so old that the log would otherwise drop them before they are forwarded.
         """
         reached: dict[tuple[str, int], int] = {}
         for link in self._links.values():
             if link.is_paced:
                 yield from link.send_queue.cursors.items()
-                for origin, stamp in link.rows.items():
+                for origin, stamp in link.frontiers.items():
                     reached[link.hello.region, origin] = max(stamp, reached.get((link.hello.region, origin), 0))
             elif link.hello.region == self._spread.region:
-                yield from ((origin, stamp) for origin, stamp in link.rows.items() if self._gaps.ahead_of(origin))
+                yield from ((origin, stamp) for origin, stamp in link.frontiers.items() if self._gaps.ahead_of(origin))
         yield from ((origin, stamp) for (_, origin), stamp in reached.items())
 
     def drained(self, link: Link, reading: Reading) -> None:
@@ -213,7 +213,7 @@ class Forwarding:
         for member, delivery in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
             link = self.link_of[member]
             if (
-                delivery is not Delivery.ROW
+                delivery is not Delivery.FRONTIER
                 and link.hello.region == self._spread.region
                 and link.waiting < _MOST_WAITING
             ):
@@ -248,10 +248,10 @@ class Forwarding:
         for member, delivery in targets.items():
             link = self.link_of[member]
             asks = ask and (ask is Scope.ALL or link.hello.region == self._spread.region)
-            if link.rows.get(origin, 0) >= last and not asks:
+            if link.frontiers.get(origin, 0) >= last and not asks:
                 continue
-            if delivery is Delivery.ROW or (role is Role.JOINED and not asks):
-                link.send_queue.due_rows[origin] = None
+            if delivery is Delivery.FRONTIER or (role is Role.JOINED and not asks):
+                link.send_queue.due_frontiers[origin] = None
             else:
                 if asks:
                     link.send_queue.ask(origin, ask)
@@ -261,4 +261,4 @@ class Forwarding:
 
 
 def _receivers(members: Iterable[Member]) -> list[Receiver]:
-    return [Receiver(member.row.origin, member.row.region, member.row.partial) for member in members]
+    return [Receiver(member.record.origin, member.record.region, member.record.partial) for member in members]

@@ -23,7 +23,7 @@ from crdtcache.core.link_state import Link
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.acks import AckBook
 from crdtcache.core.spread.forwarding import Forwarding
-from crdtcache.core.wire.messages import Delta, MemberRow, Remind
+from crdtcache.core.wire.messages import Delta, MemberRecord, Remind
 
 _MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,000
 
@@ -31,7 +31,7 @@ _MOST_NAMED = 2_048  # members in each list of a REMIND; a cluster has up to 1,0
 class Reminders:
     """Repeats a writer's request for acks to the members that have not answered, and relays those of other writers.
 
-    `gossip` is the function that sends this replica's rows on a link.
+    `gossip` is the function that sends this replica's frontiers on a link.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class Reminders:
     ) -> None:
         self._state, self._forwarding, self._acks, self._gossip = state, forwarding, acks, gossip
 
-    def remind(self, origin: int, missing: Sequence[MemberRow], reading: Reading) -> None:
+    def remind(self, origin: int, missing: Sequence[MemberRecord], reading: Reading) -> None:
         """Ask the `missing` members again for the ack that `AckBook.ask` has requested.
 
         Only members that get the writes through another member are asked, because that one may be stalled.
@@ -69,7 +69,7 @@ class Reminders:
                 others.append(member)
         if not others:
             return
-        avoid, region = frozenset(remind.avoid), state.members.known[others[0]].row.region
+        avoid, region = frozenset(remind.avoid), state.members.known[others[0]].record.region
         able = [link for link in state.links.values() if link.hello.always_acks and link.hello.origin not in avoid]
         there = [link for link in able if link.hello.region == region]
         if helpers := there or [link for link in able if link.hello.region == state.region]:
@@ -82,7 +82,7 @@ class Reminders:
         last, now = context.last.get(origin, 0), context.frontier[origin]
         self._state.send(link, Delta(origin, last, now, last, context.clear_version, (), [], ack=True, near=True))
 
-    def compare_rows(self, members: Sequence[MemberRow], reading: Reading) -> None:
+    def compare_frontiers(self, members: Sequence[MemberRecord], reading: Reading) -> None:
         """Gossip with one of these members now. If it has writes that are missing here, they are pulled from it."""
         links = [link for member in members if (link := self._state.link_to(member.origin)) is not None]
         if links:

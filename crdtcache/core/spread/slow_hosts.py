@@ -24,7 +24,7 @@ from crdtcache.core.members.out_of_sync import CatchUp, OutOfSyncNotice
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.delay_meter import DelayMeter, reached_by_most
-from crdtcache.core.wire.messages import Lag, Late, MemberRow
+from crdtcache.core.wire.messages import Lag, Late, MemberRecord
 
 _MUCH_SLOWER: Final = 4  # a slow replica takes this many times as long as most of its region
 _PERIOD_NS: Final = 2_000 * MS  # a replica judges its delay after each such period
@@ -75,10 +75,12 @@ class _Stage(Enum):
 class SlowHosts:
     """Takes this replica out of the in-sync set while it is slow, and knows which other members are out."""
 
-    def __init__(self, state: ReplicaState, awaited: AwaitedWrites, send_rows: Callable[[Link, Reading], None]) -> None:
+    def __init__(
+        self, state: ReplicaState, awaited: AwaitedWrites, send_frontiers: Callable[[Link, Reading], None]
+    ) -> None:
         self.readers: Readers | None = None
         self._state = state
-        self._send_rows = send_rows
+        self._send_frontiers = send_frontiers
         self._notice = OutOfSyncNotice(state.members, state.links, state.region, self._tell, awaited.missing_nearby)
         self.reset()
 
@@ -98,7 +100,7 @@ class SlowHosts:
 
     # ---- the other members ----------------------------------------------------------------------------------------
 
-    def suspect(self, awaited: Sequence[MemberRow], waited_ms: float, now_ns: int) -> None:
+    def suspect(self, awaited: Sequence[MemberRecord], waited_ms: float, now_ns: int) -> None:
         """Tell the `awaited` members of this region that they are late, if most others were much quicker."""
         if waited_ms < self._state.tuning.slow_ms:
             return
@@ -134,8 +136,8 @@ class SlowHosts:
         """Process a message of a member of this region."""
         if isinstance(message, Lag):
             link.peer.lag = message
-            if message.wants_rows:
-                self._send_rows(link, reading)
+            if message.wants_frontiers:
+                self._send_frontiers(link, reading)
             return
         self._usual_ms = message.usual_ms
         if self.due_ns == NEVER:
@@ -244,17 +246,19 @@ class SlowHosts:
     def _tell_all(self) -> None:
         for link in self._notice.near():
             is_out_of_sync = self._notice.is_known_on(link.number)
-            self._state.send(self._state.links[link.number], self._lag(is_out_of_sync=is_out_of_sync, wants_rows=False))
+            self._state.send(
+                self._state.links[link.number], self._lag(is_out_of_sync=is_out_of_sync, wants_frontiers=False)
+            )
 
     def _tell(self, link: int, _reading: Reading) -> None:
-        self._state.send(self._state.links[link], self._lag(is_out_of_sync=self._notice.stands, wants_rows=True))
+        self._state.send(self._state.links[link], self._lag(is_out_of_sync=self._notice.stands, wants_frontiers=True))
 
-    def _lag(self, *, is_out_of_sync: bool, wants_rows: bool) -> Lag:
+    def _lag(self, *, is_out_of_sync: bool, wants_frontiers: bool) -> Lag:
         lwwmap = self._state.map
         return Lag(
             self._delay_ms,
             is_out_of_sync,
-            wants_rows,
+            wants_frontiers,
             lwwmap.context.last.get(lwwmap.origin, 0),
             tuple(self._announced_keys),
         )

@@ -5,7 +5,7 @@ member gets a write twice (harmless, and counted), or not at all (a pull repairs
 
 Origins fall into 20 groups. Each region orders its members by a hash, in a different way for each group. The first
 member is the group's *gateway*. A write crosses to a region once, to its gateway. The second member gets only a
-row. If the first does not forward the write, the second notices it, pulls the write, and forwards it instead.
+frontier. If the first does not forward the write, the second notices it, pulls the write, and forwards it instead.
 
     region of up to 24      The writer, or the gateway, sends to all (a star). The writer also sends to the others.
     larger region           The writer sends to the gateway of its own region. That node sends to the other regions,
@@ -55,7 +55,7 @@ class Role(IntEnum):
     # reached no others either.
     PULLED = 3
     # It has pulled the origin's whole log, as a joiner does. Other members probably have those writes, so they are sent
-    # only a row, and pull what they lack.
+    # only a frontier, and pull what they lack.
     JOINED = 4
     # It is the gateway, and got them from a replica of its own region whose follower wrote them. It must also send them
     # to the other regions.
@@ -65,7 +65,7 @@ class Role(IntEnum):
 class Delivery(IntEnum):
     """The form in which a member is notified of writes."""
 
-    ROW = 0  # only the origin's row, from which the member sees that it can pull new writes
+    FRONTIER = 0  # only the origin's frontier, from which the member sees that it can pull new writes
     COPY = 1
     # The writes themselves, with a flag that tells the receiver to forward them as its region's gateway.
     GATEWAY = 2
@@ -151,11 +151,11 @@ class Topology:
     def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
         """Choose the members through which writes enter a region, and add them to `deliveries`.
 
-        The first linked member of `order` is the gateway, and gets the writes. The second gets only a row, so that it
-        can pull the writes if the gateway fails.
+        The first linked member of `order` is the gateway, and gets the writes. The second gets only a frontier, so that
+        it can pull the writes if the gateway fails.
         """
         reached = [origin for origin in order if origin in linked and origin != self.origin]
-        deliveries |= zip(reached[:2], (Delivery.GATEWAY, Delivery.ROW), strict=False)
+        deliveries |= zip(reached[:2], (Delivery.GATEWAY, Delivery.FRONTIER), strict=False)
 
     def neighbours(self) -> dict[int, None]:
         """The members to which this replica needs a link, because one of the two may send writes to the other.

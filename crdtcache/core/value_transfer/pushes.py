@@ -66,9 +66,9 @@ class Pushes:
         if not link.accepts_push or link.hello.partial or link.hello.region != self._state.region:
             return False
         pages = link.values.pages
-        # The peer confirms no page that was overwritten on its way, but its rows show that it has got further.
+        # The peer confirms no page that was overwritten on its way, but its frontiers show that it has got further.
         for stamp, origin in [*pages]:
-            if stamp < link.rows.get(origin, 0):
+            if stamp < link.frontiers.get(origin, 0):
                 del pages[stamp, origin]
         if sum(pages.values()) + size > self._page_bytes:
             return False

@@ -1,7 +1,7 @@
 """Entries and deltas on the wire. They travel as columns.
 
 The stamps are in one `bin`, the origins are indices into a table, and touch stamps are sent only if they differ from
-the entry's own. This takes 10 bytes per entry besides key and value. Rows would take about 60.
+the entry's own. This takes 10 bytes per entry besides key and value. A tuple for each entry would take about 60.
 
 Decision: an entry is never skipped. If its state is unknown, it is kept as it is. If it cannot be parsed, the whole
 frame is refused.

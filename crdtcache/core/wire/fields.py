@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.table.merkle_digest import apart
-from crdtcache.core.wire.messages import MemberRow, Row
+from crdtcache.core.wire.messages import Frontier, MemberRecord
 from crdtcache.errors import CrdtCacheError
 
 _MAX64 = (1 << 64) - 1
@@ -56,13 +56,13 @@ def as_pair(value: object) -> tuple[int, int]:
     return as_number(stamp), as_number(origin)
 
 
-def as_rows(value: object) -> list[Row]:
-    rows = [row[:3] if row.__class__ is tuple else as_list(row) for row in as_list(value)]
-    for origin, last, now in rows:  # the checks are inlined, because a new link carries thousands of rows
+def as_frontiers(value: object) -> list[Frontier]:
+    frontiers = [each[:3] if each.__class__ is tuple else as_list(each) for each in as_list(value)]
+    for origin, last, now in frontiers:  # the checks are inlined, because a new link carries thousands of frontiers
         if not (type(origin) is type(last) is type(now) is int and origin > 0 and 0 <= last <= now):
             as_numbers((as_origin(origin), last, now))  # raises a more precise error if one of the numbers is invalid
-            raise FrameError("a row with a last write after its now")
-    return rows
+            raise FrameError("a frontier with a last write after its now")
+    return frontiers
 
 
 def as_key(key: object, limits: Limits) -> Key:
@@ -93,11 +93,11 @@ def as_keys(keys: object, limits: Limits) -> list[Key]:
 
 
 @lru_cache(4_096)
-def as_member(row: object) -> MemberRow:
-    # All members name the same members again and again. So each row is checked once and cached.
-    origin, born, name, region, zone, address, down_ms, *more = as_list(row)
+def as_member(record: object) -> MemberRecord:
+    # All members name the same members again and again. So each record is checked once and cached.
+    origin, born, name, region, zone, address, down_ms, *more = as_list(record)
     texts = as_text(name), as_text(region), as_text(zone), as_text(address)
-    return MemberRow(as_number(origin), as_number(born), *texts, as_number(down_ms), more[:1] == [True])
+    return MemberRecord(as_number(origin), as_number(born), *texts, as_number(down_ms), more[:1] == [True])
 
 
 def as_numbers(values: object) -> tuple[int, ...]:

@@ -144,7 +144,7 @@ def confirmed_until(replica: Replica) -> int:
     Call it before the handover, which may lose the links.
     """
     acked = [replica.acks.known_of(peer.origin) for peer in replica.report.peers() if peer.connected]
-    return max([rows.get(replica.origin, 0) for rows in acked], default=0)
+    return max([frontiers.get(replica.origin, 0) for frontiers in acked], default=0)
 
 
 def unsent_writes(replica: Replica, confirmed: int = NEVER) -> list[QueuedWrite]:

@@ -256,7 +256,7 @@ class Listener:
         if seed.port != self._port_of_seeds() or not tcp_sockets.is_own_host(seed):
             return
         with self._lock:
-            advertised = [member.row.advertise for member in self._replica.members.known.values()]
+            advertised = [member.record.advertise for member in self._replica.members.known.values()]
         if address in advertised:
             return  # another process has this port by its `listen=`, and may be restarting
         if opened := tcp_sockets.inherit(self._listening.hosts, seed):

@@ -16,7 +16,7 @@ from crdtcache.core.key_listing import keys_in, scan
 from crdtcache.core.map.reservations import Reservation
 from crdtcache.core.partitions import Cuts
 from crdtcache.core.replica import Replica
-from crdtcache.core.report import Peer, row_of
+from crdtcache.core.report import Peer, peer_fields
 from crdtcache.core.spread.slow_hosts import ElectionSubject
 from crdtcache.core.waits import Done, Until, Wait
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
@@ -392,7 +392,7 @@ class ReplicaView:
 
     def _peers_for(self, _served: FollowerState) -> Wait[object]:
         assert self.upstream is not None
-        return Done([*map(row_of, self.upstream.peers(self._clock.reading().mono_ns))])
+        return Done([*map(peer_fields, self.upstream.peers(self._clock.reading().mono_ns))])
 
     def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
         listing = self._listing(str(below), known=bool(known))

@@ -36,7 +36,7 @@ from crdtcache.runtime.waits.wait_replicated import AckWait
 def has_all_voters(replica: Replica, reading: Reading) -> bool:
     """Whether all members are up and in this region, as far as this replica knows."""
     members, region = replica.members.in_use(reading.mono_ns), replica.profile.region
-    return all(member.claim.state == MemberState.ALIVE and member.row.region == region for member in members)
+    return all(member.claim.state == MemberState.ALIVE and member.record.region == region for member in members)
 
 
 def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
@@ -48,7 +48,7 @@ def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
         # A firewall can refuse a dial too. Other members then still hear this one.
         is_refused = replica.links.directory.is_port_closed(member) and member.indirect_ack_ns <= member.down_ns
         if is_refused or member.claim.state == MemberState.SUSPECT:
-            lost[member.row.origin] = (reading.mono_ns - member.down_ns) / 1e9
+            lost[member.record.origin] = (reading.mono_ns - member.down_ns) / 1e9
     return lost
 
 

@@ -135,8 +135,8 @@ class ReplicaReadiness:
         peers = report.connected()
         if not peers:
             return True
-        rows = report.frontier  # a peer has no row here until a session has transferred its entries
-        return all(peer.origin in rows or peer.partial for peer in peers) and report.caught_up(coverage)
+        frontiers = report.frontier  # a peer has no frontier here until a session has transferred its entries
+        return all(peer.origin in frontiers or peer.partial for peer in peers) and report.caught_up(coverage)
 
     def can_serve(self) -> bool:
         """Whether lookups find what the peers store. Once the node has been ready, this stays true as long as it runs.

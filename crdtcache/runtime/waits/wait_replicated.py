@@ -27,7 +27,7 @@ from crdtcache.cache.interfaces.cluster_view import Reach, Replicated
 from crdtcache.core.entry import Version
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica import Replica
-from crdtcache.core.wire.messages import MemberRow
+from crdtcache.core.wire.messages import MemberRecord
 from crdtcache.errors import ConfigError
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
 from crdtcache.followers.protocol.messages import Identity
@@ -150,9 +150,9 @@ class AckWait:
         self._ask_at, self._asks = self._began, 0
         self._asked_ns = 0
         self._reminded_at = self._began
-        self._acked: list[MemberRow] = []
-        self._missing: list[MemberRow] = []
-        self._awaited: list[MemberRow] = []  # those of `_missing` that this wait depends on
+        self._acked: list[MemberRecord] = []
+        self._missing: list[MemberRecord] = []
+        self._awaited: list[MemberRecord] = []  # those of `_missing` that this wait depends on
         self._unconfirmed: dict[Version, None] = {}  # those of `_versions` to ask about
         self._review_at = 0.0  # until then, a step updates nothing while an ack that it needs is still missing
         self._lagging: list[Identity] = []  # this replica's followers that may still serve the old values
@@ -245,7 +245,7 @@ class AckWait:
             if not theirs or not self._is_reminder_due(now()):
                 return not theirs
             near = [peer for peer in self._acked if peer.region == self._region]
-            self._replica.reminders.compare_rows(near, self._clock.reading())
+            self._replica.reminders.compare_frontiers(near, self._clock.reading())
         self._flush()
         return False
 
@@ -312,7 +312,7 @@ class AckWait:
         self._awaited = []
         self._unconfirmed = {}
         for member in self._replica.members.up():
-            peer = member.row
+            peer = member.record
             if peer.partial and not self._shown:
                 continue
             # A follower's writes have two origins, and mostly an earlier wait has confirmed one of them.
@@ -329,12 +329,12 @@ class AckWait:
             self._awaited = [peer for peer in self._awaited if peer.region not in reached]
 
     def _depends_on(self, member: Member) -> bool:
-        if self._may_skip is not None and self._may_skip(member.row.origin):
+        if self._may_skip is not None and self._may_skip(member.record.origin):
             return False
         if self._to != "region":
             return True
-        # A joiner learns from this replica's rows what it has missed, and these name only writes that are here.
-        return member.row.region == self._region and not (
+        # A joiner learns from this replica's frontiers what it has missed, and these name only writes that are here.
+        return member.record.region == self._region and not (
             self._asks_for and self._replica.report.is_out_of_sync(member)
         )
 

@@ -227,7 +227,7 @@ def _within(entry: Any, max_value_bytes: int) -> Any:
 def encode_accounted(accounted: Accounted) -> bytes:
     """Encode the replica's context, with its clear version and prune point, for row 0 of the file."""
     stamps = accounted.stamp, accounted.clear_version, accounted.prune_point
-    items = [*stamps, accounted.rows, accounted.dots, accounted.isolated]
+    items = [*stamps, accounted.frontiers, accounted.dots, accounted.isolated]
     if accounted.since or accounted.hosts or accounted.untrusted or accounted.origin:
         items += [accounted.since, accounted.hosts]
     if accounted.untrusted or accounted.origin:
@@ -238,12 +238,12 @@ def encode_accounted(accounted: Accounted) -> bytes:
 
 def decode_accounted(data: bytes) -> Accounted:
     """The context of `encode_accounted`. Raises ValueError or TypeError."""
-    stamp, clear_version, prune_point, rows, dots, *more = msgpack.unpackb(data, use_list=False)
+    stamp, clear_version, prune_point, frontiers, dots, *more = msgpack.unpackb(data, use_list=False)
     return Accounted(
         stamp=stamp,
         clear_version=clear_version,
         prune_point=prune_point,
-        rows=[(origin, last, now) for origin, last, now in rows],
+        frontiers=[(origin, last, now) for origin, last, now in frontiers],
         dots=list(dots),
         isolated=more[:1] == [True],
         since=more[1] if len(more) > 1 and more[1].__class__ is int else 0,

@@ -10,7 +10,7 @@ from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Key, Order
 from crdtcache.core.events import Anew
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.replica import Replica
-from crdtcache.core.wire.messages import MemberRow
+from crdtcache.core.wire.messages import MemberRecord
 from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.testing.engine.rand import Luck
@@ -175,7 +175,7 @@ class Crowd:
         members = [p for p in peers if not p.indirect and p.standing in ("alive", "suspect")]
         replica.map.clock.accept(successor.follower.clock.last)
         replica.links.meet(
-            [MemberRow(p.origin, p.generation, p.name, p.region, p.zone, p.address, 0) for p in members], reading
+            [MemberRecord(p.origin, p.generation, p.name, p.region, p.zone, p.address, 0) for p in members], reading
         )
         listening, replica.operations.listening = replica.operations.listening, False
         replica.relay.take(upstream_link.handoff_state(reading), reading)

@@ -31,7 +31,7 @@ async def test_two_equal_idle_nodes_say_little(remote_crew, network, figure):
     await nodes[0].ask("fill", within=120, prefix="k", count=count, size=100)
     await nodes[1].ask("fill", within=120, prefix="l", count=count, size=100)
     await agreed(*nodes, within=20)
-    await trio.sleep(1.5)  # rows of the last writes
+    await trio.sleep(1.5)  # frontiers of the last writes
     grown, rate = await watched(network, nodes, seconds)
     for node in grown:
         assert {name: node[name] for name in _MOVED} == dict.fromkeys(_MOVED, 0)

@@ -50,7 +50,7 @@ async def test_one_of_three_is_killed_while_all_write_and_comes_back_empty(crew,
 @pytest.mark.sampled
 @pytest.mark.parametrize("round_", range(sized(3, 10)))
 async def test_what_had_left_a_killed_writer_is_on_all_others(crew, round_, figure):
-    """Nothing is written by anybody else, so nothing but the survivors' own rows can tell what is missing."""
+    """Nothing is written by anybody else, so nothing but the survivors' own frontiers can tell what is missing."""
     a, b, c = await crew.cluster("a", "b", "c", tuning=NO_COMPARISONS)
     for node in (b, c):
         await node.ask("watch")

@@ -10,7 +10,7 @@ import pytest
 from crdtcache.cache.events.event import KINDS, Event
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 from crdtcache.node import Node
 from tests.node_clock import FakeClock
 
@@ -261,7 +261,7 @@ def test_peers_come_and_go(node):
     node.on("peer_up", "peer_down", "peer_gone", prefix="ignored:", call=got.append)
     hello = Hello(1, 1, "c", 1, "web-2", "us", "", 7, 1, "", 0, False)
     others = [Dial("1.2.3.4:5"), LinkBroken(1, "x")]
-    gone = PeerGone(MemberRow(7, 1, "web-2", "us", "", "", 0), "down")
+    gone = PeerGone(MemberRecord(7, 1, "web-2", "us", "", "", 0), "down")
     with node._assembly.state.lock:
         node._assembly.state.subscriptions.emit([PeerUp(1, hello), *others, PeerDown(hello, "silent"), gone])
     assert node.wait_handled()

@@ -11,7 +11,7 @@ from crdtcache.core.entry import LIVE, VALUE, Packed, dead_entry, live_entry, or
 from crdtcache.core.map.deltas import make_delta
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.frames import Limits, decode, encode, frame
-from crdtcache.core.wire.messages import ContextMessage, Delta, MemberRow, Offer, Pull
+from crdtcache.core.wire.messages import ContextMessage, Delta, MemberRecord, Offer, Pull
 from crdtcache.tuning import LARGEST_FRAME, Tuning
 from sim.engine.manual import FAST, WALL_MS, World
 from tests.unit.core.repair.test_anti_entropy import offering
@@ -61,7 +61,7 @@ def test_when_nothing_is_new_nothing_is_sent_until_a_sign_of_life_is_due() -> No
     world.now_ms += 1
     [[sign]] = take(world, "a", "b")
     assert isinstance(sign, ContextMessage)
-    assert [origin for origin, _, _ in sign.rows] == [world["a"].origin]
+    assert [origin for origin, _, _ in sign.frontiers] == [world["a"].origin]
     assert take(world, "a", "b") == []
 
 
@@ -170,14 +170,16 @@ def test_where_there_are_many_links_most_signs_of_life_say_nothing_and_a_lost_pu
 
 @pytest.mark.slow
 def test_the_first_message_fits_a_frame_however_many_processes_there_were() -> None:
-    """8,000 rows and 500 members take more bytes than a peer accepts in one frame."""
+    """8,000 frontiers and 500 members take more bytes than a peer accepts in one frame."""
     world = World("ab", tuning=Tuning())
     replica, stamp = world["a"], WALL_MS << 16
     for origin in range(A, A + 8_000):
         replica.map.context.advance(origin, stamp)
         replica.map.context.note_last(origin, stamp)
     names = "checkout-7d9f8b6c5d-x2x4z/gunicorn:12", "eu-central-1", "eu-central-1a", "10.20.30.40:27380"
-    replica.links.meet([MemberRow(A + i, 1, f"{i}{names[0]}", *names[1:], 1) for i in range(500)], world.reading("a"))
+    replica.links.meet(
+        [MemberRecord(A + i, 1, f"{i}{names[0]}", *names[1:], 1) for i in range(500)], world.reading("a")
+    )
     world.link("a", "b")
     world.carry()
     assert len(world["b"].members.known) > 200

@@ -137,7 +137,7 @@ class Side:
                 "entries": dict(stored.table.entries),
                 "order": stored.table.recent(),
                 "clock": stored.clock.last,
-                "context": (stored.context.rows(), sorted(stored.context.dots())),
+                "context": (stored.context.frontiers(), sorted(stored.context.dots())),
                 "log": list(stored.log.after(OWN, floor))
                 if stored.log.cap > 64
                 else None,  # else it is trimmed in steps

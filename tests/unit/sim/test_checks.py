@@ -431,7 +431,7 @@ def test_bounds(world):
     expect("I8", check(world, Bounded).sample)
 
 
-def test_a_row_of_somebody_connected_that_is_pruned(world):
+def test_a_frontier_of_somebody_connected_that_is_pruned(world):
     prunes = check(world, Prunes)
     prunes._never = False
     prunes.sample()
@@ -449,7 +449,9 @@ def test_a_row_of_somebody_connected_that_is_pruned(world):
 
 
 @pytest.mark.parametrize(("above", "is_waived"), [(0, True), (1, False)])
-def test_a_row_that_is_pruned_and_given_back_between_two_samples_begins_at_the_prune_point(world, above, is_waived):
+def test_a_frontier_that_is_pruned_and_given_back_between_two_samples_begins_at_the_prune_point(
+    world, above, is_waived
+):
     prunes, lwwmap = check(world, Prunes), world.nodes[0].replica.map
     prunes._never, prune_point = False, lwwmap.clock.last
     lwwmap.context.frontier[77] = 1
@@ -462,7 +464,7 @@ def test_a_row_that_is_pruned_and_given_back_between_two_samples_begins_at_the_p
 
 
 def test_a_write_below_the_prune_point_of_another_node_may_be_lost(world):
-    """A clock 30 s behind, where rows are pruned after 8 s."""
+    """A clock 30 s behind, where frontiers are pruned after 8 s."""
     put, other = world.oracle.winner("k"), world.nodes[1].replica.map.context
     other.prune_point = 100
     for stamp, waived in ((101, set()), (100, {(100, 77)})):
@@ -500,7 +502,7 @@ def test_the_dead_that_are_collected_meanwhile_may_cross_once(world):
     expect("I14", quiet.final)
 
 
-def test_a_gap_that_is_wanted_while_rows_are_pruned(world):
+def test_a_gap_that_is_wanted_while_frontiers_are_pruned(world):
     quiet, (writer, other) = check(world, Quiet), (node.replica for node in world.nodes)
     quiet.converged()
     other.map.context.prune_point = 1

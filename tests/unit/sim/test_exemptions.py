@@ -126,7 +126,7 @@ EXEMPTIONS = {
         Clients,
         "values-in-use-are-not-named",
     ),
-    "a slow clock dates a write back by the age of pruned rows": (
+    "a slow clock dates a write back by the age of pruned frontiers": (
         {
             "scenario": "older-than-the-mark",
             "faults": [Fault("rogue", 4_000, 7_000, nodes=(3,), amount=-30_000)],
@@ -136,7 +136,7 @@ EXEMPTIONS = {
         "prune-point-adopted-at-once",
     ),
     "a full queue drops writes": ({"scenario": "followers", "queue_bytes": 4_000}, Safe, "queue-is-full-too-soon"),
-    "a full replica drops rows": (
+    "a full replica drops frontiers": (
         {"scenario": "back-while-others-prune", "seed": 1, "max_bytes": 10**8},
         Covered,
         "pruned-before-all-was-taken",

@@ -1,4 +1,4 @@
-"""Rows of processes that are long gone are pruned: what is accounted for stays bounded, and nothing comes back."""
+"""Frontiers of processes that are long gone are pruned: what is accounted for stays bounded, and nothing comes back."""
 
 from __future__ import annotations
 
@@ -45,25 +45,25 @@ def known(world: World, name: str) -> list[int]:
 # -------------------------------------------------------------------------------------------------------
 
 
-def test_an_origin_without_a_row_is_accounted_for_up_to_the_prune_point() -> None:
+def test_an_origin_without_a_frontier_is_accounted_for_up_to_the_prune_point() -> None:
     context = Context(4)
-    context.apply_row((C, 5, 9), 1_000)
+    context.apply_frontier((C, 5, 9), 1_000)
     context.prune([C], 9)
     assert context.covers(9, C)
     assert context.covers(9, D), "whoever it is: nobody here could tell them apart any more"
     assert not context.covers(10, C)
-    assert context.apply_row((C, 5, 9), 1_000), "nothing is missing"
-    assert context.frontier == {}, "and who still has the row does not bring it back"
-    assert not context.apply_row((C, 12, 20), 1_000), "it lives, and what it wrote since is missing"
-    assert context.rows() == [(C, 9, 9)], "that it wrote nothing up to the prune point is more than anybody knows here"
+    assert context.apply_frontier((C, 5, 9), 1_000), "nothing is missing"
+    assert context.frontier == {}, "and who still has the frontier does not bring it back"
+    assert not context.apply_frontier((C, 12, 20), 1_000), "it lives, and what it wrote since is missing"
+    assert context.frontiers() == [(C, 9, 9)], "nobody here knows that it wrote nothing up to the prune point"
     context.leave_dot(30, D)
     assert context.covers(9, D)
-    assert context.rows()[1] == (D, 9, 9)
+    assert context.frontiers()[1] == (D, 9, 9)
 
 
 def test_a_node_that_begins_anew_accounts_for_nothing() -> None:
     context = Context(4)
-    context.apply_row((C, 5, 9), 1_000)
+    context.apply_frontier((C, 5, 9), 1_000)
     context.prune([C], 9)
     context.clear()
     assert not context.covers(9, C)
@@ -72,7 +72,7 @@ def test_a_node_that_begins_anew_accounts_for_nothing() -> None:
 # ---- who prunes what ------------------------------------------------------------------------------------------------
 
 
-def test_a_row_is_pruned_when_it_is_old_and_all_who_are_connected_agree_on_it() -> None:
+def test_a_frontier_is_pruned_when_it_is_old_and_all_who_are_connected_agree_on_it() -> None:
     world = met("abc")
     for name in "abc":
         last = wrote(world, name, C, "k")
@@ -98,13 +98,13 @@ def test_a_node_that_says_something_else_of_it_or_nothing_keeps_it_from_being_pr
     later_ms = WALL_MS + 2 * BRIEF.forget_ms
     used = [world["b"].origin]
     for reported in (None, now - 1, now + 1, now):
-        link.rows[C] = reported  # type: ignore[assignment]
+        link.frontiers[C] = reported  # type: ignore[assignment]
         assert to_prune(world["a"].map, used, [link], later_ms) == ([C] if reported == now else [])
     assert to_prune(world["a"].map, [*used, C], [link], later_ms) == [], "it is waited for"
 
 
 def test_a_late_delta_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks_for_answers() -> None:
-    """A cursor without a row stopped the node."""
+    """A cursor without a frontier stopped the node."""
     world = met("abc")
     for name in "abc":
         last = wrote(world, name, C, "k")
@@ -117,9 +117,9 @@ def test_a_late_delta_of_a_pruned_process_is_forwarded_to_nobody_even_if_it_asks
 
 
 def test_a_node_that_meets_one_that_has_pruned_more_takes_what_that_one_holds_before_it_prunes() -> None:
-    """What processes without a row wrote: its own prune point, raised before, would count that as gone."""
+    """What processes without a frontier wrote: its own prune point, raised before, would count that as gone."""
     world = World("ab", tuning=BRIEF)
-    wrote(world, "b", D, "of one without a row")
+    wrote(world, "b", D, "of one without a frontier")
     for name in "ab":
         wrote(world, name, C, "old")
     context = world["b"].map.context
@@ -133,7 +133,7 @@ def test_a_node_that_meets_one_that_has_pruned_more_takes_what_that_one_holds_be
         world.step(2)
         world.carry()
     world.run(2_000)
-    assert [world.get(name, "of one without a row") for name in "ab"] == [1, 1]
+    assert [world.get(name, "of one without a frontier") for name in "ab"] == [1, 1]
     assert [known(world, name) for name in "ab"] == [[], []]
     assert world["a"].map.context.prune_point == context.prune_point > 0
 
@@ -142,7 +142,7 @@ def test_a_prune_point_that_nobody_could_have_yet_keeps_nobody_from_pruning() ->
     world = met("ab")
     wrote(world, "a", C, "k")
     [link] = world["a"]._state.links.values()
-    link.rows[C] = world["a"].map.context.frontier[C]
+    link.frontiers[C] = world["a"].map.context.frontier[C]
     later_ms = WALL_MS + 2 * BRIEF.forget_ms
     for prune_point, pruned in ((1, []), ((later_ms + 1) << 16, [C])):
         link.prune_point = prune_point
@@ -156,13 +156,13 @@ def test_a_node_that_is_alone_prunes_nothing() -> None:
     assert known(world, "a") == [C]
 
 
-def test_a_peer_that_has_sent_no_rows_yet_agrees_with_nothing() -> None:
+def test_a_peer_that_has_sent_no_frontiers_yet_agrees_with_nothing() -> None:
     world = met("ab")
     world["b"].map.context.know(C)  # a peer has named this process; no write of it has come
     world.now_ms += 60_000
     [link] = world["b"]._state.links.values()
     assert C in to_prune(world["b"].map, (), [link], world.wall_ms("b"))
-    link.rows.clear()
+    link.frontiers.clear()
     assert to_prune(world["b"].map, (), [link], world.wall_ms("b")) == []
 
 
@@ -177,8 +177,8 @@ def test_a_node_that_is_connected_to_partial_members_only_prunes_nothing() -> No
     assert to_prune(world["a"].map, used, [link], later_ms) == []
 
 
-def test_the_only_full_member_prunes_the_rows_of_workers_that_have_ended() -> None:
-    """On a single host with one copy, it kept a row of each worker that ever wrote."""
+def test_the_only_full_member_prunes_the_frontiers_of_workers_that_have_ended() -> None:
+    """On a single host with one copy, it kept a frontier of each worker that ever wrote."""
     world = World("a", tuning=BRIEF)
     world.add("p", released=True, partial=True)
     world.add("b")
@@ -214,18 +214,18 @@ def test_it_prunes_nothing_while_another_host_may_be_cut_off_since_it_started() 
     assert world.get("a", "k") == world.get("b", "k") == "living"
 
 
-def test_a_node_that_has_no_row_of_what_the_own_prune_point_answers_for_agrees_once_it_has_spoken() -> None:
+def test_a_node_that_has_no_frontier_of_what_the_own_prune_point_answers_for_agrees_once_it_has_spoken() -> None:
     world = met("ab")
     wrote(world, "a", C, "k")
     world["a"].map.context.prune_point = world["a"].map.context.frontier[C]
     [link] = world["a"]._state.links.values()
-    link.rows.pop(C, None)
+    link.frontiers.pop(C, None)
     used, later_ms = [world["b"].origin], WALL_MS + 2 * BRIEF.forget_ms
     assert to_prune(world["a"].map, used, [link], later_ms) == [C]
     world["a"].map.context.prune_point -= 1
     assert to_prune(world["a"].map, used, [link], later_ms) == [], "there may be more of it there"
     world["a"].map.context.prune_point += 1
-    link.rows.clear()
+    link.frontiers.clear()
     assert to_prune(world["a"].map, used, [link], later_ms) == [], "it has said nothing yet"
 
 
@@ -249,7 +249,7 @@ def test_what_one_has_pruned_and_the_other_has_not_is_no_difference() -> None:
 
 
 def test_the_prune_point_does_not_pass_writes_that_are_being_pulled() -> None:
-    """A third member without their row would adopt that prune point, and answer them with GONE."""
+    """A third member without their frontier would adopt that prune point, and answer them with GONE."""
     world = met("ab")
     last = max([wrote(world, name, C, "k") for name in "ab"])
     world.run(1_000)
@@ -263,7 +263,7 @@ def test_the_prune_point_does_not_pass_writes_that_are_being_pulled() -> None:
     assert known(world, "a") == []
 
 
-def test_a_joiner_of_an_empty_map_adopts_rows_that_somebody_may_have_pruned_by_now() -> None:
+def test_a_joiner_of_an_empty_map_adopts_frontiers_that_somebody_may_have_pruned_by_now() -> None:
     """Nothing is visible anywhere, and no recent write: the two are equal but for what the joiner has to adopt."""
     world = World("ab", tuning=replace(BRIEF, forget_ms=60_000))
     world.calm()
@@ -279,7 +279,7 @@ def test_a_joiner_of_an_empty_map_adopts_rows_that_somebody_may_have_pruned_by_n
     assert world["c"].map.context.frontier[world["a"].origin] >= world["b"].map.context.last[world["a"].origin]
 
 
-def test_a_row_of_a_member_that_is_waited_for_is_not_pruned() -> None:
+def test_a_frontier_of_a_member_that_is_waited_for_is_not_pruned() -> None:
     world = met("abc", replace(BRIEF, gc_hold_ms=6_000, forget_ms=7_400))
     away = world["c"].origin
     world.put("c", "k", 1)
@@ -305,7 +305,7 @@ def test_a_first_write_after_others_were_pruned_comes_at_once() -> None:
 
 @pytest.mark.slow
 def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left() -> None:
-    """All of them wrote; two replicas have been there all the time. Memory: rows, logs, what links remember."""
+    """All of them wrote; two replicas have been there all the time. Memory: frontiers, logs, what links remember."""
     tuning = replace(Tuning(), compare_ms=60_000, origins=1_024)
     world = met("ab", tuning)
     replicas = [world[name] for name in "ab"]
@@ -325,7 +325,7 @@ def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left
         assert replica.report.stats()["origins"] <= tuning.origins + 502
         assert replica.report.stats()["pruned"] >= 10_000 - tuning.origins - 502
         assert len(replica.map.log._columns) <= tuning.origins + 502
-        assert max(len(link.rows), len(link.gossip.said), len(link.send_queue.cursors)) <= tuning.origins + 502
+        assert max(len(link.frontiers), len(link.gossip.said), len(link.send_queue.cursors)) <= tuning.origins + 502
         assert replica.map.context.dot_count() == 0
     world.add("c")
     world.calm()
@@ -337,7 +337,7 @@ def test_of_ten_thousand_processes_that_lived_for_a_minute_each_no_trace_is_left
 
 
 def pruned_while_away() -> tuple[World, int]:
-    """c is away so long that its row is pruned, and writes; what it and a gone process had written is deleted."""
+    """c is away so long that its frontier is pruned, and writes; what it and a gone process had written is deleted."""
     world = met("abc")
     world.put("c", "mine", 1)
     for name in "abc":
@@ -405,7 +405,10 @@ def test_the_tuning_refuses_to_prune_what_is_still_waited_for() -> None:
 
 
 def test_what_had_to_make_room_is_not_covered_by_the_prune_point() -> None:
-    """a went on from a disk with a fast clock. It accounted for nothing of C any more, but pruned that row at once."""
+    """a went on from a disk with a fast clock.
+
+    It accounted for nothing of C any more, but pruned that frontier at once.
+    """
     world = met("ab")
     stamp = (WALL_MS + world.now_ms) << 16
     entries = [live_entry(stamp + i, C, WALL_MS + 60_000, "x" * 200) for i in range(24)]
@@ -425,13 +428,16 @@ def test_what_had_to_make_room_is_not_covered_by_the_prune_point() -> None:
         world.run(20)
     assert known(world, "a") == [C]
     world.link("b", "a")
-    world.carry(("b", "a"))  # its rows come before a looks for rows to be pruned
+    world.carry(("b", "a"))  # its frontiers come before a looks for frontiers to be pruned
     world.run(3_000)
     assert all(world.get("b", i) for i in range(24))
 
 
 def test_the_first_prune_point_waits_for_a_comparison():
-    """The peer may store entries that no row names. A prune point would cover them, and GONE would end them all."""
+    """The peer may store entries that no frontier names.
+
+    A prune point would cover them, and GONE would end them all.
+    """
     world = met("ab")
     wrote(world, "a", C, "k")
     world.calm()

@@ -340,7 +340,7 @@ def test_no_delete_stays_covered_without_the_write_that_it_has_removed() -> None
     assert not replica.map.context.covers(*delete)
 
 
-def test_a_saved_row_without_any_write_is_not_covered_by_the_prune_point() -> None:
+def test_a_saved_frontier_without_any_write_is_not_covered_by_the_prune_point() -> None:
     replica = World("a")["a"]
     assert replica.persistence.account(Accounted(100, (0, 0), 50, [(0xC0, 0, 0)], []), whole=True)
     assert [replica.map.context.covers(40, origin) for origin in (0xC0, 0xD0)] == [False, True]

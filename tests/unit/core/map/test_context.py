@@ -42,7 +42,7 @@ def test_c1_an_own_write_moves_the_own_frontier_and_nothing_else() -> None:
     assert world["b"].map.context.frontier.get(world["a"].origin, 0) < version.stamp
 
 
-def test_a_row_that_was_announced_is_issued() -> None:
+def test_a_frontier_that_was_announced_is_issued() -> None:
     """No later write is at or below it, in the same millisecond or with a clock that went back."""
     for back in (0, 50):
         world = World("ab", offsets={"b": -100})  # whose clock moves nobody's
@@ -266,7 +266,7 @@ def test_whoever_could_not_tell_is_not_asked_again_and_what_nobody_has_is_not_mi
     [link] = world["c"]._state.links.values()
     gaps, reach = Gaps(FAST, random.Random(0), [].extend), world["c"].map.context.reach
     gaps.want(A, 50, 0)
-    link.rows[A], link.too_old[A] = 60, 40
+    link.frontiers[A], link.too_old[A] = 60, 40
     assert gaps.pulls(world.reading("c"), reach, [link]) == []
     link.too_old.clear()
     world.now_ms += FAST.context_ms
@@ -281,44 +281,45 @@ def test_whoever_could_not_tell_is_not_asked_again_and_what_nobody_has_is_not_mi
     assert not gaps
 
 
-# ---- C4: rows -------------------------------------------------------------------------------------------------------
+# ---- C4: frontiers
+# -------------------------------------------------------------------------------------------------------
 
 
-def test_c4_a_row_moves_the_frontier_where_nothing_was_missed() -> None:
+def test_c4_a_report_moves_the_frontier_where_nothing_was_missed() -> None:
     context = Context(10)
     limit = 1_000
-    assert context.apply_row((A, 0, 50), limit)  # it never wrote
+    assert context.apply_frontier((A, 0, 50), limit)  # it never wrote
     assert context.frontier[A] == 50
-    assert not context.apply_row((A, 60, 90), limit)
+    assert not context.apply_frontier((A, 60, 90), limit)
     assert context.frontier[A] == 50
     context.advance(A, 60)
     context.note_last(A, 60)
-    assert context.apply_row((A, 60, 90), limit)
+    assert context.apply_frontier((A, 60, 90), limit)
     assert (context.frontier[A], context.last[A]) == (90, 60)
-    assert context.apply_row((A, 80, 90), limit)
+    assert context.apply_frontier((A, 80, 90), limit)
     assert context.last[A] == 60  # a partial peer names a time, not a write
-    assert context.apply_row((A, 60, 70), limit)
+    assert context.apply_frontier((A, 60, 70), limit)
     assert context.frontier[A] == 90
-    assert context.apply_row((A, 60, 5_000), limit)
+    assert context.apply_frontier((A, 60, 5_000), limit)
     assert context.frontier[A] == limit
-    assert context.rows() == [(A, 60, limit)]
+    assert context.frontiers() == [(A, 60, limit)]
 
 
-def test_c4_an_origin_is_known_from_its_first_row_on_so_that_the_watermark_waits_for_it() -> None:
+def test_c4_an_origin_is_known_from_its_first_frontier_on_so_that_the_watermark_waits_for_it() -> None:
     context = Context(10)
-    assert not context.apply_row((A, 60, 90), 1_000)
+    assert not context.apply_frontier((A, 60, 90), 1_000)
     assert context.frontier == {A: 0}
-    assert context.rows() == [(A, 0, 0)]
+    assert context.frontiers() == [(A, 0, 0)]
 
 
-def test_rows_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> None:
+def test_frontiers_of_the_own_origin_and_those_too_far_ahead_are_not_taken_over() -> None:
     world = World("ab")
     world.link_all()
     world.run(60)
     own = world["b"].map.context.frontier[world["b"].origin]
     far = (world.wall_ms("b") + FAST.max_drift_ms + 50) << 16
-    rows = [(world["b"].origin, far, far), (A, far, far), (B, 0, far)]
-    world.inject("a", "b", ContextMessage(rows, world.wall_ms("a"), (0, 0), [], 0))
+    frontiers = [(world["b"].origin, far, far), (A, far, far), (B, 0, far)]
+    world.inject("a", "b", ContextMessage(frontiers, world.wall_ms("a"), (0, 0), [], 0))
     context = world["b"].map.context
     assert context.frontier[world["b"].origin] == own
     assert context.frontier.get(A, 0) == 0
@@ -334,10 +335,10 @@ def test_a_node_that_is_behind_is_notified_at_once_and_not_again_and_again() -> 
         link.send_queue.cursors[world["a"].origin] = world["a"].map.context.frontier[
             world["a"].origin
         ]  # as if it was pushed
-    row = (world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
+    frontier = (world["b"].origin, 0, world["b"].map.context.frontier[world["b"].origin])
     reported = world["a"].report.stats()["contexts_sent"]
-    members = world["b"].members.rows(0, world["b"].members.known.values())
-    message = ContextMessage([row, (A, 0, 1)], world.wall_ms("b"), (0, 0), members, 5)
+    members = world["b"].members.records(0, world["b"].members.known.values())
+    message = ContextMessage([frontier, (A, 0, 1)], world.wall_ms("b"), (0, 0), members, 5)
     for _ in range(3):
         world.inject("b", "a", message)
     assert world["a"].report.stats()["contexts_sent"] == reported + 1
@@ -355,7 +356,7 @@ def test_a_link_remembers_nothing_of_members_that_never_wrote() -> None:
     for replica in world.nodes.values():
         assert len(replica.map.context.frontier) == 12
         for link in replica._state.links.values():
-            assert link.rows.keys() <= {writer, link.hello.origin}
+            assert link.frontiers.keys() <= {writer, link.hello.origin}
             assert link.gossip.said.keys() <= {writer}
             assert link.gossip.met == 11
 
@@ -434,7 +435,7 @@ def test_a_full_log_makes_room_in_one_step_for_each_origin(monkeypatch: pytest.M
 
 @pytest.mark.thorough
 def test_of_processes_that_are_gone_nothing_more_is_said() -> None:
-    """Fifty restarts leave fifty rows on each side: told once on each link, not twice a second for ever."""
+    """Fifty restarts leave fifty frontiers on each side: told once on each link, not twice a second for ever."""
     world = World("ab")
     for _ in range(50):
         world.add("b")
@@ -445,11 +446,11 @@ def test_of_processes_that_are_gone_nothing_more_is_said() -> None:
     reported: list[int] = []
 
     def watch(_: str, __: str, frame: bytes) -> None:
-        reported.extend(len(m.rows) for m in decode(frame, Limits(64, 1_024))[1] if isinstance(m, ContextMessage))
+        reported.extend(len(m.frontiers) for m in decode(frame, Limits(64, 1_024))[1] if isinstance(m, ContextMessage))
 
     world.watch = watch
     world.run(1_000)
-    assert len(world["a"].map.context.rows()) == len(world["b"].map.context.rows()) == 51
+    assert len(world["a"].map.context.frontiers()) == len(world["b"].map.context.frontiers()) == 51
     assert reported
     assert max(reported) <= 2
     world.check()
@@ -463,7 +464,7 @@ def test_a_context_that_has_crossed_a_write_gets_no_answer_but_the_next_one_does
     world["a"].members.known[world["b"].origin].round_trip_ms = 80
     world.put("a", "k", 1)
     assert world.pump("a", "b")
-    members = world["b"].members.rows(0, world["b"].members.known.values())
+    members = world["b"].members.records(0, world["b"].members.known.values())
     before = world["a"].report.stats()["contexts_sent"]
     for later_ms, answers in (30, 0), (100, 1):
         world.inject("b", "a", ContextMessage([], world.wall_ms("b") + later_ms, (0, 0), members, 5))

@@ -129,7 +129,7 @@ def test_nothing_is_missing_where_the_delta_only_reaches_further_than_the_own_cl
 
 
 def test_a_delta_that_was_encoded_is_not_sent_again_once_an_entry_of_it_has_changed() -> None:
-    """Its bytes are reused for every peer; but what was removed meanwhile may be covered there by an adopted row."""
+    """Its bytes are reused for every peer; what was removed meanwhile may be covered there by an adopted frontier."""
     world = World("ab")
     world.link_all()
     world.put("a", "k", "v")
@@ -158,7 +158,7 @@ def test_a_large_value_that_replaces_another_in_a_backlog_is_only_announced():
     assert [item.entry[STATE] for item in part.items if item.key == "page"] == [GHOST]
 
 
-def test_an_early_version_waits_a_moment_for_a_delta_that_no_row_has_named():
+def test_an_early_version_waits_a_moment_for_a_delta_that_no_frontier_has_named():
     world = linked()
     lwwmap, reading = world["a"].map, world.reading("a")
     for stamp in (reading.wall_ms << 16, (reading.wall_ms + 1) << 16):

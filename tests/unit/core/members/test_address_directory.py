@@ -46,14 +46,14 @@ def test_a_member_that_answers_at_a_seed_is_dialled_at_once_unless_its_address_f
 @pytest.mark.parametrize("is_port_closed", [False, True])
 def test_a_refuted_suspicion_ends_the_back_off_only_if_the_port_was_closed(pair, is_port_closed):
     member, contact = pair.lose_b(3)
-    contact.port_closed, member.claim = is_port_closed, Claim(member.row.generation, 0, MemberState.SUSPECT)
-    pair.a._state.detector._believe(member, Claim(member.row.generation, 1, MemberState.ALIVE), pair.now)
+    contact.port_closed, member.claim = is_port_closed, Claim(member.record.generation, 0, MemberState.SUSPECT)
+    pair.a._state.detector._believe(member, Claim(member.record.generation, 1, MemberState.ALIVE), pair.now)
     assert contact.failures == (0 if is_port_closed else 3)
 
 
 def test_a_member_that_is_down_counts_as_alive_for_the_given_time(pair):
     member, _ = pair.lose_b(0)
-    member.claim = Claim(member.row.generation, 0, MemberState.DOWN)
+    member.claim = Claim(member.record.generation, 0, MemberState.DOWN)
     assert [pair.a.members.alive(pair.now + 50 * MS, ms) for ms in (40, 60)] == [[], [member]]
 
 
@@ -69,7 +69,7 @@ def test_a_shared_seed_is_only_probed_if_its_last_member_needs_no_link(pair):
 def test_a_member_that_is_only_named_wakes_the_detector(pair):
     member, _ = pair.lose_b(0)
     other, now = pair.world.add("c"), pair.world.reading("c").mono_ns
-    other._state.detector.named(other.members.meet(member.row), now, connected=True)
+    other._state.detector.named(other.members.meet(member.record), now, connected=True)
     assert other._state.detector.due_ns <= now + FAST.probe_ms * MS
 
 

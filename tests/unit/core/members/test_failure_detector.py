@@ -271,7 +271,7 @@ def test_a_node_that_leaves_says_so_and_is_not_waited_for() -> None:
     other = Bench(3)
     other.merge_claims(1, statement(1, LEFT))
     other.lose(1)
-    assert [member.row.origin for member in other.members.in_use(other.now)] == [2, 3]
+    assert [member.record.origin for member in other.members.in_use(other.now)] == [2, 3]
 
 
 def test_a_peer_that_suspects_a_member_is_notified_that_it_has_left() -> None:
@@ -309,7 +309,7 @@ def test_a_process_whose_clock_is_behind_that_of_the_one_before_it_becomes_the_l
     bench.run(50, *bench.links)
     assert bench.said(1) == [Claims([Statement(ME, GENERATION + 51, 0, ALIVE, False)])]
     bench.merge_claims(1, Statement(2, 8, 0, ALIVE, False))
-    assert bench[2].row.generation == 8
+    assert bench[2].record.generation == 8
 
 
 def test_words_of_later_versions_and_made_up_numbers_are_passed_over() -> None:
@@ -336,7 +336,7 @@ def test_a_member_that_others_watch_is_missed_once_they_have_not_named_it_for_lo
     bench.directory.linked_anew({2: None, 3: None, 4: None}, bench.now)
     bench.lose(1)
     bench.run(150_000, 2, 3, 4, look_ms=500)
-    bench.directory.learn(bench[1].row, bench.now)
+    bench.directory.learn(bench[1].record, bench.now)
     bench.detector.named(bench[1], bench.now, connected=True)
     bench.run(190_000, 2, 3, 4, look_ms=500)
     assert bench.state(1) == ALIVE

@@ -11,7 +11,7 @@ import pytest
 from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, MemberState
-from crdtcache.core.wire.messages import MemberRow, Pull
+from crdtcache.core.wire.messages import MemberRecord, Pull
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
 QUICK = replace(FAST, redial_ms=100, redial_patience_ms=2_000, redial_slow_ms=1_000, dial_timeout_ms=50)
@@ -322,12 +322,12 @@ def test_a_member_that_only_somebody_else_is_connected_to_is_in_use() -> None:
     world.link("a", "b")
     world.link("x", "a")
     world.run(1_000)  # more than gc_hold
-    in_use = [member.row.name for member in world["b"].members.in_use(world.reading("b").mono_ns)]
+    in_use = [member.record.name for member in world["b"].members.in_use(world.reading("b").mono_ns)]
     assert in_use == ["a", "x"]
     assert [peer.connected for peer in world["b"].report.peers()] == [True, False]
     world.cut_off("x")
     world.run(1_000)
-    in_use = [member.row.name for member in world["b"].members.in_use(world.reading("b").mono_ns)]
+    in_use = [member.record.name for member in world["b"].members.in_use(world.reading("b").mono_ns)]
     assert in_use == ["a"]
 
 
@@ -342,7 +342,7 @@ def test_a_node_that_is_away_is_waited_for_also_by_a_process_that_never_met_it()
     world.link("j", "a")
     world.run(200)
     in_use = joiner.members.in_use(world.reading("j").mono_ns)
-    assert [member.row.name for member in in_use] == ["a", "x", "b"]
+    assert [member.record.name for member in in_use] == ["a", "x", "b"]
     assert joiner.map.context.frontier.keys() >= {world["x"].origin}, "so that the low watermark waits for it"
 
 
@@ -360,7 +360,7 @@ def test_nodes_that_notify_each_other_of_one_that_is_away_let_go_of_it() -> None
                 pass
         world.step(50)
     for name in "abc":
-        names = [member.row.name for member in world[name].members.in_use(world.reading(name).mono_ns)]
+        names = [member.record.name for member in world[name].members.in_use(world.reading(name).mono_ns)]
         assert sorted([*names, name]) == ["a", "b", "c"]
 
 
@@ -372,11 +372,11 @@ def test_a_node_that_is_connected_is_in_use_even_if_another_has_taken_its_name()
     elder, younger = hello._replace(origin=5), hello._replace(origin=6, generation=hello.generation + 1)
     directory.up(elder, 1, 0, None)
     directory.up(younger, 2, 0, None)
-    assert [member.row.origin for member in members.in_use(HOUR_MS * MS)] == [5, 6]
+    assert [member.record.origin for member in members.in_use(HOUR_MS * MS)] == [5, 6]
     directory.down(members.known[5], HOUR_MS * MS)
-    assert [member.row.origin for member in members.in_use(HOUR_MS * MS)] == [6]
-    assert members.rows(HOUR_MS * MS, members.in_use(HOUR_MS * MS)) == [
-        MemberRow(6, younger.generation, "a", "default", "", "a:2738", 0)
+    assert [member.record.origin for member in members.in_use(HOUR_MS * MS)] == [6]
+    assert members.records(HOUR_MS * MS, members.in_use(HOUR_MS * MS)) == [
+        MemberRecord(6, younger.generation, "a", "default", "", "a:2738", 0)
     ]
 
 
@@ -417,7 +417,7 @@ def test_of_those_that_left_long_ago_only_the_last_ones_stay_known() -> None:
     world = World("a")
     members, now_ns = world["a"].members, 9 * HOUR_MS * MS
     for origin in range(1, 201):
-        reported = MemberRow(origin, 1, f"worker {origin}", "node", "", f"h:{origin}", 2 * HOUR_MS + origin)
+        reported = MemberRecord(origin, 1, f"worker {origin}", "node", "", f"h:{origin}", 2 * HOUR_MS + origin)
         member = world["a"].links.directory.learn(reported, now_ns)
         assert member is not None
         if origin != 200:  # this one was cut off
@@ -430,7 +430,7 @@ def test_of_those_that_left_long_ago_only_the_last_ones_stay_known() -> None:
 def test_a_process_knows_that_the_one_before_it_has_ended() -> None:
     world = World("a")
     members = world["a"].members
-    former = MemberRow(7, world["a"].profile.generation - 1, "a", "node", "", "h:1", 0)
+    former = MemberRecord(7, world["a"].profile.generation - 1, "a", "node", "", "h:1", 0)
     reported = world["a"].links.directory.learn(former, 0)
     assert reported is not None
     assert members.succeeded(reported)
@@ -475,9 +475,11 @@ def test_a_killed_member_is_missing_for_the_hold_and_no_longer_than_until_its_na
 def test_of_a_thousand_that_somebody_else_knows_only_those_worth_a_link_are_called_and_then_a_few_others() -> None:
     world = World("a", tuning=QUICK)
     rng = random.Random(3)
-    rows = [MemberRow(rng.randrange(1, 1 << 64), 1, f"n{i}", "default", "", f"n{i}:2738", 0) for i in range(1_000)]
-    address = {row.origin: row.advertise for row in rows}
-    world["a"].links.meet(rows, world.reading("a"))
+    records = [
+        MemberRecord(rng.randrange(1, 1 << 64), 1, f"n{i}", "default", "", f"n{i}:2738", 0) for i in range(1_000)
+    ]
+    address = {record.origin: record.advertise for record in records}
+    world["a"].links.meet(records, world.reading("a"))
     worth = world["a"].members.mesh
     assert worth is not None
     assert len(worth) <= QUICK.full_mesh
@@ -499,7 +501,7 @@ def test_a_process_that_left_long_ago_is_forgotten_with_the_earlier_ones_of_its_
     workers += [(f"cron {number}", today - 2 * HOUR_MS, MemberState.LEFT) for number in range(70)]
     for number, (name, generation, state) in enumerate(workers, 1):
         member = world["a"].links.directory.learn(
-            MemberRow(number, generation, name, "node", "", "", 3 * HOUR_MS - number), now_ns
+            MemberRecord(number, generation, name, "node", "", "", 3 * HOUR_MS - number), now_ns
         )
         assert member is not None
         member.claim = member.claim._replace(state=state)

@@ -10,7 +10,7 @@ import pytest
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.members.redial import Contact
-from crdtcache.core.wire.messages import Hello, MemberRow
+from crdtcache.core.wire.messages import Hello, MemberRecord
 from crdtcache.tuning import Tuning
 from tests.protocol.test_large_values import linked
 
@@ -98,7 +98,7 @@ def test_of_one_name_only_the_latest_process_is_in_use_and_called():
     directory = Directory(Members(99, Tuning()), random.Random(1))
     for generation in (2, 3, 1):
         directory.up(hello(generation, "web", generation), generation, _S, None)
-    assert [m.row.generation for m in directory.members.in_use(_S) if not directory.members.succeeded(m)] == [3]
+    assert [m.record.generation for m in directory.members.in_use(_S) if not directory.members.succeeded(m)] == [3]
     for origin in (1, 2, 3):
         directory.down(directory.members.known[origin], _S)
     assert directory.book.calls(10 * _S) == ["10.0.0.3:2738"]
@@ -108,7 +108,7 @@ def test_of_thousands_of_invented_addresses_only_some_are_dialled_and_a_seed_com
     """A peer can name addresses of others, which all nodes would then call."""
     directory = Directory(Members(5, Tuning(), "me"), random.Random(1))
     for number in range(1, 2_000):
-        directory.learn(MemberRow(10 + number, 1, f"m{number}", f"r{number}", "", f"10.0.0.1:{number}", 0), _MS)
+        directory.learn(MemberRecord(10 + number, 1, f"m{number}", f"r{number}", "", f"10.0.0.1:{number}", 0), _MS)
     directory.book.learn_seeds(["seed:1"], _MS)
     first = directory.book.calls(2 * _MS)
     assert len(first) == 64
@@ -140,7 +140,7 @@ def test_a_node_at_the_address_of_one_that_has_left_is_called_at_once() -> None:
     """That one was called every minute, in turn with all others that had left."""
     for learn in (
         lambda directory, now: directory.book.learn_seeds(["10.0.0.1:2738"], now),
-        lambda directory, now: directory.learn(MemberRow(7, 2, "n7", "r", "", "10.0.0.1:2738", 0), now),
+        lambda directory, now: directory.learn(MemberRecord(7, 2, "n7", "r", "", "10.0.0.1:2738", 0), now),
     ):
         directory = Directory(Members(5, Tuning()), random.Random(1))
         for origin in (1, 2):
@@ -228,7 +228,7 @@ def test_suspects_that_do_not_answer_share_no_dials():
     directory = lost(40)
     for member in list(directory.members.known.values()) * 10:
         member.claim = member.claim._replace(state=MemberState.SUSPECT)
-        directory.book.failed(member.row.advertise, 20 * _S)
+        directory.book.failed(member.record.advertise, 20 * _S)
     assert len(directory.book.calls(20 * _S + Tuning().redial_ms * _MS)) == 40
 
 
@@ -262,5 +262,5 @@ def test_a_suspect_seems_dead_if_nothing_listens_at_its_address():
     world.cut("a", "b")
     book, member = world["a"].links.directory.book, world["a"].members.known[world["b"].origin]
     member.claim = member.claim._replace(state=MemberState.SUSPECT)
-    contacts = [Contact(0, failures=1, origin=member.row.origin, port_closed=each) for each in (False, True)]
+    contacts = [Contact(0, failures=1, origin=member.record.origin, port_closed=each) for each in (False, True)]
     assert list(map(book._seems_dead, contacts)) == [False, True]

@@ -181,7 +181,7 @@ def test_a_listed_entry_of_a_clock_too_far_ahead_makes_the_session_incomplete() 
 
 
 def test_a_listed_entry_that_cannot_be_judged_makes_it_incomplete_for_the_node_that_has_listed_it() -> None:
-    """What is held in its place was not told: rows that cover that may not be adopted."""
+    """What is held in its place was not told: frontiers that cover that may not be adopted."""
     world = equal_pair(3)
     unsent(world, "b", 1, "newer")
     world.offset_ms["b"] = -24 * HOUR_MS

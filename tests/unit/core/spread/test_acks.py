@@ -1,4 +1,4 @@
-"""W5: an ack stands for the row of its sender, unless the writer runs a release that needs both."""
+"""W5: an ack stands for the frontier of its sender, unless the writer runs a release that needs both."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from sim.engine.manual import World
 
 
 @pytest.mark.parametrize(("is_new", "kinds"), [(True, [Ack]), (False, [Ack, ContextMessage])])
-def test_the_writer_learns_the_row_from_the_answer_to_its_request(is_new, kinds):
+def test_the_writer_learns_the_frontier_from_the_answer_to_its_request(is_new, kinds):
     world = World("ab")
     world.calm()
     (at_writer,), (at_member,) = (world[name]._state.links.values() for name in "ab")
-    at_member.hello = at_member.hello._replace(acks_are_rows=is_new)
+    at_member.hello = at_member.hello._replace(acks_are_frontiers=is_new)
     stamp, origin = world.put("a", "k", "v")
     world["a"].acks.ask(world.reading("a"))
     world["b"].receive(at_member.number, world["a"].poll(at_writer.number, world.reading("a")), world.reading("b"))
     answer = world["b"].poll(at_member.number, world.reading("b"))
     assert [type(message) for message in decode(answer, world["a"].profile.limits)[1]] == kinds
     world["a"].receive(at_writer.number, answer, world.reading("a"))
-    assert at_writer.rows[origin] >= stamp
+    assert at_writer.frontiers[origin] >= stamp
     assert world["a"].acks.acknowledged((stamp, origin), shown=True) == [world["b"].origin]

@@ -155,7 +155,7 @@ def test_a_waiter_hears_from_all_at_once_through_the_tree_and_from_those_that_ha
             replica.origin for name, replica in world.nodes.items() if name != writer
         )
         sent = sum(world[name].report.stats()["frames_sent"] - before[name] for name in world.nodes)
-        assert sent <= 2 * 13 + 3, "a question and an answer for each, and a row for the second in each region"
+        assert sent <= 2 * 13 + 3, "a question and an answer for each, and a frontier for the second in each region"
 
 
 def test_a_waiter_hears_from_a_member_that_it_cannot_reach() -> None:
@@ -171,7 +171,7 @@ def test_a_waiter_hears_from_a_member_that_it_cannot_reach() -> None:
 
 
 def test_a_waiter_hears_from_a_member_although_their_link_is_lost() -> None:
-    """Its row was on the link. So `wait_replicated(to="all")` went on until its timeout, until the next write."""
+    """Its frontier was on the link. So `wait_replicated(to="all")` went on until its timeout, until the next write."""
     world = World("abc")
     world.link_all()
     world.run(200)

@@ -12,7 +12,7 @@ from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.topology import Delivery, Role
-from crdtcache.core.wire.messages import Ahead, MemberRow, Routes
+from crdtcache.core.wire.messages import Ahead, MemberRecord, Routes
 from sim.engine.manual import FAST, MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
@@ -64,7 +64,7 @@ def test_a_detour_stays_unless_another_is_much_shorter():
 def test_a_session_waits_for_a_full_window():
     world = regions("eu", "us")
     world["us"]._components.sessions.open(
-        world["us"]._state.link_to(world["eu"].origin), world.reading("us"), differs=True, rows=True
+        world["us"]._state.link_to(world["eu"].origin), world.reading("us"), differs=True, frontiers=True
     )
     world["us"].advance(world.reading("us"))
     world.carry(("us", "eu"))
@@ -91,7 +91,7 @@ def test_a_full_delta_is_encoded_once_for_all_links():
 def test_among_many_members_the_view_is_computed_a_little_later():
     world = linked()
     for number in range(1, 41):
-        world["a"].members.meet(MemberRow(number, 1, f"m{number}", "default", "", "", 0))
+        world["a"].members.meet(MemberRecord(number, 1, f"m{number}", "default", "", "", 0))
     forwarding = world["a"]._components.forwarding
     forwarding.changed(now := world.reading("a"))
     assert now.mono_ns < forwarding.due_ns < NEVER
@@ -206,7 +206,7 @@ def test_the_view_is_computed_at_once_when_a_full_mesh_ends_and_later_with_many_
     world, waits = World("a"), []
     replica, reading = world["a"], world.reading("a")
     forwarding = replica._components.forwarding
-    replica.links.meet([MemberRow(n, 1, f"m{n}", "", "", f"m{n}:1", 0) for n in range(1, 80)], reading)
+    replica.links.meet([MemberRecord(n, 1, f"m{n}", "", "", f"m{n}:1", 0) for n in range(1, 80)], reading)
     forwarding.changed(reading)
     assert replica.members.mesh is not None
     for links in (10, 300):
@@ -219,7 +219,7 @@ def test_the_view_is_computed_at_once_when_a_full_mesh_ends_and_later_with_many_
 def test_a_pull_of_all_writes_that_is_repeated_half_way_still_counts_as_a_join():
     world = linked()
     gaps, link = world["a"]._state.gaps, world["a"]._state.link_to(world["b"].origin)
-    link.rows[5] = 100
+    link.frontiers[5] = 100
     gaps.want(5, 100, 0)
     for frontier in (0, 50):
         assert gaps.pulls(world.reading("a"), {5: frontier}.get, [link])
@@ -232,7 +232,7 @@ def test_only_a_pull_of_all_writes_waits_for_a_better_source(frontier, monkeypat
     world = linked()
     gaps, link = world["a"]._state.gaps, world["a"]._state.link_to(world["b"].origin)
     monkeypatch.setattr("crdtcache.core.compat.awaits_fill", lambda *_: True)
-    link.rows[5] = 100
+    link.frontiers[5] = 100
     gaps.want(5, 100, 0)
     assert bool(gaps.pulls(world.reading("a"), lambda _: frontier, [link])) == bool(frontier)
 

@@ -11,7 +11,7 @@ from crdtcache.core.entry import dead_entry
 from crdtcache.core.follower_relay import Record
 from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import MemberRow, Remind
+from crdtcache.core.wire.messages import MemberRecord, Remind
 from crdtcache.runtime.waits.wait_replicated import AckWait
 from sim.engine.manual import World
 from tests.unit.core.spread.test_forwarding import order, regions
@@ -33,7 +33,7 @@ def deleted(world: World, by: str) -> tuple[int, int]:
     return stamp, 77
 
 
-def missing(world: World, version: tuple[int, int]) -> list[MemberRow]:
+def missing(world: World, version: tuple[int, int]) -> list[MemberRecord]:
     acked = world[WRITER].acks.acknowledged(version, asked=True)
     return [member for member in world[WRITER].report.up() if member.origin not in acked]
 
@@ -108,8 +108,8 @@ def test_a_reminder_for_a_member_that_none_can_reach_visits_each_helper_once() -
 def test_members_that_are_gone_are_not_visited_until_they_return(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = regions(2)[WRITER]
     for origin in range(1, 100):
-        member = replica.members.meet(MemberRow(origin, 1, f"killed{origin}", "r0", "", "", 0))
-        replica.members.note_generation(member.row)
+        member = replica.members.meet(MemberRecord(origin, 1, f"killed{origin}", "r0", "", "", 0))
+        replica.members.note_generation(member.record)
         replica.members.believe(member, member.claim._replace(state=MemberState.DOWN))
     assert [each.name for each in replica.report.up()] == ["r0n1"]
     with monkeypatch.context() as patch:

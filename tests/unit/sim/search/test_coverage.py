@@ -56,4 +56,4 @@ def test_a_sweep_prints_it(capsys):
     reported = capsys.readouterr().out
     assert "2 runs from seed 0, 0 violations, 2 too mild to count" in reported
     assert "events in all runs" in reported
-    assert "rule C3 rows adopted" in reported
+    assert "rule C3 frontiers adopted" in reported
