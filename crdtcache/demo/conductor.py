@@ -62,9 +62,8 @@ class Conductor:
         self._crew: Crew
         self._ports: dict[str, int] = {}
         self._origin_side: dict[str, bool] = {}
-        self._step_timeout = step_timeout(
-            0
-        )  # the timeout of each step in seconds; each phase fits it to the machine's load
+        # The timeout of each step in seconds; each phase fits it to the machine's load.
+        self._step_timeout = step_timeout(0)
 
     async def run(self) -> None:
         """Play the whole script. Raises `ChildGone` if a process ends or hangs."""

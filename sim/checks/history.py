@@ -28,7 +28,7 @@ class Call(NamedTuple):
 
     #: The process that made it.
     process: Hashable
-    #: put, load, delete, touch, incr, clear, clear_namespace, begin (of a load), get, use (a get by an application that
+    #: put, load, delete, touch, incr, clear, clear_space, begin (of a load), get, use (a get by an application that
     #: keeps the value in memory), ready (a get when the process becomes ready), final (a get after all has settled),
     #: wait (for all members to have a write), ack (a wait has named this process as having that write), or seen
     #: (`wait_seen` has returned true for it).

@@ -65,9 +65,8 @@ def test_a_node_misses_at_once_and_counts_no_cleared_key():
     node.set_many({f"n:{number}": "old" for number in range(COUNT)} | {"other": 1})
     node.incr("n:counter", 5)
     state = assembly_of(node).state
-    state.change(
-        lambda reading: state.backend.clear_namespace("n", reading), None
-    )  # as the clear of a peer, with no sweep
+    # As the clear of a peer, with no sweep.
+    state.change(lambda reading: state.backend.clear_namespace("n", reading), None)
     assert state.table.scans
     assert not any(node.get(key) or key in node for key in ("n:0", "n:5000", "n:counter"))
     node["n:1"] = "new"

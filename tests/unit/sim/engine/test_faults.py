@@ -124,9 +124,8 @@ def test_bandwidth_limits_bytes_and_not_what_is_first():
 def test_a_bottleneck_is_shared_by_all_connections_between_two_regions():
     ops = tuple(put(2_000, node, "x" * 1_000, f"k{node}.{i}") for i in range(10) for node in (0, 2))
     narrow = Fault("bottleneck", 1_000, 9_000, pairs=((0, 1),), amount=10_000)
-    long_timeouts = {
-        "silent_ms": 3_000
-    }  # the queue holds a second; a link that is closed as silent sends its bytes twice
+    # The queue holds a second; a link that is closed as silent sends its bytes twice.
+    long_timeouts = {"silent_ms": 3_000}
     plan = make("test", 0, nodes=3, regions=2, calm_ms=10_000, count=0, faults=(narrow,), ops=ops, tuning=long_timeouts)
     world = PlannedWorld(plan)
     world.prepare()
