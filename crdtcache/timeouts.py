@@ -6,7 +6,7 @@
     full_cache.handover  how long a closing replica waits for a silent peer, or for its successor
     members.pauses       the time without running that counts as a pause
     spread.slow_hosts    how soon a slow host leaves the in-sync set, and returns
-    map.large_values     how long a replaced value is shown while its large successor arrives
+    map.large_values     how long a replaced value is visible while its large successor arrives
 
 Code reads a field of `TIMEOUTS` at each use, so a test replaces it in this one place:
 

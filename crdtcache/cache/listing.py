@@ -71,7 +71,7 @@ class Listing:
         elif wanted or known:
             while indexes and self._backend.index_step(wanted):
                 yield
-            keys, is_listed = self._backend.keys_below(wanted), self._is_known if known else self._table.shown
+            keys, is_listed = self._backend.keys_below(wanted), self._is_known if known else self._table.visible
         else:
             keys = self._table.keys()
         for start in range(0, len(keys), _SCANNED):
@@ -98,7 +98,7 @@ class Listing:
             if opened > _OPENED_BYTES:
                 yield
                 opened, verdicts = 0, {}
-            entry = self._table.shown(key)
+            entry = self._table.visible(key)
             tag_versions = tag_versions_in(entry)
             if (is_valid := verdicts.get(tag_versions)) is None or key_region(key) is not None:
                 shared, own = tuple(filter(is_shared, tag_versions)), tuple(filterfalse(is_shared, tag_versions))

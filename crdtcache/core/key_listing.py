@@ -19,7 +19,7 @@ def keys_in(replica: Replica, prefixes: tuple[str, ...]) -> list[Key]:
     table, index = replica.table, replica.map.table.prefixes
     if table.budget.live <= _FEW or sum(len(index.candidates(prefix)) for prefix in prefixes) >= table.budget.live:
         return [key for key in table.keys() if text_of(key).startswith(prefixes)]  # noqa: SIM118 - a table is no dict
-    return [key for prefix in prefixes for key in replica.operations.keys_below(prefix) if table.shown(key)]
+    return [key for prefix in prefixes for key in replica.operations.keys_below(prefix) if table.visible(key)]
 
 
 def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
@@ -39,9 +39,9 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
             counter = counter_of(key)
             # A counter has several entries. List it only at the first one, so that it is returned once.
             if counter is None or (counter not in entries and next(iter(registers[counter])) == key):
-                shown = key if counter is None else counter
-                if lwwmap.table.shown(shown) and text_of(shown).startswith(prefix):
-                    found.append(shown)
+                listed = key if counter is None else counter
+                if lwwmap.table.visible(listed) and text_of(listed).startswith(prefix):
+                    found.append(listed)
         most -= len(keys)
         cursor += 1
     return (cursor if cursor < _GROUPS else 0), found

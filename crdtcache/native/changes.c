@@ -150,7 +150,7 @@ int table_forget(Table *table, Record *record)
 int table_show(Table *table, Record *record, PyObject *entry)
 {
     if (record->state != LIVE && record->state != GHOST) {
-        PyErr_SetString(PyExc_ValueError, "only a value or a ghost can be shown");
+        PyErr_SetString(PyExc_ValueError, "only a value or a ghost can be made visible");
         return -1;
     }
     if (record->state == GHOST && record_former(record) == NULL) {

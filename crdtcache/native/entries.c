@@ -89,7 +89,7 @@ PyObject *record_entry(const Record *record)
 }
 
 /* As `record_entry`, the entry that lookups find. */
-PyObject *record_shown(const Record *record)
+PyObject *record_visible(const Record *record)
 {
     PyObject *former = record_former(record);
     return former != NULL ? Py_NewRef(former) : record_entry(record);

@@ -1,6 +1,6 @@
 /* The order of use, with both policies of eviction. `crdtcache.core.table.lru` and `.sieve` explain them.
  *
- * A shown record is in one of three groups. With SIEVE it is also in one of two queues, ahead of the hand or behind it.
+ * A visible record is in one of three groups. With SIEVE it is also in one of two queues, ahead of the hand or behind it.
  * A hidden record is in no queue, so its `BY_HAND` links hold the generation in which its value was evicted, or 0.
  * Pins and sessions are in groups of their own, and in no queue. Neither policy sees them.
  */
@@ -176,29 +176,29 @@ void order_show(Table *table, Record *record)
     make_young(table, record);
 }
 
-/* Returns whether the record was shown. `evicted`: a ghost takes the place of its value. */
+/* Returns whether the record was visible. `evicted`: a ghost takes the place of its value. */
 bool order_hide(Table *table, Record *record, bool evicted)
 {
-    bool was_shown = record->group != HIDDEN;
+    bool was_visible = record->group != HIDDEN;
     if (table->is_sieve) {
         if (evicted && table->noted++ >= budget_live(table)) {
             table->generation++;
             table->noted = 1;
         }
-        if (was_shown && !is_apart(record->group))
+        if (was_visible && !is_apart(record->group))
             leave_queue(table, record);
         EVICTED_IN(record) = evicted ? table->generation : 0;
         if (!table->queue_size[table->ahead])
             turn_hand(table);
     }
     move_to_group(table, record, HIDDEN, false);
-    return was_shown;
+    return was_visible;
 }
 
 void order_hide_all(Table *table)
 {
-    int64_t shown = budget_live(table) - PyDict_GET_SIZE(table->sums);
-    if (shown < table->count / 8) { /* a series of clears must not look at all records each time */
+    int64_t visible = budget_live(table) - PyDict_GET_SIZE(table->sums);
+    if (visible < table->count / 8) { /* a series of clears must not look at all records each time */
         for (List *group = &table->groups[YOUNG]; group <= &table->groups[PINS]; group++)
             while (group->first)
                 order_hide(table, first_of(table, *group), false);
@@ -218,7 +218,7 @@ void order_hide_all(Table *table)
     table->generation += 2; /* so no eviction is recent */
 }
 
-/* A shown value came from another table, and is to be evicted before all that came earlier. */
+/* A visible value came from another table, and is to be evicted before all that came earlier. */
 void order_inherit(Table *table, Record *record, bool used)
 {
     if (record->group == NEW_SESSIONS) {

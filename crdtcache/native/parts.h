@@ -83,7 +83,7 @@ int keys_append(Table *table, PyObject *keys, List list, Order order, bool backw
 int entry_parse(PyObject *tuple, Entry *entry);
 PyObject *entry_tuple(const Entry *entry);
 PyObject *record_entry(const Record *record);
-PyObject *record_shown(const Record *record);
+PyObject *record_visible(const Record *record);
 int number_parse(PyObject *object, uint64_t *number);
 PyObject *raise_key_error(PyObject *key);
 bool has_arguments(const char *name, Py_ssize_t given, Py_ssize_t least, Py_ssize_t most);

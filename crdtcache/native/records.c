@@ -276,7 +276,7 @@ int keys_append(Table *table, PyObject *keys, List list, Order order, bool backw
 {
     for (Number number = backwards ? list.last : list.first; number && PyList_GET_SIZE(keys) < most;) {
         Record *record = record_at(table, number);
-        if ((order != BY_USE || record_is_shown(table, record)) && PyList_Append(keys, record->key) < 0)
+        if ((order != BY_USE || record_is_visible(table, record)) && PyList_Append(keys, record->key) < 0)
             return -1;
         number = backwards ? record->links[order].earlier : record->links[order].later;
     }

@@ -139,7 +139,7 @@ void shared_memory_put(Table *table, Record *record)
     Address address;
     if (shared != NULL && record->state != LIVE)
         record->is_shared = true; /* for `shared_memory_put_change` */
-    if (shared == NULL || record->state != LIVE || !record_is_shown(table, record)
+    if (shared == NULL || record->state != LIVE || !record_is_visible(table, record)
         || !locate(shared, record->key, &address))
         return;
     for (Word *slot = address.bucket; slot < address.bucket + WAYS; slot++)
@@ -159,7 +159,7 @@ void shared_memory_put_change(Table *table, Record *record, int64_t now_ms)
     bool has_expired = entry.state <= DEAD && entry.expires && (int64_t)entry.expires <= now_ms;
     if (has_expired)
         entry.state = DEAD;
-    bool is_value = entry.state == LIVE && record_is_shown(table, record);
+    bool is_value = entry.state == LIVE && record_is_visible(table, record);
     if (!(is_value || entry.state == DEAD) || key_named(record->key) != record->key)
         return;
     int64_t changed_ms = has_expired ? entry.expires : Py_MAX(entry.stamp, entry.touch) >> COUNTER_BITS;

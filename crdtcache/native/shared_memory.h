@@ -12,7 +12,7 @@
 extern PyTypeObject SharedMemoryWriterType, SharedMemoryReaderType;
 
 /* In a replica. None of these fails, or runs Python code. */
-void shared_memory_put(Table *table, Record *record);  /* copy a value that is shown */
+void shared_memory_put(Table *table, Record *record);  /* copy a value that is visible */
 void shared_memory_put_change(Table *table, Record *record, int64_t now_ms); /* `Table.share_change` */
 void shared_memory_drop(Table *table, Record *record); /* call it when a record changes, or is hidden */
 void shared_memory_drop_all(Table *table);

@@ -137,12 +137,12 @@ int table_find(Table *table, PyObject *key, Record **found);
 bool scans_will_hide(const Table *table, const Record *record);
 
 /* Whether lookups find this record. */
-static inline bool record_is_shown(const Table *table, const Record *record)
+static inline bool record_is_visible(const Table *table, const Record *record)
 {
     return record->group != HIDDEN && !(table->scan_count && scans_will_hide(table, record));
 }
 
-/* Borrowed. A lookup may return it if the record is `LIVE`, is shown, and has not expired. */
+/* Borrowed. A lookup may return it if the record is `LIVE`, is visible, and has not expired. */
 static inline PyObject *record_value(const Record *record)
 {
     return record->has_annex ? record->annex->value : record->value;
@@ -182,7 +182,7 @@ static inline int64_t budget_sessions(const Table *table)
     return table->group_size[USED_SESSIONS] + table->group_size[NEW_SESSIONS];
 }
 
-/* `Table.oldest`; NULL if no value is shown. It may reorder values, as in Python. */
+/* `Table.oldest`; NULL if no value is visible. It may reorder values, as in Python. */
 Record *order_oldest(Table *table);
 
 #endif

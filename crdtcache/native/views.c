@@ -3,19 +3,19 @@
 
 enum { ALL_ENTRIES = GROUPS, FORMER_ENTRIES, PARTS }; /* a `View` shows one of these, or a `Group` */
 
-/* Part(table, shown). Keywords are for the `__init__` of a subclass. */
+/* Part(table, which). Keywords are for the `__init__` of a subclass. */
 static PyObject *part_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     PyObject *table;
-    int shown = ALL_ENTRIES;
-    if (!PyArg_ParseTuple(arguments, "O!|i", &TableType, &table, &shown))
+    int which = ALL_ENTRIES;
+    if (!PyArg_ParseTuple(arguments, "O!|i", &TableType, &table, &which))
         return NULL;
-    if (shown <= HIDDEN || shown >= PARTS)
-        return PyErr_Format(PyExc_ValueError, "a table has no part %d", shown);
+    if (which <= HIDDEN || which >= PARTS)
+        return PyErr_Format(PyExc_ValueError, "a table has no part %d", which);
     Part *part = (Part *)type->tp_alloc(type, 0);
     if (part != NULL) {
         part->table = (Table *)Py_NewRef(table);
-        part->part = shown;
+        part->part = which;
     }
     return (PyObject *)part;
 }
@@ -48,7 +48,7 @@ static bool is_in_view(const Part *view, const Record *record)
 {
     if (view->part == FORMER_ENTRIES)
         return record_former(record) != NULL;
-    return view->part == ALL_ENTRIES || (view->part == record->group && record_is_shown(view->table, record));
+    return view->part == ALL_ENTRIES || (view->part == record->group && record_is_visible(view->table, record));
 }
 
 static int view_find(PyObject *self, PyObject *key, Record **found)
@@ -61,7 +61,7 @@ static int view_find(PyObject *self, PyObject *key, Record **found)
 
 static PyObject *view_entry(PyObject *self, const Record *record)
 {
-    return ((Part *)self)->part == ALL_ENTRIES ? record_entry(record) : record_shown(record);
+    return ((Part *)self)->part == ALL_ENTRIES ? record_entry(record) : record_visible(record);
 }
 
 /* In the young group, this counts as a use. */

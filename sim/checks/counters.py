@@ -77,9 +77,9 @@ class Counted(Check):
                 entry = node.replica.operations.entry(key, node.reading()) if node.replica is not None else None
                 if entry is None and node.full is None:
                     continue
-                shown = 0 if entry is None else entry[VALUE]
-                if not isinstance(shown, int) or not least <= shown <= most:
-                    raise self.fail(f"shows {shown!r} of {expected} increments", node=node.index, key=key)
+                visible = 0 if entry is None else entry[VALUE]
+                if not isinstance(visible, int) or not least <= visible <= most:
+                    raise self.fail(f"shows {visible!r} of {expected} increments", node=node.index, key=key)
 
     def _was_misdated(self, key: str) -> bool:
         """Whether a wrong clock has dated a change of this counter. The oracle does not know when clears were made."""

@@ -47,4 +47,4 @@ class DrainKeepsValues(Check):
 
 
 def _has(node: SimNode, key: Key) -> bool:
-    return node.replica is not None and node.replica.table.shown(key) is not None
+    return node.replica is not None and node.replica.table.visible(key) is not None

@@ -17,7 +17,7 @@ from sim.checks.exemptions import ENDS
 from sim.checks.followers import FOLLOWERS
 from sim.checks.history import overlaps
 from sim.checks.oracle import Write
-from sim.checks.safety import shown
+from sim.checks.safety import visible_entries
 from sim.checks.slow_links import SLOW_LINKS
 from sim.checks.touches import Touched
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
@@ -25,20 +25,20 @@ from sim.engine.adapter import SimNode
 
 __all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps", "latest_round"]
 
-Shown = dict[Key, tuple[int, ...]]
+VisibleMap = dict[Key, tuple[int, ...]]
 
 _LISTED_BYTES = 50  # of one entry in a session
 
 
-def shown_map(replica: Replica) -> Shown:
+def visible_map(replica: Replica) -> VisibleMap:
     """Key -> version and expiry of each visible entry."""
-    return {key: entry[:STATE] for key, entry in shown(replica)}
+    return {key: entry[:STATE] for key, entry in visible_entries(replica)}
 
 
 def equal_maps(nodes: Sequence[SimNode]) -> bool:
     """Whether all running nodes show the same map. A partial member of 0.2.0 may lack keys, but shows no others."""
-    full = [shown_map(node.full) for node in nodes if node.full is not None]
-    parts = [shown_map(node.replica) for node in nodes if node.replica is not None and node.full is None]
+    full = [visible_map(node.full) for node in nodes if node.full is not None]
+    parts = [visible_map(node.replica) for node in nodes if node.replica is not None and node.full is None]
     return all(other == full[0] for other in full[1:]) and all(part.items() <= full[0].items() for part in parts)
 
 
@@ -76,11 +76,11 @@ class Converges(Check):
         nodes.sort(key=lambda node: node.full is None)
         first = nodes[0]
         assert first.replica is not None
-        mine = shown_map(first.replica)
+        mine = visible_map(first.replica)
         for node in nodes:
             if node.replica is None:
                 continue
-            theirs = shown_map(node.replica)
+            theirs = visible_map(node.replica)
             for key in sorted(mine.keys() | theirs.keys(), key=str):
                 if mine.get(key) != theirs.get(key) and (key in theirs or node.full is not None):
                     a, b = mine.get(key), theirs.get(key)
@@ -120,13 +120,13 @@ class Digests(Check):
             self._check(node)
 
     def _compare(self) -> None:
-        maps: dict[int, tuple[SimNode, Shown]] = {}
-        digests: list[tuple[SimNode, int, Shown]] = []
+        maps: dict[int, tuple[SimNode, VisibleMap]] = {}
+        digests: list[tuple[SimNode, int, VisibleMap]] = []
         for node in self.world.nodes:
             replica = node.full
             if replica is None or replica.map.clears.pending:
                 continue
-            digest, visible = replica.report.digest(), shown_map(replica)
+            digest, visible = replica.report.digest(), visible_map(replica)
             if digest in maps and maps[digest][1] != visible:
                 raise self.fail(f"n{maps[digest][0].index} has the same digest and another map", node=node.index)
             for other, its_digest, its_map in digests:
@@ -161,7 +161,7 @@ class NothingLost(Check):
         node = next((world.nodes[i] for i in world.core if world.nodes[i].full), None)
         if node is None or node.replica is None:
             return  # all nodes have left
-        stored = {str(key): entry for key, entry in shown(node.replica)}
+        stored = {str(key): entry for key, entry in visible_entries(node.replica)}
         replicas = [n.full for n in world.nodes if n.full and n.index in world.core]
         clear_version = max([v for v, _, _ in world.oracle.clears if _knows(replicas, v)], default=(0, 0))
         for key, writes in world.oracle.writes.items():

@@ -137,10 +137,10 @@ class NeverLate(FollowerCheck):
         large = len(str(made.entry[VALUE])) > server.node.machine.max_value_bytes
         if buried and not (made.given_up or again or beaten or large) and age_ms < world.tuning.min_dead_age_ms // 2:
             raise self.fail(f"has buried a value that is {age_ms} ms old", node=server.node.index, key=made.key)
-        shown = replica.operations.entry(made.key, reading)
+        visible = replica.operations.entry(made.key, reading)
         if (
-            shown is None
-            or shown[:2] != made.version
+            visible is None
+            or visible[:2] != made.version
             or again
             or not world.is_intact(made.key)
             or world.oracle.set_back
@@ -148,7 +148,7 @@ class NeverLate(FollowerCheck):
             return
         for delete in world.oracle.removals.get(str(made.key), ()):
             known = replica.map.context.covers(*delete.version) and delete.version not in world.oracle.waived
-            if known and delete.order > order_of(shown) and age_ms > world.tuning.min_dead_age_ms:
+            if known and delete.order > order_of(visible) and age_ms > world.tuning.min_dead_age_ms:
                 text = f"shows {text_of(made.version)}, {age_ms} ms old, after the delete {text_of(delete.version)}"
                 raise self.fail(text, node=server.node.index, key=made.key)
 
@@ -225,7 +225,7 @@ class WithinLease(FollowerCheck):
             raise self.fail(f"f{process.number} shows {text_of(entry[:2])} without a lease", key=key)
 
 
-class Shown(FollowerCheck):
+class Visible(FollowerCheck):
     """N7: once a replica has confirmed a write, none of its followers shows what the write has replaced.
 
     A follower may show a write of its own that was still on its way when the wait began. Until it is attached, that
@@ -333,7 +333,7 @@ FOLLOWERS: tuple[type[Check], ...] = (
     Safe,
     CountedOnce,
     WithinLease,
-    Shown,
+    Visible,
     StaysInUse,
     Inherited,
     Tidy,

@@ -69,15 +69,15 @@ class StaysDeleted(FollowerCheck):
     def sample(self) -> None:
         """Look at each session that any process holds."""
         world, whole = self.world, _is_whole(self.world)
-        shown: list[tuple[SimNode, Key]] = [
+        visible: list[tuple[SimNode, Key]] = [
             (node, key)
             for node, replica in _running(world)
             for key in replica.table.entries
             if key in world.oracle.removals and replica.operations.entry(key, node.reading()) is not None
         ]
         for each in self._processes():
-            shown += [(each.node, key) for key in each.follower.table.entries if each.shows(key)]
-        for node, key in shown:
+            visible += [(each.node, key) for key in each.follower.table.entries if each.shows(key)]
+        for node, key in visible:
             for delete in world.oracle.removals.get(str(key), ()):
                 if delete.key.startswith(SESSION) and (whole or world.nodes[delete.node].region == node.region):
                     ago = (world.now - delete.at) // MS
@@ -101,9 +101,9 @@ class Exact(Check):
             self._made += 1
         for node, replica in _running(self.world) if _is_whole(self.world) else ():
             entry = replica.operations.entry(COUNTER, node.reading())
-            shown = 0 if entry is None else entry[VALUE]
-            if shown != self._made:
-                raise self.fail(f"shows {shown!r} of {self._made} increments", node=node.index, key=COUNTER)
+            visible = 0 if entry is None else entry[VALUE]
+            if visible != self._made:
+                raise self.fail(f"shows {visible!r} of {self._made} increments", node=node.index, key=COUNTER)
 
 
 class Level(FollowerCheck):

@@ -38,7 +38,7 @@ class StaysInRegion(Check):
 
 
 class LagEnds(Check):
-    """A5: a value that was loaded within the lag after a change is not shown beyond it, where the change is covered."""
+    """A5: a value loaded within the lag after a change is not visible beyond it, where the change is covered."""
 
     name = "A5"
 
@@ -53,7 +53,7 @@ class LagEnds(Check):
             self._loads.append(write)
 
     def sample(self) -> None:
-        """Compare each of them that is shown with the last change before it."""
+        """Compare each of them that is visible with the last change before it."""
         world, slack = self.world, (2 * self.world.skew_ms + 2) * MS
         for load in self._loads:
             before = [w for w in world.oracle.writes[load.key] if w.kind in ("put", "delete") and w.at <= load.began]

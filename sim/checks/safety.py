@@ -75,7 +75,7 @@ class NoResurrection(Check):
         removals = self.world.oracle.removals
         for node in self.world.nodes:
             if node.replica is not None:
-                for key, entry in shown(node.replica):
+                for key, entry in visible_entries(node.replica):
                     deletes = removals.get(str(key))
                     if deletes and deletes[-1].order > order_of(entry):
                         self._check_entry(node, key, entry)
@@ -84,7 +84,7 @@ class NoResurrection(Check):
         """Check again, without exceptions."""
         for node in self.world.nodes:
             if node.replica is not None and node.index in self.world.core:
-                for key, entry in shown(node.replica):
+                for key, entry in visible_entries(node.replica):
                     self._check_entry(node, key, entry, at_the_end=True)
 
     def _check_entry(self, node: SimNode, key: Key, entry: Entry, *, at_the_end: bool = False) -> None:
@@ -98,10 +98,10 @@ class NoResurrection(Check):
             if delete.version in self.world.oracle.waived:
                 continue
             if delete.had_seen(version) and node.replica.map.context.covers(*delete.version):
-                shown_now = node.replica.table.entries.get(key)
-                if shown_now is None or shown_now[:2] != version or shown_now[STATE] == DEAD:
+                stored_now = node.replica.table.entries.get(key)
+                if stored_now is None or stored_now[:2] != version or stored_now[STATE] == DEAD:
                     return  # an event from a moment ago, which a later step of the same call has repaired
-                if cleared(shown_now, node.replica.map.clears.version_for(key)):
+                if cleared(stored_now, node.replica.map.clears.version_for(key)):
                     return  # the same, by a clear: no lookup finds it, and it is forgotten in steps
                 raise self.fail(
                     f"shows {text_of(version)}, which the delete {text_of(delete.version)} had seen, "
@@ -485,7 +485,7 @@ SAFETY: tuple[type[Check], ...] = (
 )
 
 
-def shown(replica: Replica) -> list[tuple[Key, Entry]]:
+def visible_entries(replica: Replica) -> list[tuple[Key, Entry]]:
     """The visible entries, as the map holds them: all that are not dead and not cleared."""
     version_for, unseen = replica.map.clears.version_for, hidden(replica)
     visible = [(k, e) for k, e in replica.table.entries.items() if e[STATE] != DEAD and not cleared(e, version_for(k))]

@@ -92,9 +92,11 @@ class NotStale(_SlowLink):
 
     def judge(self, node: SimNode, write: Write) -> None:
         """The node shows this write, a later one, or nothing."""
-        shown = node.replica.table.shown(write.key) if node.replica is not None else None
-        if shown is not None and order_of(shown) < write.order:
-            text = f"shows {text_of(shown[:2])}, {(self.world.now - write.at) // MS} ms after {text_of(write.version)}"
+        visible = node.replica.table.visible(write.key) if node.replica is not None else None
+        if visible is not None and order_of(visible) < write.order:
+            text = (
+                f"shows {text_of(visible[:2])}, {(self.world.now - write.at) // MS} ms after {text_of(write.version)}"
+            )
             raise self.fail(text, node=node.index, key=write.key)
 
 
@@ -140,8 +142,8 @@ class CatchesUp(_SlowLink):
         """The node has the value, unless the key was written again."""
         if write.removal or self.world.oracle.writes[write.key][-1] is not write or node.replica is None:
             return
-        shown = node.replica.table.shown(write.key)
-        if shown is None or order_of(shown) < write.order:
+        visible = node.replica.table.visible(write.key)
+        if visible is None or order_of(visible) < write.order:
             text = f"lacks the value of {text_of(write.version)} after {(self.world.now - write.at) // MS} ms"
             raise self.fail(text, node=node.index, key=write.key)
 

@@ -14,6 +14,7 @@ RENAMED: Final[tuple[tuple[str, str], ...]] = (
     ("clear_mark", "clear_version"),
     ("prune_mark", "prune_point"),
     ("mark_of", "version_for"),
+    ("shown", "visible"),
     ("mark_session", "flag_session"),
     # Members.
     ("row", "record"),

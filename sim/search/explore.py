@@ -10,7 +10,7 @@ a model.
 
 In each state, for each replica:
 
-    I3       no value is shown that a delete had seen, if the replica has accounted for that delete
+    I3       no value is visible that a delete had seen, if the replica has accounted for that delete
     I4, I6   a value that is accounted for is held, unless a later write, delete or clear has replaced it
              `Replica.check`: store, log, context and digest agree with each other
 

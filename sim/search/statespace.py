@@ -324,7 +324,7 @@ def _fault_of(view: View, writes: Sequence[ExploredWrite]) -> str:
     if view.broken:
         return view.broken
     covers = view.context.covers
-    for key, version in view.shown.items():
+    for key, version in view.visible.items():
         for write in writes:
             if write.key in (key, None) and covers(*write.version) and write.removed(version):
                 return f"shows {key!r} although it has accounted for a delete that had seen this value (I3)"

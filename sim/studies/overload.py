@@ -61,7 +61,7 @@ def play() -> Overload:
     """Run it with the core of this checkout. Only lookups in the far region are the evidence."""
     world, found = PlannedWorld(_plan(), ()), Overload([], [])
 
-    def is_shown(key: str) -> bool:
+    def is_visible(key: str) -> bool:
         far = world.nodes[1]
         assert far.replica is not None
         entry = far.replica.operations.entry(key, far.reading())
@@ -69,8 +69,8 @@ def play() -> Overload:
 
     def sample(ms: int) -> None:
         done = [op for op in world.plan.ops if op.at_us < ms * 1_000]
-        served = [op.at_us for op in done if op.kind == "delete" and is_shown(op.key)]
-        missing = sum(len(op.value) == _VALUE and not is_shown(op.key) for op in done)
+        served = [op.at_us for op in done if op.kind == "delete" and is_visible(op.key)]
+        missing = sum(len(op.value) == _VALUE and not is_visible(op.key) for op in done)
         seconds = (ms - _START_MS) / 1e3
         found.stale_s.append((seconds, round(ms / 1e3 - served[0] / 1e6, 2) if served else 0.0))
         found.missing_mb.append((seconds, missing * _VALUE / 1e6))

@@ -21,16 +21,16 @@ pytestmark = [
     pytest.mark.parametrize("each_release", ends_in_ci("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"), indirect=True),
 ]
 
-SHOWN = "node.wait_replicated(to='region', timeout=60).ok"
+VISIBLE = "node.wait_replicated(to='region', timeout=60).ok"
 
 
 def work_together(one, other, token):
     """A session, a lock and a counter that `one` begins and `other` goes on with."""
-    assert one(f"node.set('{token}', 'Ada', 600, tags=['{token}']) and node.incr('visits') and {SHOWN}")
+    assert one(f"node.set('{token}', 'Ada', 600, tags=['{token}']) and node.incr('visits') and {VISIBLE}")
     assert other(f"node.fetch('{token}')") == "Ada"
-    assert other(f"node.set('{token}', 'Bo', 600, tags=['{token}'], if_present=True) and {SHOWN}")
+    assert other(f"node.set('{token}', 'Bo', 600, tags=['{token}'], if_present=True) and {VISIBLE}")
     assert one(f"node.fetch('{token}')") == "Bo"
-    assert other(f"node.invalidate_tags('{token}') or {SHOWN}")
+    assert other(f"node.invalidate_tags('{token}') or {VISIBLE}")
     assert one(f"node.fetch('{token}')") is None
     lock = f"node.add('lock {token}', 1, 600, confirm='region', timeout=60)"
     assert [one(lock), other(lock)] == [True, False]
@@ -43,7 +43,7 @@ def test_workers_of_both_releases_share_a_replica_and_lose_nothing(each_release,
     settings = {"one_copy_per_host": "process", "path": str(host / "saved")}
     whole = "node.wait_ready(60) and [contents.faults(node) + contents.faults_0_4_0(node), node.fetch('visits')]"
     with running(former, **settings) as first:
-        assert first(f"node.wait_ready(60) and (contents.fill(node) or contents.fill_0_4_0(node) or {SHOWN})")
+        assert first(f"node.wait_ready(60) and (contents.fill(node) or contents.fill_0_4_0(node) or {VISIBLE})")
         [shared] = replicas_in(host)
         # The other limit asks for a new replica even while this checkout has the version number of the release.
         with running(latter, maxsize=5_000, **settings) as second:
@@ -60,7 +60,7 @@ def test_workers_of_both_releases_share_a_replica_and_lose_nothing(each_release,
             [successor] = replicas_in(host)
             if direction == "rollback":  # release 0.4.0 confirms writes before it has taken over the folder
                 eventually(lambda: second("node.status()['disk']") == "saving")
-            assert second(f"node.incr('visits') and {SHOWN}")
+            assert second(f"node.incr('visits') and {VISIBLE}")
             os.kill(successor, signal.SIGKILL)
             eventually(lambda: {*replicas_in(host)} - {successor})
             assert second(whole) == [[], 3]

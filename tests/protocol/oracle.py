@@ -24,13 +24,13 @@ class Write(NamedTuple):
 
 @dataclass
 class Oracle:
-    """What was written, who has shown what, who was told GONE."""
+    """What was written, what was visible where, who was told GONE."""
 
     world: World
     writes: dict[Key, dict[Pair, Write]] = field(default_factory=dict)
     ends: dict[Pair, int] = field(default_factory=dict)  # version -> the least expiry that it ever had, Unix ms
     clears: list[Pair] = field(default_factory=list)
-    shown: dict[tuple[str, Key], Pair] = field(default_factory=dict)
+    visible: dict[tuple[str, Key], Pair] = field(default_factory=dict)
     gone: set[Pair] = field(default_factory=set)
     stamps: dict[int, int] = field(default_factory=dict)
 
@@ -130,28 +130,28 @@ class Oracle:
         context = world[name].map.context
         entry = world[name].operations.entry(key, world.reading(name))
         stored = world.held(name, key)
-        shown = entry[:2] if entry is not None else None
-        if shown is not None:
-            assert shown in writes, f"{name} shows {key} at a version that nobody wrote"
-            before = self.shown.get((name, key), (0, 0))
+        visible = entry[:2] if entry is not None else None
+        if visible is not None:
+            assert visible in writes, f"{name} shows {key} at a version that nobody wrote"
+            before = self.visible.get((name, key), (0, 0))
             # What expired is forgotten whether or not all were heard, so an older write, unseen by it, may come after
             # it. Whoever was told GONE while a clear is parked here may show what the clear is about to take.
             parked = before in self.gone and any(
                 before <= clear_version > context.clear_version for clear_version in self.clears
             )
-            assert shown >= before or parked or self._has_expired(before), (
-                f"I13: {name} shows {key} at {shown} after {before}"
+            assert visible >= before or parked or self._has_expired(before), (
+                f"I13: {name} shows {key} at {visible} after {before}"
             )
-            self.shown[name, key] = shown
+            self.visible[name, key] = visible
         for version, write in writes.items():
             at_hand = stored is not None and stored[:2] == version
             covered = context.covers(*version)
             if not at_hand and not covered:
                 continue
-            if shown is not None and version > shown:
+            if visible is not None and version > visible:
                 # I3, and for every other write too: what it had seen stays away from those who know of it.
-                assert shown not in write.seen, f"I3: {name} shows {key} at {shown}, which {version} had seen"
-                assert write.kind == "set", f"{name} shows {key} at {shown} and knows of its later delete {version}"
+                assert visible not in write.seen, f"I3: {name} shows {key} at {visible}, which {version} had seen"
+                assert write.kind == "set", f"{name} shows {key} at {visible} and knows of its later delete {version}"
             if not at_hand and write.kind == "set" and (stored is None or stored[:2] < version):
                 assert self._removed(name, key, version), f"I6: {name} covers {key} at {version} without reason"
 

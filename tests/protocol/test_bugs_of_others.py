@@ -287,7 +287,7 @@ def test_b12_a_clock_that_jumps_ahead_by_a_day_empties_no_cache(corrected: bool)
     for name in "abc":
         assert [world.get(name, number) for number in range(20)] == [*range(20)]
         assert world[name].report.stats()["live"] == 20
-        assert [world[name].table.shown(number)[VALUE] for number in range(1, 20, 2)] == [*range(1, 20, 2)]
+        assert [world[name].table.visible(number)[VALUE] for number in range(1, 20, 2)] == [*range(1, 20, 2)]
     assert world.agree()
 
 

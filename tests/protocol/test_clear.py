@@ -61,7 +61,7 @@ def test_a_big_clear_is_made_in_steps_and_nothing_of_it_shows_meanwhile() -> Non
     world.check()
 
 
-def test_what_survives_a_clear_is_shown_again_also_where_its_key_was_overdue() -> None:
+def test_what_survives_a_clear_is_visible_again_also_where_its_key_was_overdue() -> None:
     """A key that expired and was written again in the same sweep is no longer overdue."""
     world = World("ab")
     world.link_all()
@@ -75,7 +75,7 @@ def test_what_survives_a_clear_is_shown_again_also_where_its_key_was_overdue() -
     world["b"].map.raise_clear_version(clear_version)
     while world["b"].map.clears.pending:
         world["b"].advance(world.reading("b"))
-    assert world["b"].table.shown("k") is not None
+    assert world["b"].table.visible("k") is not None
 
 
 def test_what_survives_a_clear_is_reported_again_because_it_was_missing_for_a_moment() -> None:
@@ -87,9 +87,9 @@ def test_what_survives_a_clear_is_reported_again_because_it_was_missing_for_a_mo
     world.now_ms += 1
     world.put("b", "k", 1)
     world["b"].map.raise_clear_version(clear_version)
-    assert world["b"].table.shown("k") is None
+    assert world["b"].table.visible("k") is None
     world.run(100)
-    assert world["b"].table.shown("k") is not None
+    assert world["b"].table.visible("k") is not None
     assert [(change.kind, change.key) for change in world.changes("b")] == [("set", "k")] * 2
 
 
@@ -213,7 +213,7 @@ def test_a_key_that_a_late_touch_brings_back_is_reported_again() -> None:
     expire(world["b"].map, world.reading("b"), None, 512)  # the slowest clock does not agree yet
     world.carry()
     world.run(100)
-    assert world["b"].table.shown("k") is not None
+    assert world["b"].table.visible("k") is not None
     assert told(world, "b") == [("set", "k"), ("expired", "k"), ("set", "k")]
 
 
@@ -227,6 +227,6 @@ def test_a_touch_that_comes_during_a_clear_shows_nothing_again() -> None:
     world["a"].operations.clear(world.reading("a"))
     world.carry(("b", "a"))
     assert world["a"].map.clears.pending
-    assert world["a"].table.shown(3) is None
+    assert world["a"].table.visible(3) is None
     world.calm()
     world.check()

@@ -21,9 +21,9 @@ LARGE = bytes(range(256)) * 80  # 20 parts
 OTHER = LARGE[::-1]
 
 
-def shown(world: World, name: str, key: str = "page") -> object:
+def visible(world: World, name: str, key: str = "page") -> object:
     """What `get` returns at `name`."""
-    entry = world[name].table.shown(key)
+    entry = world[name].table.visible(key)
     return entry[VALUE] if entry is not None else None
 
 
@@ -51,8 +51,8 @@ def test_it_arrives_whole(value: Value) -> None:
     world = linked("abc")
     world.put("a", "page", value)
     world.run(100)
-    assert [shown(world, name) for name in "abc"] == [value] * 3
-    assert type(shown(world, "c")) is type(value)
+    assert [visible(world, name) for name in "abc"] == [value] * 3
+    assert type(visible(world, "c")) is type(value)
     assert world.agree()
     world.check()
 
@@ -74,12 +74,12 @@ def test_readers_see_the_old_value_until_the_new_one_is_whole() -> None:
     world.put("a", "page", "old")
     world.run(20)
     world.put("a", "page", LARGE)
-    seen = [shown(world, "b")]
+    seen = [visible(world, "b")]
     for _ in range(100):
         for source, target in ("ab", "ba"):
             world.pump(source, target)
             world.deliver(source, target)
-            seen.append(shown(world, "b"))
+            seen.append(visible(world, "b"))
             world.check()
     assert [value for i, value in enumerate(seen) if not i or value != seen[i - 1]] == ["old", LARGE]
     changes = [(change.kind, change.entry[VALUE]) for change in world.changes("b")]
@@ -104,7 +104,7 @@ def test_a_node_that_is_still_fetching_it_has_not_acknowledged_it() -> None:
         for _ in range(200):
             world.run(1)
             has = world["a"].acks.acknowledged(version)
-            assert all(shown(world, name) == value for name in "bc" if world[name].origin in has)
+            assert all(visible(world, name) == value for name in "bc" if world[name].origin in has)
         assert len(has) == 2
 
 
@@ -131,8 +131,8 @@ def test_a_clear_that_comes_in_the_same_frame_hides_the_old_value() -> None:
     world.put("a", "page:1", LARGE)
     for _ in range(100):
         world.run(1)
-        assert not world["b"].map.clears.versions or shown(world, "b", "page:1") in (None, LARGE)
-    assert shown(world, "b", "page:1") == LARGE
+        assert not world["b"].map.clears.versions or visible(world, "b", "page:1") in (None, LARGE)
+    assert visible(world, "b", "page:1") == LARGE
     world.check()
 
 
@@ -159,7 +159,7 @@ def test_it_crosses_once_to_each_region() -> None:
     count = parts_between(world)
     world.put("a", "page", LARGE)
     world.run(200)
-    assert [shown(world, name) for name in "abcdef"] == [LARGE] * 6
+    assert [visible(world, name) for name in "abcdef"] == [LARGE] * 6
     across = [(pair, parts) for pair, parts in count.items() if parts and (pair[0] in "abc") != (pair[1] in "abc")]
     assert len(across) == 1
     assert [parts for parts in count.values() if parts] == [20] * 5  # no part is sent twice
@@ -176,10 +176,10 @@ def test_after_a_lost_link_only_the_rest_is_sent() -> None:
                 world.deliver(source, target)
         world.cut("a", "b")
         world.run(50)
-        assert shown(world, "b") is None
+        assert visible(world, "b") is None
         world.link("a", "b")
     world.run(200)
-    assert shown(world, "b") == LARGE
+    assert visible(world, "b") == LARGE
     assert count["a", "b"] == 20
 
 
@@ -187,12 +187,12 @@ def test_another_member_takes_over_if_the_writer_ends() -> None:
     world = linked("abc")
     world.put("a", "page", LARGE)
     world.carry(("a", "b"), ("b", "a"))
-    assert shown(world, "b") == LARGE
+    assert visible(world, "b") == LARGE
     world.pump("a", "c")
     world.deliver("a", "c")
     world.cut_off("a")
     world.run(100)
-    assert shown(world, "c") == LARGE
+    assert visible(world, "c") == LARGE
 
 
 def test_the_rest_of_a_late_part_is_requested_from_the_new_source() -> None:
@@ -208,11 +208,11 @@ def test_the_rest_of_a_late_part_is_requested_from_the_new_source() -> None:
     for _ in range(60):
         world.step(10)
         world.carry(("a", "b"), ("b", "a"), ("c", "a"))
-    assert shown(world, "c") == "old"
+    assert visible(world, "c") == "old"
     world.pump("c", "b")
     world.carry(("a", "c"))
     world.run(1_000)
-    assert shown(world, "c") == LARGE[:1_500]
+    assert visible(world, "c") == LARGE[:1_500]
 
 
 def test_nobody_waits_for_a_writer_that_a_later_process_has_replaced() -> None:
@@ -225,7 +225,7 @@ def test_nobody_waits_for_a_writer_that_a_later_process_has_replaced() -> None:
     world.add("a")
     world.link("a", "b")
     world.run(300)
-    assert [shown(world, name) for name in "ab"] == [None, None]
+    assert [visible(world, name) for name in "ab"] == [None, None]
 
 
 def test_a_member_that_does_not_want_it_passes_the_write_on() -> None:
@@ -237,8 +237,8 @@ def test_a_member_that_does_not_want_it_passes_the_write_on() -> None:
     world.put("a", "page", LARGE)
     world.put("a", "small", 1)
     world.run(100)
-    assert (shown(world, "b"), shown(world, "c")) == (None, LARGE)
-    assert [shown(world, name, "small") for name in "abc"] == [1] * 3
+    assert (visible(world, "b"), visible(world, "c")) == (None, LARGE)
+    assert [visible(world, name, "small") for name in "abc"] == [1] * 3
     assert world.agree()
 
 
@@ -250,8 +250,8 @@ def test_a_value_above_the_inline_limit_of_the_receiver_is_welcome() -> None:
     world.put("a", "page", b"x" * 2_400)
     world.put("b", "other", b"y" * 2_400)
     world.run(100)
-    assert shown(world, "b") == b"x" * 2_400
-    assert shown(world, "a", "other") == b"y" * 2_400
+    assert visible(world, "b") == b"x" * 2_400
+    assert visible(world, "a", "other") == b"y" * 2_400
     assert world.agree()
 
 
@@ -264,9 +264,9 @@ def test_a_delete_wins_while_it_is_on_its_way(remover: str) -> None:
     world.pump("a", "b")
     world.deliver("a", "b")
     world.delete(remover, "page")
-    assert shown(world, remover) is None
+    assert visible(world, remover) is None
     world.run(100)
-    assert [shown(world, name) for name in "ab"] == [None, None]
+    assert [visible(world, name) for name in "ab"] == [None, None]
     assert world.agree()
     world.check()
 
@@ -280,9 +280,9 @@ def test_a_value_that_no_member_has_is_a_miss_and_not_the_old_value() -> None:
         world.pump("a", name)
         world.deliver("a", name)
     world["a"].operations.evict("page", world.reading("a"))
-    assert shown(world, "b") == "old"
+    assert visible(world, "b") == "old"
     world.run(10_000)
-    assert [shown(world, name) for name in "abc"] == [None] * 3
+    assert [visible(world, name) for name in "abc"] == [None] * 3
     assert world.held("b", "page")[STATE] == GHOST  # type: ignore[index]
     assert world.agree()
 
@@ -295,12 +295,12 @@ def test_the_writer_evicts_it_last_until_another_node_has_it() -> None:
     for number in range(6):
         world.put("a", number, number)
         world.pump("a", "b")  # these have left the node, and the large value has not
-    assert shown(world, "a") == LARGE
+    assert visible(world, "a") == LARGE
     world.run(200)
-    assert shown(world, "b") == LARGE
+    assert visible(world, "b") == LARGE
     for number in range(6):
         world.put("a", number, -number)
-    assert shown(world, "a") is None
+    assert visible(world, "a") is None
 
 
 def test_a_joiner_gets_large_values_too() -> None:
@@ -312,7 +312,7 @@ def test_a_joiner_gets_large_values_too() -> None:
     world.add("c")
     world.calm()
     world.run(100)
-    assert shown(world, "c") == LARGE
+    assert visible(world, "c") == LARGE
 
 
 def test_a_joiner_with_little_memory_fetches_no_more_old_values_than_fit() -> None:
@@ -340,7 +340,7 @@ def test_bytes_that_were_not_announced_are_refused() -> None:
     world["a"].map.replace("page", (*stored[:STATE], LIVE, OTHER), stored, world.reading("a"), remote=False)
     world.run(500)
     assert world.held("b", "page")[:2] == version  # type: ignore[index]
-    assert shown(world, "b") is None
+    assert visible(world, "b") is None
 
 
 def test_parts_that_were_not_requested_change_nothing() -> None:
@@ -350,7 +350,7 @@ def test_parts_that_were_not_requested_change_nothing() -> None:
     world.deliver("a", "b")
     world.inject("a", "b", Part("page", *version, 99, 100, 1, b"x"), Part("never", *version, 0, 1, 1, b"x"))
     world.run(100)
-    assert shown(world, "b") == LARGE
+    assert visible(world, "b") == LARGE
 
 
 def test_a_member_that_requests_and_never_reads_loses_its_link() -> None:
@@ -379,7 +379,7 @@ def test_a_value_that_has_begun_goes_before_one_that_has_no_room_yet() -> None:
     assert list(world["c"]._state.fetches._begun) == ["page"]
     world.cut("a", "c")
     world.run(1_000)
-    assert (shown(world, "c"), shown(world, "c", "other")) == (LARGE, OTHER)
+    assert (visible(world, "c"), visible(world, "c", "other")) == (LARGE, OTHER)
 
 
 def test_announcements_without_values_take_no_memory() -> None:
@@ -393,7 +393,7 @@ def test_announcements_without_values_take_no_memory() -> None:
     fetches = world["b"]._state.fetches
     assert sum(transfer.size for transfer in fetches._begun.values()) <= 100_000
     world.run(3_000)
-    assert all(shown(world, "b", number) is not None for number in range(100))  # type: ignore[arg-type]
+    assert all(visible(world, "b", number) is not None for number in range(100))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("value", ["text", "\u044f", b"bytes", Packed(b"\x01\x02"), 7, None, 1.5, True])
@@ -416,7 +416,7 @@ def fetched(world: World, name: str, key: str, within_ms: int = 200) -> object:
         world.run(1, 1)
         if not world[name].operations.asks(key, world.reading(name)):
             break
-    return shown(world, name, key)
+    return visible(world, name, key)
 
 
 @pytest.mark.parametrize("value", [LARGE, "text", b"", None, 7])
@@ -425,9 +425,9 @@ def test_an_evicted_value_comes_back_from_another_member(value: Value) -> None:
     world.put("a", "page", value)
     world.run(50)
     world["b"].operations.evict("page", world.reading("b"))
-    assert world["b"].table.shown("page") is None
+    assert world["b"].table.visible("page") is None
     assert fetched(world, "b", "page") == value
-    assert world["b"].table.shown("page") is not None
+    assert world["b"].table.visible("page") is not None
     assert [change.kind for change in world.changes("b")] == ["set", "evicted"]  # a fetch changes nothing
     world.check()
 
@@ -461,7 +461,7 @@ def test_a_fetch_does_not_wait_for_a_member_that_is_silent() -> None:
         world.carry(("c", "a"), ("c", "b"), ("b", "c"))  # a says nothing
         if not world["c"].operations.asks("page", world.reading("c")):
             break
-    assert shown(world, "c") == "text"
+    assert visible(world, "c") == "text"
 
 
 def test_a_fetch_goes_on_when_a_new_link_replaces_the_one_it_asked_on() -> None:
@@ -501,7 +501,7 @@ def test_fetches_that_nobody_wants_any_more_make_room_for_others() -> None:
         world.put("b", number, -number)
     world.step(50)
     world.run(500)
-    assert shown(world, "b") == LARGE
+    assert visible(world, "b") == LARGE
 
 
 def test_thousands_of_callers_cost_no_link_and_little_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -519,7 +519,7 @@ def test_thousands_of_callers_cost_no_link_and_little_time(monkeypatch: pytest.M
     assert looks["x"] < 50_000
     world.now_ms += 20
     world.run(1_000)
-    assert all(shown(world, "c", number) == number for number in range(2_000))  # type: ignore[arg-type]
+    assert all(visible(world, "c", number) == number for number in range(2_000))  # type: ignore[arg-type]
     assert not world["a"].report.stats()["links_broken"]
 
 
@@ -544,10 +544,10 @@ def test_a_large_value_that_came_from_another_node_makes_way_for_a_later_one():
     world.step(1)
     world.put("a", "page", LARGE)
     world.calm()
-    assert shown(world, "c") == LARGE
+    assert visible(world, "c") == LARGE
     world.put("a", "later", 1)
     world.run(100)
-    assert shown(world, "c", "later") == 1
+    assert visible(world, "c", "later") == 1
 
 
 def test_a_stalled_member_is_not_asked_for_ever_more_values() -> None:
@@ -569,7 +569,7 @@ def test_a_stalled_member_is_not_asked_for_ever_more_values() -> None:
     while world.pump("c", "a"):
         pass
     world.run(1_000)
-    assert all(shown(world, "c", number) == number for number in range(1_500))  # type: ignore[arg-type]
+    assert all(visible(world, "c", number) == number for number in range(1_500))  # type: ignore[arg-type]
     assert not world["a"].report.stats()["links_broken"]
 
 
@@ -584,7 +584,7 @@ def test_a_value_that_nobody_has_gives_its_room_to_one_that_waits_on_another_lin
         world.carry((name, "c"))
     world["a"].operations.evict("page", world.reading("a"))
     world.run(QUIET.busy_ms // 2, 1)
-    assert shown(world, "c", "other") == OTHER
+    assert visible(world, "c", "other") == OTHER
 
 
 PAGE = LARGE[:3_000]  # three chunks
@@ -595,7 +595,7 @@ def test_a_page_needs_no_request() -> None:
     for number in range(5):
         world.put("a", f"page{number}", PAGE)
         world.carry(("a", "b"))
-        assert shown(world, "b", f"page{number}") == PAGE
+        assert visible(world, "b", f"page{number}") == PAGE
         world.carry()
 
 
@@ -604,9 +604,9 @@ def test_only_few_pages_are_sent_before_the_peer_confirms_one() -> None:
     for key in "wxyz":
         world.put("a", key, PAGE)
         world.carry(("a", "b"))
-    assert [shown(world, "b", key) for key in "wxyz"] == [PAGE, PAGE, None, None]
+    assert [visible(world, "b", key) for key in "wxyz"] == [PAGE, PAGE, None, None]
     world.run(100)
-    assert [shown(world, "b", key) for key in "wxyz"] == [PAGE] * 4
+    assert [visible(world, "b", key) for key in "wxyz"] == [PAGE] * 4
 
 
 def test_pages_that_are_deleted_on_their_way_do_not_hold_up_later_ones() -> None:
@@ -618,4 +618,4 @@ def test_pages_that_are_deleted_on_their_way_do_not_hold_up_later_ones() -> None
     world.run(200)
     world.put("a", "page", PAGE)
     world.carry(("a", "b"))
-    assert shown(world, "b") == PAGE
+    assert visible(world, "b") == PAGE

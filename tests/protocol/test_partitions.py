@@ -30,7 +30,7 @@ def redeploy(world, name, peer):
     world.run(600, 50)
 
 
-def shown(world, name, value, keys=KEYS):
+def visible(world, name, value, keys=KEYS):
     return sum(world.get(name, key) == value for key in keys)
 
 
@@ -68,7 +68,7 @@ def test_with_ample_memory_every_tombstone_waits_for_an_absent_member(deploy):
         redeploy(world, "b", "a")
     assert [world[name].report.stats()["dead"] for name in "ab"] == [len(KEYS)] * 2
     world.calm()
-    assert [shown(world, name, None) for name in "abc"] == [len(KEYS)] * 3
+    assert [visible(world, name, None) for name in "abc"] == [len(KEYS)] * 3
     assert world["a"].report.stats()["unsafe_gc"] == 0
 
 
@@ -84,7 +84,7 @@ def test_a_tombstone_that_made_room_still_beats_an_older_write(deploy):
     if deploy == "before":
         flood(world)
     world.calm()
-    assert [shown(world, name, None) for name in "abc"] == [len(KEYS)] * 3
+    assert [visible(world, name, None) for name in "abc"] == [len(KEYS)] * 3
     world.check()
 
 
@@ -148,9 +148,9 @@ def test_a_tombstone_waits_for_the_writes_of_a_member_that_was_replaced_behind_t
             world.pump(source, target)
             world.deliver(source, target)
         world.step(FAST.sweep_ms)
-        assert shown(world, "a", "stale") == 0
+        assert visible(world, "a", "stale") == 0
     world.calm()
-    assert [shown(world, name, None) for name in "abcd"] == [len(KEYS)] * 4
+    assert [visible(world, name, None) for name in "abcd"] == [len(KEYS)] * 4
 
 
 SESSIONS = KEYS[:40]
@@ -170,7 +170,7 @@ def test_sessions_in_use_survive_a_cut_of_many_ttls(deploy, log_records):
     for near, far in product("ab", "cd"):
         world.cut(near, far)
     slide(world, "a", 3_000)
-    assert shown(world, "c", None, SESSIONS) == len(SESSIONS)
+    assert visible(world, "c", None, SESSIONS) == len(SESSIONS)
     for name, peer in ("cd", "dc", "ab", "ba") if deploy else ():
         world.add(name)
         world.link(name, peer)
@@ -179,7 +179,7 @@ def test_sessions_in_use_survive_a_cut_of_many_ttls(deploy, log_records):
     slide(world, "a", 600)
     world.link_all()
     slide(world, "a", 1_000)
-    assert [shown(world, name, "first", SESSIONS) for name in "abcd"] == [len(SESSIONS)] * 4
+    assert [visible(world, name, "first", SESSIONS) for name in "abcd"] == [len(SESSIONS)] * 4
     world.run(2_500, 50)
     assert not any(world.visible(name) for name in "abcd")
 
@@ -190,7 +190,7 @@ def test_a_replica_that_is_cut_off_from_all_ends_no_session_however_long_it_last
     slide(world, "a", 4_000)
     world.link_all()
     slide(world, "a", 1_000)
-    assert shown(world, "c", "first", SESSIONS) == len(SESSIONS)
+    assert visible(world, "c", "first", SESSIONS) == len(SESSIONS)
 
 
 def test_entries_that_an_absent_member_has_never_seen_die_without_it():
@@ -211,7 +211,7 @@ def test_entries_that_wait_for_an_absent_member_give_their_room_to_values():
     world.run(600, 50)
     for key in SESSIONS:
         world.put("a", key, "y" * 4_000)
-    assert shown(world, "a", "y" * 4_000, SESSIONS) == len(SESSIONS)
+    assert visible(world, "a", "y" * 4_000, SESSIONS) == len(SESSIONS)
     assert all(world.held("a", number)[STATE] != DEAD for number in range(40))
 
 

@@ -42,8 +42,8 @@ def test_d1_an_absent_key_can_be_deleted_and_older_writes_of_it_lose() -> None:
     world.cut("a", "b")
     world.put("a", "k", "older, unseen")
     world.step(5)
-    _, shown = world["b"].operations.delete("k", world.reading("b"))
-    assert shown is False
+    _, visible = world["b"].operations.delete("k", world.reading("b"))
+    assert visible is False
     world.link("a", "b")
     world.run(200)
     assert world.get("a", "k") is None
@@ -362,7 +362,7 @@ def test_e2_what_nobody_else_is_known_to_hold_is_evicted_last(policy: str) -> No
         world["a"].map.offer(i, stored, world.reading("a"), None)
     for _ in range(3):  # a few at a time
         world["a"].advance(world.reading("a"))
-    assert world["a"].table.shown("only here") is not None
+    assert world["a"].table.visible("only here") is not None
     assert world["a"].report.stats()["live"] == 10
     assert world["a"].report.stats()["evicted"] == 11
 

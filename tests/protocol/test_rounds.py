@@ -67,7 +67,7 @@ class Cluster(World):
         return sum(self[name].operations.entry(key, self.reading(name)) is not None for key in keys)
 
     def values(self, name, keys):
-        return sum(self[name].table.shown(key) is not None for key in keys)
+        return sum(self[name].table.visible(key) is not None for key in keys)
 
 
 def test_an_endless_stream_stays_within_the_limit_and_keeps_what_each_node_uses():

@@ -53,7 +53,7 @@ def log_in(world, name, keys, value=SESSION):
 
 
 def has_session(world, name):
-    return world[name].table.shown("session") is not None
+    return world[name].table.visible("session") is not None
 
 
 @pytest.mark.parametrize("region", ["eu", "us"])
@@ -204,7 +204,7 @@ def test_the_early_writes_of_a_burst_do_not_return_to_displace_the_later_ones():
         world.carry()
     job.upstream_link.report_last_uses()
     world.run(2 * world.tuning.keepalive_ms, 50)
-    assert all(world["a"].table.shown(number) for number in range(50, 60))
+    assert all(world["a"].table.visible(number) for number in range(50, 60))
 
 
 def test_a_value_that_is_read_right_after_its_write_and_its_eviction_is_given_back():
@@ -244,8 +244,8 @@ def test_sessions_leave_room_for_other_values(limit, policy):
         world.run(10)
     table = world["b"].table
     assert not table.budget.over()
-    assert all(map(table.shown, range(35, 40)))
-    assert sum(table.shown(number) is not None for number in range(40, 70)) >= 5
+    assert all(map(table.visible, range(35, 40)))
+    assert sum(table.visible(number) is not None for number in range(40, 70)) >= 5
 
 
 def test_many_small_sessions_stay_among_few_large_pages():
@@ -258,7 +258,7 @@ def test_many_small_sessions_stay_among_few_large_pages():
     world.cut_off("a")
     for number in range(50, 80):
         world.put("b", number, bytes(10_000))
-    assert all(map(world["b"].table.shown, range(50)))
+    assert all(map(world["b"].table.visible, range(50)))
 
 
 @pytest.mark.parametrize("use", ["flag", "local"])

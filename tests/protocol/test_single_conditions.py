@@ -215,7 +215,7 @@ def test_a_rebuild_shows_the_entries_and_keeps_expired_ones_hidden():
     world.cut("a", "b")
     world.run(200)
     exception_recovery.recover(world["a"].map, world.reading("a").mono_ns)
-    assert [bool(world["a"].table.shown(key)) for key in ("brief", "lasting")] == [False, True]
+    assert [bool(world["a"].table.visible(key)) for key in ("brief", "lasting")] == [False, True]
 
 
 def test_a_key_has_a_greatest_depth():

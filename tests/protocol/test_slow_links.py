@@ -81,7 +81,7 @@ class Ocean:
             self.do(index, "put", f"{prefix}{number}", str(number).ljust(size))
 
     def get(self, index, key):
-        entry = self[index].table.shown(key)
+        entry = self[index].table.visible(key)
         return entry[VALUE] if entry is not None else None
 
     def has(self, count, *indices):
@@ -197,7 +197,7 @@ def test_a_hot_value_arrives_on_every_node(size, mbit, monkeypatch):
         ocean[index].check()
 
 
-def test_a_value_that_is_deleted_while_it_crosses_is_never_shown():
+def test_a_value_that_is_deleted_while_it_crosses_is_never_visible():
     ocean = Ocean(mbit=20)
     ocean.do(0, "put", "page", "secret".ljust(500_000))
     ocean.run(50)
@@ -208,7 +208,7 @@ def test_a_value_that_is_deleted_while_it_crosses_is_never_shown():
     assert [change.entry[VALUE][:6] for change in ocean.changes[1] if change.kind == "set"] == ["public"]
 
 
-def test_a_former_value_is_shown_for_a_second():
+def test_a_former_value_is_visible_for_a_second():
     ocean = Ocean()
     ocean.do(0, "put", "page", "old")
     ocean.run(500)
@@ -413,7 +413,7 @@ def test_values_that_wait_at_a_gateway_block_no_others():
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("size", "least_hits"), [(150_000, 1), (300_000, 0.2), (600_000, 0)])
-def test_a_hot_value_that_crosses_slowly_is_shown_as_long_as_it_may_be(size, least_hits):
+def test_a_hot_value_that_crosses_slowly_is_visible_as_long_as_it_may_be(size, least_hits):
     """These need 0.6, 1.2 and 2.4 s. None is shown two seconds after the next write."""
     ocean, seen = Ocean(4), []
     for number in range(80):

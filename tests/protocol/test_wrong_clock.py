@@ -95,7 +95,7 @@ def test_a_change_during_a_load_wins_also_when_the_clock_is_set_back(begins: str
     assert a.operations.put_loaded("k", "old", 0, began, world.reading("a")) is None
 
 
-def test_an_old_value_is_not_shown_for_ever_when_the_clock_is_set_back_while_the_new_one_is_on_its_way() -> None:
+def test_an_old_value_is_not_visible_for_ever_when_the_clock_is_set_back_while_the_new_one_is_on_its_way() -> None:
     """It had a new version then, and nothing ended the wait for the former one."""
     world = World("abcd", offsets={"a": _MINUTE_MS, "b": _MINUTE_MS}, corrected=True)
     world.link("a", "b")
@@ -111,7 +111,7 @@ def test_an_old_value_is_not_shown_for_ever_when_the_clock_is_set_back_while_the
         world.link_all()
         world.run(1_000, 50)
     assert world["a"].report.stats()["begun_anew"] == 1
-    assert world["a"].table.shown("k") is None
+    assert world["a"].table.visible("k") is None
 
 
 def test_a_frontier_from_beyond_the_own_clock_is_made_up_for_by_the_next_comparison() -> None:

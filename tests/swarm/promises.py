@@ -195,7 +195,7 @@ class Promises:
         if write not in self._spreads:
             self._spreads[write] = _Spread(self, write, sent, self._acknowledged(write))
         ticks = range(int(read.began / _TICK_S), ceil(read.ended / _TICK_S) + 1)
-        return all(read.host in self._spreads[write].shown_at(tick) for tick in ticks)
+        return all(read.host in self._spreads[write].visible_at(tick) for tick in ticks)
 
     def _sent(self, write: Call) -> float:
         """When `write` has left its worker, which may stall before it sends one that nobody has acknowledged."""
@@ -251,29 +251,29 @@ class _Spread:
         self._first = int(sent / _TICK_S)
         self._has = dict.fromkeys([write.host, *acknowledged], sent)  # since when some process of a host has it
         self._is_with_an_heir = False  # a closing host or a surviving worker has given it to some replica
-        self._shown: list[set[str]] = [set()]  # the hosts whose processes all have it
+        self._visible: list[set[str]] = [set()]  # the hosts whose processes all have it
 
-    def shown_at(self, tick: int) -> set[str]:
-        while self._first + len(self._shown) <= tick:
-            self._advance((self._first + len(self._shown)) * _TICK_S)
-        return self._shown[tick - self._first]
+    def visible_at(self, tick: int) -> set[str]:
+        while self._first + len(self._visible) <= tick:
+            self._advance((self._first + len(self._visible)) * _TICK_S)
+        return self._visible[tick - self._first]
 
     def _advance(self, now: float) -> None:
         promises = self._promises
-        shown = set(self._shown[-1])
+        visible = set(self._visible[-1])
         troubles = promises.of_hosts(now - SPREAD_S, now)
         for trouble in troubles:
             if trouble.kind in RESTARTS and trouble.began >= now - _TICK_S:
                 for host in filter(trouble.strikes, promises.hosts):
-                    shown.discard(host)
+                    visible.discard(host)
                     self._restart(trouble, host)
         if self._is_with_an_heir and not troubles:
             self._has = dict.fromkeys(promises.hosts, now) | self._has
         for host in promises.hosts:
-            if host not in shown and self._arrives(host, now, _DETOUR_S if troubles else SPREAD_S):
-                shown.add(host)
+            if host not in visible and self._arrives(host, now, _DETOUR_S if troubles else SPREAD_S):
+                visible.add(host)
                 self._has.setdefault(host, now)
-        self._shown.append(shown)
+        self._visible.append(visible)
 
     def _arrives(self, host: str, now: float, way_s: float) -> bool:
         promises = self._promises

@@ -24,7 +24,7 @@ from crdtcache.telemetry.conditions import Condition
 from crdtcache.timeouts import TIMEOUTS
 
 #: How long `status()` reports dropped events after the last drop.
-_SHOWN_S = 60.0
+_REPORTED_S = 60.0
 #: The longest time that an exiting process waits for its queued events to be handled.
 _LAST_S = 1.0
 #: The limit on a chain of handlers that each cause an event for the next. Later events are dropped, which stops endless
@@ -198,7 +198,7 @@ class HandlerThread:
         """A condition for each thing that is wrong with handlers now."""
         count, last_s, name = self._dropped
         lines, running = [self._problem] if self._problem else [], self._running
-        if time.monotonic() - last_s < _SHOWN_S:
+        if time.monotonic() - last_s < _REPORTED_S:
             text = f"the event handler {name} is too slow: {count} events were dropped so far"
             lines.append(Condition("slow-handler", name, text))
         if running is not None and time.monotonic() - running[1] > TIMEOUTS.slow_handler_s:

@@ -31,7 +31,7 @@ class UpstreamLookups:
         return cast("dict[Any, Entry]", table.young)
 
     def lease_ms(self) -> int:
-        """The Unix ms until which the entries of the table may be shown."""
+        """The Unix ms until which the entries of the table may be served."""
         return NEVER
 
     def dates_invalidations(self) -> bool:

@@ -431,8 +431,8 @@ class NodeState:
         """Record that all sources have answered a search, which began when `key` had the entry `ghost`."""
         if ghost is None or not may_be_lost(ghost) or self.table.entries.get(key) != ghost:
             return
-        is_shown = key in self.table.sums or key in self.table.former  # a counter, or a large value in transit
-        if not is_shown and self.cluster.readiness().is_authoritative:
+        is_visible = key in self.table.sums or key in self.table.former  # a counter, or a large value in transit
+        if not is_visible and self.cluster.readiness().is_authoritative:
             self.lost.note(key, ghost)
 
     def is_absent(self, key: Key) -> bool:

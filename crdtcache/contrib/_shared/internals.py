@@ -125,11 +125,11 @@ class Internals:
 
     def is_in_memory(self, key: Any) -> bool:
         """Whether `peek` would find a value of `key`, which this does not decode."""
-        return self._parts.reader.shown(key) is not None
+        return self._parts.reader.peek_entry(key) is not None
 
     def tag_stamps(self, key: Any) -> dict[str, int] | None:
         """The tags that `set` gave to the value of `key`, with the stamps that they had then. None without a value."""
-        entry = self._parts.reader.shown(key)
+        entry = self._parts.reader.peek_entry(key)
         if entry is None:
             return None
         return {str(tag).removeprefix(TAG): stamp for tag, stamp, _ in tag_versions_in(entry)}
@@ -145,7 +145,7 @@ class Internals:
     def request(self, keys: Iterable[Any], far_s: float = 0) -> None:
         """Ask for the entries and the evicted values of `keys`, so that a `fetch` of each needs no round trip."""
         reader = self._parts.reader
-        self._loads.begin_fetches((key for key in reader.prefetched(keys) if reader.shown(key) is None), far_s)
+        self._loads.begin_fetches((key for key in reader.prefetched(keys) if reader.peek_entry(key) is None), far_s)
 
     # ---- writes ----------------------------------------------------------------------------------------------------
 
@@ -236,7 +236,7 @@ class Internals:
     def touch_if_unchanged(self, key: Any, value: object, ttl: float | None, *, sliding: bool) -> bool:
         """Give `key` the new `ttl` if it holds `value` already, and return whether it does. Raises as `Node.set`."""
         loads = self._loads
-        entry, stored = loads.reader.shown(key), self.encoded(key, value)
+        entry, stored = loads.reader.peek_entry(key), self.encoded(key, value)
         if entry is None or not _is_same(entry[VALUE], stored):
             return False
         if not sliding or ttl is None:

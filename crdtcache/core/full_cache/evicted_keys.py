@@ -426,8 +426,8 @@ class Rounds:
         """
         tuning = self._map.tuning
         if current.keys is None:
-            shown = self._map.table.snapshot(by_use=True, latest_first=True)
-            current.keys = chain(shown, list(self._map.expired_entries.sessions))
+            visible = self._map.table.snapshot(by_use=True, latest_first=True)
+            current.keys = chain(visible, list(self._map.expired_entries.sessions))
         some = current.checking
         some.extend(islice(current.keys, 2 * tuning.step_entries - len(some)))
         if some:

@@ -119,9 +119,9 @@ def drop(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None:
         lwwmap.log.cut(lwwmap.origin, max(own))
     # Remember the time of the dropped write, so that a load which began before that write is not stored.
     lwwmap.loads.forgot(key, entry[AS_OF])
-    shown = lwwmap.table.shown(key) is not None
+    was_visible = lwwmap.table.visible(key) is not None
     lwwmap.replace(key, None, entry, reading, remote=False, silent=True)
-    if shown:
+    if was_visible:
         lwwmap.journal.note_evicted((key,))
         lwwmap.journal.emit("evicted", key, entry)
 

@@ -49,7 +49,7 @@ def _rebuild_in_order(table: Table, shows: Callable[[Key, Entry], bool]) -> None
     by_use = table.keys()
     unused = {key: None for key in by_use if not table.is_used(key)}
     old = {key: None for key in by_use if key in table.old and key not in unused}
-    # This includes the value that the interrupted change had stored, but not shown.
+    # This includes the value that the interrupted change had stored, but not made visible.
     young = {key: None for key in (*by_use, *table.entries) if key not in old and key not in unused}
 
     def visible(keys: Iterable[Key]) -> Iterator[tuple[Key, Entry]]:

@@ -73,7 +73,7 @@ def hide(lwwmap: LWWMap, due: list[Key], reading: Reading) -> list[Key]:
             if lwwmap.journal.on_change is not None:
                 lwwmap.journal.on_change(whole)
             # If no sum is left after this entry's expiry, report the whole counter as expired.
-            if table.shown(whole) is None:
+            if table.visible(whole) is None:
                 hidden.append(whole)
                 lwwmap.journal.expired += 1
             continue
@@ -238,7 +238,7 @@ def _come_back(lwwmap: LWWMap, key: Key, entry: Entry, reading: Reading) -> None
     table.schedule(key)
     if named(key) in lwwmap.counters.registers and lwwmap.counters.refresh(named(key), None, reading):
         return
-    if entry[STATE] == LIVE and table.shown(key) is None and not cleared(entry, lwwmap.clears.version_for(key)):
+    if entry[STATE] == LIVE and table.visible(key) is None and not cleared(entry, lwwmap.clears.version_for(key)):
         table.show(key, entry)
         lwwmap.journal.emit("set", key, entry)
     elif entry[STATE] == GHOST:  # its value may have been dropped while it was hidden, so fetch it again

@@ -100,11 +100,11 @@ class Reservations:
         """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
         self._wins[key] = stamp
         if len(self._wins) > self._most_wins:
-            self._wins = {each: at for each, at in self._wins.items() if self._is_shown(each, at)}
+            self._wins = {each: at for each, at in self._wins.items() if self._is_visible(each, at)}
             self._most_wins = max(_FEW_WINS, 2 * len(self._wins))
 
-    def _is_shown(self, key: Key, stamp: int) -> bool:
-        entry = self._map.table.shown(key)
+    def _is_visible(self, key: Key, stamp: int) -> bool:
+        entry = self._map.table.visible(key)
         return entry is not None and entry[STAMP] == stamp
 
     def of(self, key: Key, reading: Reading) -> list[Reservation]:
@@ -162,7 +162,7 @@ class Reservations:
         """Q4: whether a stand-in has reserved `key` for an `add` of this replica that has lost or ended."""
         if winner.origin != self._map.origin or winner in self._displaced:
             return False
-        return not self._is_shown(key, winner.stamp)
+        return not self._is_visible(key, winner.stamp)
 
     def _protect(self, key: Key, lost: Entry, reading: Reading) -> None:
         """Reserve `key` if `lost`, a pinned entry that an offer has just replaced, is this replica's to protect."""

@@ -43,8 +43,8 @@ class SourceLag(NamedTuple):
         """Move a load's `as_of` back by the source's lag, but not before the latest known change of `key`."""
         if not self.lag_ms:
             return as_of
-        shown = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
-        return min(as_of, max(shown, changes.latest(key)) | (STEP - 1))
+        reflected = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
+        return min(as_of, max(reflected, changes.latest(key)) | (STEP - 1))
 
     def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
         """Shorten `expires_at` to the end of the lag if the load may have read outdated data.

@@ -65,7 +65,7 @@ class Sieve(Lru):
             self.enter(key, entry, used=False)
 
     def hide(self, key: Key, evicted: bool = False) -> bool:
-        """Hide `key` from lookups, and return whether it was shown. `evicted` says that its entry becomes a ghost."""
+        """Hide `key` from lookups, and return whether it was visible. `evicted` says that its entry becomes a ghost."""
         if evicted:
             self._note_evicted(key)
         else:
@@ -139,6 +139,6 @@ class Sieve(Lru):
         self._ahead, self._passed = self._passed, OrderedDict()
 
     def check(self) -> None:
-        """Raise AssertionError unless each shown key is in one group, and in the queue that eviction scans."""
+        """Raise AssertionError unless each visible key is in one group, and in the queue that eviction scans."""
         super().check()
         assert {*self.young, *self.old} == {*self._ahead, *self._passed}, "keys that the hand does not reach"

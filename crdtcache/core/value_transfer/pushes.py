@@ -104,7 +104,7 @@ class Pushes:
         """Adjust the pushes to a peer after its FETCH. Call this before `note_request` records the FETCH.
 
         A FETCH of length 0 cancels the push of that version. If a member of this region abandons one version to request
-        the next, we push it the former value that is shown here. The member always requests the latest version, which
+        the next, we push it the former value that is visible here. The member always requests the latest version, which
         this gateway may never have of an often rewritten key, so it would otherwise get no value at all.
         """
         values, key, version = link.values, fetch.key, fetch[1:3]

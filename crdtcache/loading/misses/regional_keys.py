@@ -21,7 +21,7 @@ def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
     # scanning all keys, and read each value's guard from its tag versions.
     for key in reader.snapshot() if short else ():
         if key_region(key) == region and may_be_short(key):
-            guard = next((tag for tag, _, _ in tag_versions_in(reader.shown(key)) if not is_tag(tag)), None)
+            guard = next((tag for tag, _, _ in tag_versions_in(reader.peek_entry(key)) if not is_tag(tag)), None)
             if guard is not None and guard in short:
                 found[guard] = regional_key(region, Listed(guard, key))
     return found

@@ -292,7 +292,7 @@ class Execution:
                 yield from saved(
                     self._cache, self._source.rule.name, functools.partial(invalidate, self._cache, load.key)
                 )
-            load.is_refresh, load.old_tag_versions = True, tag_versions_in(self._cache.reader.shown(load.key))
+            load.is_refresh, load.old_tag_versions = True, tag_versions_in(self._cache.reader.peek_entry(load.key))
         if self.loads:
             yield from self._run(self.loads)
 

@@ -150,7 +150,7 @@ class AtUpstream(UpstreamLookups):
         return Leased(self._follower, self._wall_ms, self.check_lease)
 
     def lease_ms(self) -> int:
-        """The Unix ms at which the follower's lease ends. After it, cached entries may not be shown (N6)."""
+        """The Unix ms at which the follower's lease ends. After it, cached entries must not be served (N6)."""
         return max(0, self._follower.lease_ms)
 
     def check_lease(self) -> None:

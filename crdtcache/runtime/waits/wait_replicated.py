@@ -95,11 +95,43 @@ class AckWait:
     """
 
     __slots__ = (
-        "_acked", "_alone_is_enough", "_ask_at", "_asked_ns", "_asks", "_asks_for", "_awaited", "_awaits_followers",
-        "_barrier", "_barriers", "_began", "_caller", "_clock", "_commit", "_committed", "_driver", "_find",
-        "_has_no_peer", "_lagging", "_lock", "_may_skip", "_missing", "_passed", "_region", "_reminded_at", "_replica",
-        "_review_at", "_saved", "_shown", "_skips_after_s", "_stalled", "_theirs", "_to", "_unconfirmed", "_versions",
-        "_writer", "is_enough",
+        "_acked",
+        "_alone_is_enough",
+        "_ask_at",
+        "_asked_ns",
+        "_asks",
+        "_asks_for",
+        "_awaited",
+        "_awaits_followers",
+        "_barrier",
+        "_barriers",
+        "_began",
+        "_caller",
+        "_clock",
+        "_commit",
+        "_committed",
+        "_driver",
+        "_find",
+        "_has_no_peer",
+        "_lagging",
+        "_lock",
+        "_may_skip",
+        "_missing",
+        "_needs_visible",
+        "_passed",
+        "_region",
+        "_reminded_at",
+        "_replica",
+        "_review_at",
+        "_saved",
+        "_skips_after_s",
+        "_stalled",
+        "_theirs",
+        "_to",
+        "_unconfirmed",
+        "_versions",
+        "_writer",
+        "is_enough",
     )  # fmt: skip
 
     def __init__(
@@ -139,11 +171,11 @@ class AckWait:
         self._writer = writer
         self._has_no_peer = has_no_peer  # a successor learns only after a moment that its seed is now itself
         self._skips_after_s = skips_after_s
-        self._shown = to in ("region", "all")
-        self._barriers = barriers if self._shown else None
+        self._needs_visible = to in ("region", "all")
+        self._barriers = barriers if self._needs_visible else None
         self._barrier: Barrier | None = None
         self._awaits_followers = True
-        self._commit = commit if self._shown else None
+        self._commit = commit if self._needs_visible else None
         self._committed: Callable[[], bool] | None = None
         self._versions: list[Version] | None = None
         self._began = now()
@@ -176,7 +208,7 @@ class AckWait:
                 return True
             if self._versions is None:
                 return False
-            if self._shown and self._passed and not self._stalled:
+            if self._needs_visible and self._passed and not self._stalled:
                 self._review_at = max(at + _REMIND_SOON_S, self._began + _REMIND_S)
             if at >= self._ask_at:
                 self._ask(at)
@@ -278,7 +310,7 @@ class AckWait:
     def _lacked_by(self, member: int, versions: Iterable[Version]) -> list[Version]:
         lacked = []
         for version in versions:
-            if not self._replica.acks.has(member, version, shown=self._shown, asked=self._asks_for):
+            if not self._replica.acks.has(member, version, visible=self._needs_visible, asked=self._asks_for):
                 lacked.append(version)  # noqa: PERF401 - a comprehension takes longer than its one or two checks
         return lacked
 
@@ -313,7 +345,7 @@ class AckWait:
         self._unconfirmed = {}
         for member in self._replica.members.up():
             peer = member.record
-            if peer.partial and not self._shown:
+            if peer.partial and not self._needs_visible:
                 continue
             # A follower's writes have two origins, and mostly an earlier wait has confirmed one of them.
             lacked = self._lacked_by(peer.origin, versions)

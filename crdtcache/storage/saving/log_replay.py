@@ -148,7 +148,7 @@ class Replay:
         for piece in reversed(survey.horizon):
             with self._lock:
                 persistence.restore_horizon(piece, self._stamp)
-        # Restoring a clear may also hide keys that were written after it. Finish it, so that they are shown again.
+        # Restoring a clear may also hide keys that were written after it. Finish it, so that they are visible again.
         while self._replica.report.is_clearing:
             with self._lock:
                 persistence.clear_step(self._clock.reading())

@@ -15,5 +15,5 @@ frameworks     what Django and Flask need
 writers        the turns of transactions at a database server
 connections    closes the database connections of a run
 steps          the records of requests, faults and warnings
-shown          the values that each host has had, and the picture
+value_history  the values that each host has had, and the picture
 """

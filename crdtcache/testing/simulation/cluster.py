@@ -22,9 +22,9 @@ from crdtcache.testing.simulation.late_variables import LateVariables
 from crdtcache.testing.simulation.loops import BACKENDS
 from crdtcache.testing.simulation.random_faults import RandomFaults
 from crdtcache.testing.simulation.services import Handler, Service
-from crdtcache.testing.simulation.shown import Shown
 from crdtcache.testing.simulation.stalls import Stalls
 from crdtcache.testing.simulation.steps import Fault, Logged, Request
+from crdtcache.testing.simulation.value_history import ValueHistory
 from crdtcache.testing.simulation.writers import Writers
 from crdtcache.testing.virtual import placement
 from crdtcache.testing.virtual.patches import Patches
@@ -119,7 +119,7 @@ class Simulation:
         self.log: list[Logged] = []
         self._numbers = itertools.count()
         self._late_variables = LateVariables()
-        self._shown = Shown(self.hosts)
+        self._value_history = ValueHistory(self.hosts)
         self._observers: list[Task] = []
         self._scheduler: Scheduler | None = None
         self._end_s: float | None = None
@@ -137,7 +137,7 @@ class Simulation:
     def _start(self, patches: Patches) -> None:
         system = System(patches, self.seed, self._regions)
         scheduler = self._scheduler = system.scheduler
-        scheduler.after_step = self._shown.look
+        scheduler.after_step = self._value_history.look
         if isinstance(self._service, str) and ":" in self._service:
             frameworks.install(patches, self._on_a_worker)
         self._stalls = Stalls(scheduler, self.steps, self._without)
@@ -348,7 +348,7 @@ class Simulation:
 
     def picture(self) -> str:
         """An SVG with a lane for each host: its faults, its requests, and the values that have changed most."""
-        return self._shown.picture(f"Seed {self.seed}", self.steps, self.now)
+        return self._value_history.picture(f"Seed {self.seed}", self.steps, self.now)
 
     _repr_svg_ = picture
 

@@ -54,7 +54,7 @@ def test_what_is_evicted_was_used_before_all_that_the_young_generation_holds(
             recent = set(table.young) if table.old else set()
             gone = evict(table)
             assert gone not in recent
-            assert table.shown(gone) is None
+            assert table.visible(gone) is None
         assert table.budget.live <= maxsize
         table.check()
 
@@ -172,15 +172,15 @@ def test_a_lookup_finds_the_entry_until_it_is_hidden_or_forgotten(new_table: New
     table = new_table(None, None)
     put(table, 1, "plain")
     put(table, 3, "expires", expires_at=5)
-    assert [table.shown(key) for key in (1, 2, 3)] == [table.entries[1], None, table.entries[3]]
+    assert [table.visible(key) for key in (1, 2, 3)] == [table.entries[1], None, table.entries[3]]
     assert table.hide(3)
     assert not table.hide(3)
-    assert table.shown(3) is None
+    assert table.visible(3) is None
     table.show(3, table.entries[3])
-    assert table.shown(3) == table.entries[3]
+    assert table.visible(3) == table.entries[3]
     table.replace(1, None, table.entries[1])
     table.replace(77, None, None)
-    assert table.shown(1) is None
+    assert table.visible(1) is None
     table.check()
 
 

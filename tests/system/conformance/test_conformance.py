@@ -19,7 +19,7 @@ from crdtcache.network.driver import Driver
 from sim import bugs
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING
-from sim.checks.safety import SAFETY, shown
+from sim.checks.safety import SAFETY, visible_entries
 from sim.engine import faults
 from sim.engine.plan import Fault, Plan
 from sim.engine.world import PlannedWorld
@@ -48,7 +48,7 @@ class Witness(Check):
         nodes = [node for node in world.nodes if node.replica is not None and node.index in world.core]
         for node in nodes:
             # The registers of counters are named after processes, which differ. I18 compares their sums in both runs.
-            entries = [(key, entry) for key, entry in shown(node.replica) if entry[STATE] != COUNT]
+            entries = [(key, entry) for key, entry in visible_entries(node.replica) if entry[STATE] != COUNT]
             self.maps[node.index] = {key: self._said(entry) for key, entry in entries}
         for write in world.oracle.by_version.values():
             if not any(node.replica.map.context.covers(*write.version) for node in nodes):

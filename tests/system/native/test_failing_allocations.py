@@ -30,7 +30,7 @@ CALLS = [
     ("replace", ("ghost", TOUCHED, None)),
     ("replace", (b"k" * 2_000, None, None)),
     ("show", ("ghost", ENTRY)),
-    ("shown", ("ghost",)),
+    ("visible", ("ghost",)),
     ("_keys_by_use", (99, True)),
 ]
 
@@ -43,7 +43,7 @@ def test_any_allocation_may_fail():
 
 
 def state_of(table):
-    entries = [(key, table.entries[key], table.shown(key)) for key in table.entries]
+    entries = [(key, table.entries[key], table.visible(key)) for key in table.entries]
     return entries, table.recent(), table.budget.bytes, table.digest.root(), len(table.expiring)
 
 
@@ -79,7 +79,13 @@ def check_a_table_that_cannot_be_made_or_read():
             capi.set_nomemory(failing, failing + 1)
             try:
                 compiled.Table(True, False, 7, (1, 1, 1, 1, 1))
-                iter(table.entries), table.shown(3), table.expiring.first_slots(), digest.span(0, 9), table.budget.sizes
+                (
+                    iter(table.entries),
+                    table.visible(3),
+                    table.expiring.first_slots(),
+                    digest.span(0, 9),
+                    table.budget.sizes,
+                )
                 table.add(entries), digest.keys_of_group(1), table.due(START_MS, 2), table.hide_all()
             finally:
                 capi.remove_mem_hooks()

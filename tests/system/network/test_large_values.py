@@ -39,7 +39,7 @@ def test_a_value_arrives_whole_although_its_link_is_cut_twice() -> None:
         for before_the_cut in (30, 120):
             assert wait_until(lambda most=before_the_cut: eu.stats()["parts_sent"] > most, 30)
             cluster.cut("eu", "us")
-            assert us.get("film") in ("before", None, film)  # the former value is shown for a second
+            assert us.get("film") in ("before", None, film)  # the former value is visible for a second
             cluster.heal()
         assert wait_until(lambda: us.get("film") == film, 60)
         assert us["film"] == film

@@ -97,7 +97,7 @@ class TestValues:
             assert cluster.converged()
             assert dict(cluster[0].items()) == {"text": "a", "number": 6}
 
-    def test_the_value_that_is_shown_is_copied_while_a_newer_one_is_on_its_way(self, former_values_stay):
+    def test_the_value_that_is_visible_is_copied_while_a_newer_one_is_on_its_way(self, former_values_stay):
         """RENAME stored the size of the newer one instead, on every node, and deleted the rest."""
         with door() as (cache, port), Peer(port) as client:
             cache["a"] = "old"

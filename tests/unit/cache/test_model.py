@@ -80,7 +80,7 @@ class AgainstModel(RuleBasedStateMachine):
         self.node.on("expired", call=lambda event: self.reported.append(event.key))
         self.expired = 0
 
-    def shown(self) -> dict:
+    def visible(self) -> dict:
         gone = [key for key, (_, ends) in self.model.items() if ends is not None and ends <= self.clock.ms]
         for key in gone:
             del self.model[key]
@@ -94,29 +94,29 @@ class AgainstModel(RuleBasedStateMachine):
     def set(self, key, value, ttl):
         self.node.set(key, value, ttl)
         self.node.check_expiry()
-        self.shown()[key] = (value, self.ends(ttl))
+        self.visible()[key] = (value, self.ends(ttl))
 
     @rule(key=keys, value=values, ttl=ttls)
     def add(self, key, value, ttl):
         self.node.check_expiry()
-        assert self.node.add(key, value, ttl) is (key not in self.shown())
+        assert self.node.add(key, value, ttl) is (key not in self.visible())
         self.model.setdefault(key, (value, self.ends(ttl)))
 
     @rule(key=keys)
     def delete(self, key):
         self.node.check_expiry()
-        assert self.node.delete(key) is (self.shown().pop(key, None) is not None)
+        assert self.node.delete(key) is (self.visible().pop(key, None) is not None)
 
     @rule(key=keys)
     def pop(self, key):
         self.node.check_expiry()
-        value, _ = self.shown().pop(key, (MISSING, None))
+        value, _ = self.visible().pop(key, (MISSING, None))
         assert self.node.pop(key, MISSING) == value
 
     @rule(key=keys, ttl=ttls)
     def touch(self, key, ttl):
         self.node.check_expiry()
-        held = self.shown().get(key)
+        held = self.visible().get(key)
         assert self.node.touch(key, ttl) is (held is not None)
         if held is not None:
             self.model[key] = (held[0], self.ends(ttl))
@@ -124,7 +124,7 @@ class AgainstModel(RuleBasedStateMachine):
     @rule()
     def clear(self):
         self.node.check_expiry()
-        self.shown()
+        self.visible()
         self.node.clear()
         self.model.clear()
 
@@ -134,7 +134,7 @@ class AgainstModel(RuleBasedStateMachine):
 
     @invariant()
     def same(self):
-        model = self.shown()
+        model = self.visible()
         for key in ("a", "b", "c", 1, b"x", ("t", 1)):
             value, ends = model.get(key, (MISSING, None))
             assert self.node.get(key, MISSING) == value

@@ -65,7 +65,7 @@ def test_popitem_meets_a_write_that_came_after_its_housekeeping() -> None:
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize("take", [lambda node: node.pop("page"), lambda node: node.popitem()[1]])
 @pytest.mark.replica_only("it changes or reads the map of a replica")
-def test_pop_takes_the_value_that_is_shown_while_a_large_one_is_on_its_way(take: Callable[[Node], object]) -> None:
+def test_pop_takes_the_value_that_is_visible_while_a_large_one_is_on_its_way(take: Callable[[Node], object]) -> None:
     """`pop` raises no KeyError for it, and `popitem` ends."""
     node: Node = Node()
     version = node.set("page", "old")

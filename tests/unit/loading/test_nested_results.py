@@ -210,7 +210,7 @@ def test_the_tags_that_a_writer_learns_do_not_pile_up():
     save = cache.writes("order")(lambda item: cache.add_tags(f"item:{item}") or item)
     for item in range(10, 20):
         save(item)
-        sizes.add(len(tag_versions_in(cache._reader.shown("order"))))
+        sizes.add(len(tag_versions_in(cache._reader.peek_entry("order"))))
     cache.invalidate_tags("item:18")
     assert (len(sizes), cache["order"]) == (1, 19)
     cache.invalidate_tags("orders")

@@ -131,7 +131,7 @@ class TablePair:
         key = self.key(rng)
         for view in ("entries", "young", "old", "former"):
             self.same(lambda table, view=view: (getattr(table, view).get(key), key in getattr(table, view)))
-        self.same(lambda table: (table.shown(key), table.is_used(key), table.expiry_of(key)))
+        self.same(lambda table: (table.visible(key), table.is_used(key), table.expiry_of(key)))
         if key not in self.reference.sums:  # a real sum is a number, unlike the random ones here
             self.same(lambda table: table.with_tags([key]))
 

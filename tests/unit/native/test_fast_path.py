@@ -358,7 +358,7 @@ class TestLookups:
         state, python_runs = assembly_of(node).state, threading.Event()
 
         def look():
-            sys.setprofile(lambda frame, *_: frame.f_code.co_name in ("find", "shown") and python_runs.set())
+            sys.setprofile(lambda frame, *_: frame.f_code.co_name in ("find", "peek_entry") and python_runs.set())
             found.append(lookup(node))
 
         reader = threading.Thread(target=look)

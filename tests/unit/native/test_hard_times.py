@@ -53,7 +53,7 @@ class Meddler:
 CALLS = {
     "get": lambda table, key: table.entries.get(key),
     "in": lambda table, key: key in table.young or None,
-    "shown": lambda table, key: table.shown(key),
+    "visible": lambda table, key: table.visible(key),
     "promote": lambda table, key: table.promote(key),
     "hide": lambda table, key: table.hide(key) or None,
     "is_used": lambda table, key: table.is_used(key) or None,
@@ -100,7 +100,7 @@ def test_an_equal_key_of_another_type_finds_the_entry(new_table):
     table.replace("red", ENTRY, None)
     table.replace(("red", 1), ENTRY, None)
     red = StrEnum("Colour", "RED").RED
-    assert [table.shown(key) for key in (True, 1.0, red, (red, True), b"red")] == [ENTRY] * 4 + [None]
+    assert [table.visible(key) for key in (True, 1.0, red, (red, True), b"red")] == [ENTRY] * 4 + [None]
 
 
 class Finalized(bytes):
@@ -172,7 +172,7 @@ def test_a_collection_that_empties_the_table_in_the_middle_of_a_lookup():
         found = []
         for _ in range(3_000):  # more than the tuples that Python has in store
             table.replace("k", live_entry(5, 7, 0, Packed(value)), None)
-            found.append(table.shown("k"))
+            found.append(table.visible("k"))
     finally:
         gc.set_threshold(*thresholds)
         gc.callbacks.pop()
@@ -200,7 +200,7 @@ def test_no_reference_is_left_or_lost():
     table = filled(3, "sieve")
     for _ in range(50):
         table.add([(key, (*TOUCHED[:7], value))])
-        table.shown(key), table.recent(), table.oldest(), table.due(START_MS, 9), dict(table.entries)
+        table.visible(key), table.recent(), table.oldest(), table.due(START_MS, 9), dict(table.entries)
         table.replace(key, GHOSTLY, None)
         table.show(key, (*ENTRY[:7], value))
         table.replace(key, None, None)

@@ -93,7 +93,7 @@ def test_each_change_of_the_table_drops_the_copy(change):
     host.share("n:k", "old")
     change(host.table, entry)
     assert [key for key in ("k", "n:k") if host.read(key) is None] == (
-        [key for key in ("k", "n:k") if host.table.shown(key) != entry or host.table.shared_memory is None]
+        [key for key in ("k", "n:k") if host.table.visible(key) != entry or host.table.shared_memory is None]
     )
     assert None in (host.read("k"), host.read("n:k"))
 
@@ -305,7 +305,7 @@ def test_a_follower_reads_its_own_write_until_a_later_change_without_caching_it(
     ],
     ids=["counter", "clear", "clear of a namespace", "collected", "own increment", "end of the lease"],
 )
-def test_a_tombstone_is_not_shown_once_it_may_be_outdated(outdate):
+def test_a_tombstone_is_not_visible_once_it_may_be_outdated(outdate):
     host = Host()
     host.share("n:k", "value")
     assert change(host, "n:k", dead_entry(STAMP + 64, 7)) is not None

@@ -35,7 +35,7 @@ def test_the_steps_return_each_cleared_key_while_records_move(policy):
     assert not returned
     while table.scans:
         assert not any(
-            table.shown(key) or table.promote(key) or key in table.young or key in table.old for key in cleared
+            table.visible(key) or table.promote(key) or key in table.young or key in table.old for key in cleared
         )
         assert {*table.keys()} == {*others, "n:new"}
         for _ in range(1_000):

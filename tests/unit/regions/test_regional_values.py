@@ -324,7 +324,7 @@ def test_inspect_of_the_plain_key_explains_the_value_of_this_region(cache):
     assert " is here: written" in cache.inspect("cart:42")
 
 
-def test_the_former_value_is_shown_in_its_region_until_a_large_one_has_arrived(world):
+def test_the_former_value_is_visible_in_its_region_until_a_large_one_has_arrived(world):
     cluster = world(6)
     near = [node for node in cluster if node.region == "eu"]
     mine, theirs = (node.namespace("cart", regional=True) for node in near)

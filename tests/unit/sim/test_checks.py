@@ -238,7 +238,7 @@ def test_a_load_that_hides_what_changed_meanwhile(world):
     began = Write(loaded[:2], "load", "k", "old", 0, 1, at=world.now, seen=None, as_of=1, began=1 * MS)
     world.oracle.wrote(began)
     watch.wrote(node, began)
-    watch.sample()  # the newer one is shown
+    watch.sample()  # the newer one is visible
     forge(world, 0, "k", loaded)
     expect("I17", check(world, FreshLoads).sample)
 
@@ -371,7 +371,7 @@ def test_reads_that_go_back(world):
     expect("I13", watch.read, node, "k", old, node.reading())
     expired = replace(world.oracle.winner("k"), version=(10, 2), expiries=[(10, 2, world.unix_ms - 1)])
     world.oracle.wrote(expired)
-    watch.read(node, "k", old, node.reading())  # what was shown before had been beaten by what has expired since
+    watch.read(node, "k", old, node.reading())  # what was visible before had been beaten by what has expired since
 
 
 def test_digests_that_lie(world):

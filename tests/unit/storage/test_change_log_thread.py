@@ -329,7 +329,7 @@ def test_values_written_after_a_clear_of_their_namespace_are_there_when_the_star
             first.replica.operations.clear_namespace("page", first.clock.reading())
         first.put(**{"page:1": "new"})
     with Process(tmp_path) as second:
-        entry = second.replica.table.shown("page:1")
+        entry = second.replica.table.visible("page:1")
         assert entry is not None
         assert entry[VALUE] == "new"
 

@@ -157,7 +157,7 @@ def test_a_named_tuple_keeps_its_fields_in_a_process_that_lacks_its_class(cache)
         assert back == row
         assert (back.number, back.text, back._asdict()) == (1, "none", {"number": 1, "text": "none"})
         cache["again"] = back
-        assert cache._assembly.roles.replica.table.shown("again")  # it can be written again
+        assert cache._assembly.roles.replica.table.visible("again")  # it can be written again
 
 
 def test_a_named_tuple_with_renamed_fields_can_be_read(cache):

@@ -185,7 +185,7 @@ def test_writes_before_the_disk_was_read_are_part_of_the_next_checkpoint():
     assert world.get("a", "y") == "old"
 
 
-def test_an_entry_that_expired_meanwhile_is_not_shown():
+def test_an_entry_that_expired_meanwhile_is_not_visible():
     world = World("a")
     world.put("a", "x", 1, ttl_ms=100)
     disk = Disk(world["a"])
@@ -213,11 +213,11 @@ def test_a_large_value_that_only_its_disk_has_is_fetched_when_the_writer_is_back
     world.deliver("a", "b")
     world.cut_off("a")
     world.run(3_000)
-    assert world["b"].table.shown("page") is None
+    assert world["b"].table.visible("page") is None
     restarted(world, "a", disk)
     world.link("a", "b")
     world.run(200)
-    entry = world["b"].table.shown("page")
+    entry = world["b"].table.visible("page")
     assert entry is not None
     assert entry[VALUE] == large
 

@@ -143,7 +143,7 @@ def test_all_clears_of_one_frame_cost_one_scan_of_all_keys(monkeypatch: pytest.M
     world.link_all()
     for _ in range(200):
         world.run(1)
-        assert world["b"].table.shown("user:8:cart") is not None, "what is newer than the clear is always shown"
+        assert world["b"].table.visible("user:8:cart") is not None, "what is newer than the clear is always visible"
     assert sum(looks) == 100
     assert len(looks) < 10
     assert (world.get("b", "user:7:cart"), world.get("b", "user:8:cart")) == (None, "new")

@@ -95,9 +95,9 @@ def test_the_cached_sum_is_the_function_in_all_orders_of_three_registers_a_delet
                 stored.offer(*step, now, None)
             expiry.expire(stored, now, None, 100)
             forgetting.clear_step(stored, now)
-            assert stored.table.shown("hits") == stored.counters.tally("hits").value(now.wall_ms), order
-        shown = stored.table.shown("hits")
-        assert (shown and shown[VALUE]) == expected, order
+            assert stored.table.visible("hits") == stored.counters.tally("hits").value(now.wall_ms), order
+        visible = stored.table.visible("hits")
+        assert (visible and visible[VALUE]) == expected, order
 
 
 def test_a_later_register_without_an_expiry_does_not_make_a_counter_last_for_ever():

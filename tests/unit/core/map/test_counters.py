@@ -365,7 +365,7 @@ def test_a_number_that_was_evicted_is_still_counted() -> None:
         world.put("b", key, 100 if key == "hits" else "none")
         world.run(20)
         assert world["a"].operations.evict(key, world.reading("a"))
-    assert world["a"].table.shown("hits") is None
+    assert world["a"].table.visible("hits") is None
     add(world, "b")
     world.run(50)
     assert sums(world) == [101, 101]
@@ -474,7 +474,7 @@ def test_a_counter_that_survives_a_clear_is_reported_again_with_its_sum() -> Non
     world.now_ms += 1
     world.put("b", "hits", 5), add(world, "b"), add(world, "b", key="others")
     world["b"].map.raise_clear_version(clear_version)
-    assert world["b"].table.shown("hits") is None
+    assert world["b"].table.visible("hits") is None
     world.run(100)
     reported = [(change.kind, change.key, change.entry[-1]) for change in world.changes("b")]
     assert reported == [("set", "hits", 5), *[("set", "hits", 6), ("set", "others", 1)] * 2]

@@ -49,7 +49,7 @@ def test_a_clock_that_is_set_back_shows_no_entry_that_was_cleared_meanwhile():
     lwwmap.clear(world.reading("a"))
     world.offset_ms["a"] = -200
     expiry.expire(lwwmap, world.reading("a"), None, 8)
-    assert lwwmap.table.shown(0) is None
+    assert lwwmap.table.visible(0) is None
 
 
 def test_a_full_step_of_tombstones_is_followed_by_the_next_at_once():

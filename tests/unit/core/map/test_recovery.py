@@ -1,4 +1,4 @@
-"""An exception may end a change at any line: nothing is shown that is not there; the next call rebuilds the rest."""
+"""An exception may end a change at any line: nothing is visible that is not there; the next call rebuilds the rest."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ def test_a_fork_amid_a_change_rebuilds_the_table_and_finishes_a_clear():
     replica.table.hide("kept")
     replica.map.clears.pending = []
     replica.renamed(77, "child", world.wall_ms("a"), world.reading("a"), dirty=True)
-    assert replica.table.shown("kept")[VALUE] == "v"
+    assert replica.table.visible("kept")[VALUE] == "v"
     world.run(500)
     assert list(replica.table.entries) == ["kept"]
 

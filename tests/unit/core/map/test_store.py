@@ -58,8 +58,8 @@ def play(replica: Replica, elapsed: list[int], model: dict, step: tuple) -> None
         replica.operations.write(key, value, 0, now.wall_ms)
         model[key] = (value, 0)
     elif name == "delete":
-        _, shown = replica.operations.delete(key, now)
-        assert shown == (key in model)
+        _, visible = replica.operations.delete(key, now)
+        assert visible == (key in model)
         model.pop(key, None)
     elif name == "touch":
         expires = now.wall_ms + span if span else 0
@@ -69,8 +69,8 @@ def play(replica: Replica, elapsed: list[int], model: dict, step: tuple) -> None
     elif name == "evict":
         replica.operations.evict(key, now)
     elif name == "get":
-        shown = replica.table.shown(key)
-        assert replica.table.promote(key) == shown
+        visible = replica.table.visible(key)
+        assert replica.table.promote(key) == visible
     elif name == "clear":
         replica.operations.clear(now)
         model.clear()
@@ -115,8 +115,8 @@ def test_a_small_memory_is_never_exceeded_and_never_lies(steps: list[tuple], max
         replica.check()
         assert replica.table.budget.live <= maxsize
         now = Reading(START_MS + elapsed[0], elapsed[0] * 1_000_000)
-        shown = replica.table.keys()
-        for key in shown:
+        visible = replica.table.keys()
+        for key in visible:
             entry = replica.operations.entry(key, now)
             if entry is not None:
                 assert model[key][0] == entry[VALUE]

@@ -65,7 +65,7 @@ def test_a_large_value_has_arrived_before_its_writer_leaves():
             world.pump(source, target)
             world.deliver(source, target)
         world.step(1)
-    entry = b.table.shown("page")
+    entry = b.table.visible("page")
     assert entry is not None
     assert entry[VALUE] == large
 

@@ -22,4 +22,4 @@ def test_the_writer_learns_the_frontier_from_the_answer_to_its_request(is_new, k
     assert [type(message) for message in decode(answer, world["a"].profile.limits)[1]] == kinds
     world["a"].receive(at_writer.number, answer, world.reading("a"))
     assert at_writer.frontiers[origin] >= stamp
-    assert world["a"].acks.acknowledged((stamp, origin), shown=True) == [world["b"].origin]
+    assert world["a"].acks.acknowledged((stamp, origin), visible=True) == [world["b"].origin]

@@ -24,7 +24,7 @@ from crdtcache.testing.virtual.scheduler import Process
 _MOST_KEYS: Final = 32  # only the first keys are watched
 
 
-class Shown:
+class ValueHistory:
     """The history of values on the hosts with these `names`."""
 
     def __init__(self, names: Sequence[str]) -> None:
