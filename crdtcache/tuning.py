@@ -68,9 +68,9 @@ class Tuning:
     # The versions remembered beyond an origin's frontier. Raising it tolerates more reordering, and costs memory.
     dots_per_origin: int = 4_096
 
-    # Sessions
+    # Repairs
 
-    # When a session streams a large part of the table, it sends windows of this many entries. Raising it holds the
+    # When a repair streams a large part of the table, it sends windows of this many entries. Raising it holds the
     # node's lock longer.
     window_entries: int = 512
     # How many of these windows may be sent before an answer comes; four times as many in a bootstrap. Raising it
@@ -80,15 +80,15 @@ class Tuning:
     compare_ms: int = 10_000
     # The interval of digest comparisons with another region. Raising it finds differences later.
     compare_remote_ms: int = 30_000
-    # If a differing branch of the digest has at most this many entries, a session lists them instead of comparing its
+    # If a differing branch of the digest has at most this many entries, a repair lists them instead of comparing its
     # sub-branches. Raising it saves round trips, but 64 sends twice the bytes.
     list_entries: int = 16
-    # The most differing branches of the digest that one session repairs; at least 16. Raising it repairs in fewer,
-    # longer sessions.
+    # The most differing branches of the digest that one repair covers; at least 16. Raising it gives fewer,
+    # longer repairs.
     session_leaves: int = 512
-    # What each side sends in a session, without streamed entries. Raising it repairs in fewer, longer sessions.
+    # What each side sends in a repair, without streamed entries. Raising it gives fewer, longer repairs.
     session_bytes: int = 1_048_576
-    # The time without progress that ends a session. Raising it tolerates slower peers, but retries later.
+    # The time without progress that ends a repair. Raising it tolerates slower peers, but retries later.
     session_idle_ms: int = 10_000
     # The mean of the random wait after a peer answers BUSY. Raising it relieves that peer, but delays the repair.
     busy_ms: int = 1_000

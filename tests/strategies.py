@@ -128,7 +128,7 @@ def deltas(draw: st.DrawFn) -> Delta:
 
 
 offered = st.lists(st.tuples(keys, entries()), max_size=4, unique_by=itemgetter(0))
-sessions = st.one_of(st.integers(2, 5), words64)
+repairs = st.one_of(st.integers(2, 5), words64)
 any_node = st.integers(0, 4).flatmap(lambda level: st.integers(1 << 4 * level, (2 << 4 * level) - 1))
 nodes = st.lists(any_node, max_size=3).filter(apart).map(tuple)
 
@@ -139,7 +139,7 @@ def sums(draw: st.DrawFn) -> Nodes:
     parents = tuple(node for node in draw(nodes) if node < 1 << 16)
     count = 16 * len(parents)
     return Nodes(
-        draw(sessions),
+        draw(repairs),
         parents,
         tuple(draw(st.lists(words64, min_size=count, max_size=count))),
         tuple(draw(st.lists(st.integers(0, 99), min_size=count, max_size=count))),
@@ -159,11 +159,11 @@ messages = st.one_of(
     ),
     st.builds(Pull, origins, words64),
     st.builds(TooOld, origins, words64),
-    st.builds(Open, sessions, words64, words64, clear_versions, words64, words64),
-    st.builds(Equal, sessions),
+    st.builds(Open, repairs, words64, words64, clear_versions, words64, words64),
+    st.builds(Equal, repairs),
     st.builds(
         Ready,
-        sessions,
+        repairs,
         st.lists(frontiers, max_size=4),
         words64,
         clear_versions,
@@ -171,14 +171,14 @@ messages = st.one_of(
         st.lists(origins).map(tuple),
         words64,
     ),
-    st.builds(Busy, sessions, st.integers(0, 3_600_000)),
+    st.builds(Busy, repairs, st.integers(0, 3_600_000)),
     sums(),
-    st.builds(List, sessions, nodes, offered),
-    st.builds(Want, sessions, st.lists(keys, max_size=4)),
-    st.builds(Turn, sessions, nodes, st.booleans()),
-    st.builds(Offer, sessions, words64, offered),
-    st.builds(End, sessions, words64, st.booleans()),
-    st.builds(Answered, sessions, words64, st.booleans()),
+    st.builds(List, repairs, nodes, offered),
+    st.builds(Want, repairs, st.lists(keys, max_size=4)),
+    st.builds(Turn, repairs, nodes, st.booleans()),
+    st.builds(Offer, repairs, words64, offered),
+    st.builds(End, repairs, words64, st.booleans()),
+    st.builds(Answered, repairs, words64, st.booleans()),
     st.builds(Gone, st.lists(st.tuples(keys, stamps, origins), max_size=4)),
     st.builds(
         Claims, st.lists(st.builds(Statement, origins, words64, words64, st.integers(0, 5), *[st.booleans()] * 2))

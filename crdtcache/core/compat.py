@@ -3,7 +3,7 @@
 This file can be deleted when wire version 2 is no longer supported.
 
 Such a member stores only some keys, and accounts for writes that it does not store. So the absence of an entry means
-nothing there. It runs no sessions, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
+nothing there. It runs no repairs, forwards nothing, and no replica relies on it (`full_links`, `full_members`).
 
     it hears of every write    from one replica of its region                           `TopologyWithPartial`
     it asks for single keys    QUESTION -> ANSWER                                       `PartialMembers.asked`
@@ -44,7 +44,7 @@ def full_members(members: Iterable[Member]) -> list[Member]:
 def closes_gaps(link: Link, origin: int) -> bool:
     """Whether the peer can supply writes of `origin` that its log has dropped.
 
-    A full replica can, in a session. A partial member can do so only for its own writes.
+    A full replica can, in a repair. A partial member can do so only for its own writes.
     """
     return not link.hello.partial or link.hello.origin == origin
 
@@ -91,7 +91,7 @@ def awaits_fill(link: Link, links: Iterable[Link], since_ns: int) -> bool:
     the partial peer first would lose that eviction order.
     """
     return link.hello.partial and any(
-        not each.repairs.compared and each.start_ns > since_ns for each in full_links(links)
+        not each.repair_history.compared and each.start_ns > since_ns for each in full_links(links)
     )
 
 
@@ -151,7 +151,7 @@ class PartialMembers:
         return Answer(key, number, behind, list(found.items()))
 
     def notify_gone(self, gone: list[tuple[Key, int, int]]) -> None:
-        """Tell partial members of versions that a GONE message or a session removed here. No log records these."""
+        """Tell partial members of versions that a GONE message or a repair removed here. No log records these."""
         for link in self._links.values() if gone else ():
             if link.hello.partial:
                 link.send_gone(gone, self._map.table.entries)
@@ -160,7 +160,7 @@ class PartialMembers:
     def not_logged(self, versions: Iterable[tuple[int, int]]) -> None:
         """Record versions that peers cannot pull from the log here.
 
-        They came in a session or from a disk, or their log was dropped.
+        They came in a repair or from a disk, or their log was dropped.
         """
         unlogged = self._unlogged
         for stamp, origin in versions:

@@ -1,4 +1,4 @@
-"""Planted bugs about what a session adopts, about deletes that are forgotten too early, and about partial members."""
+"""Planted bugs about what a repair adopts, about deletes that are forgotten too early, and about partial members."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.compat import PartialMembers
 from crdtcache.core.gc import tombstones
 from crdtcache.core.repair.anti_entropy import AntiEntropy
-from crdtcache.core.repair.session import RepairSession
+from crdtcache.core.repair.exchange import Repair
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.wire.messages import Answer
 from sim.bugs import Patch, bug
@@ -19,8 +19,8 @@ def c3_some_frontiers_only() -> list[Patch]:
     """C3: only the frontiers of origins whose log could not answer are adopted, not all in one step."""
     adopt = AntiEntropy.__dict__["_adopt"]
 
-    def broken(self: AntiEntropy, link: Any, session: RepairSession, frontiers: list[Any], reading: Reading) -> None:
-        adopt(self, link, session, [frontier for frontier in frontiers if frontier[0] in session.own.adopts], reading)
+    def broken(self: AntiEntropy, link: Any, repair: Repair, frontiers: list[Any], reading: Reading) -> None:
+        adopt(self, link, repair, [frontier for frontier in frontiers if frontier[0] in repair.own.adopts], reading)
 
     return [Patch(AntiEntropy, "_adopt", broken)]
 
@@ -32,21 +32,21 @@ def c3_peer_not_asked() -> list[Patch]:
     def broken(*_: Any) -> None:
         return None
 
-    return [Patch(RepairSession, "brought", broken)]
+    return [Patch(Repair, "brought", broken)]
 
 
 @bug("collected-amid-a-session")
-def collected_during_a_session() -> list[Patch]:
-    """Collection: a delete is forgotten between the first message of a session and the offer of the dead entries."""
+def collected_during_a_repair() -> list[Patch]:
+    """Collection: a delete is forgotten between the first message of a repair and the offer of the dead entries."""
     watermark = tombstones.watermark
 
     def broken(self: ReplicaState, now_ns: int) -> int:
-        sessions = [(link, link.session) for link in self.links.values()]
-        for link, _ in sessions:
-            link.session = None
+        repairs = [(link, link.repair) for link in self.links.values()]
+        for link, _ in repairs:
+            link.repair = None
         found: int = watermark(self, now_ns)
-        for link, session in sessions:
-            link.session = session
+        for link, repair in repairs:
+            link.repair = repair
         return found
 
     return [Patch(tombstones, "watermark", broken)]

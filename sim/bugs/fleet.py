@@ -36,7 +36,7 @@ def w5_ack_overtakes_a_rival() -> list[Patch]:
 
 @bug("aged-cluster")
 def c8_no_first_pull() -> list[Patch]:
-    """C8: a joiner that lacks many origins waits for a session, and sends no pull that would start one."""
+    """C8: a joiner that lacks many origins waits for a repair, and sends no pull that would start one."""
     active = Gaps._active  # noqa: SLF001 - a planted bug reaches inside
     return [Patch(Gaps, "_active", lambda self: [(origin, gap) for origin, gap in active(self) if gap.lo != 0])]
 

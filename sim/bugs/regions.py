@@ -14,7 +14,7 @@ from sim.bugs import Patch, bug
 
 
 @bug("regional-values")
-def sessions_export_regional_values() -> list[Patch]:
+def repairs_export_regional_values() -> list[Patch]:
     """H1: deltas keep regional values in their region, but the offers of anti-entropy do not."""
 
     def broken(message: Message, region: str) -> Message:

@@ -27,7 +27,7 @@ __all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost"
 
 VisibleMap = dict[Key, tuple[int, ...]]
 
-_LISTED_BYTES = 50  # of one entry in a session
+_LISTED_BYTES = 50  # of one entry in a repair
 
 
 def visible_map(replica: Replica) -> VisibleMap:
@@ -54,21 +54,21 @@ class Converges(Check):
     name = "I1"
 
     def bound_ms(self) -> int:
-        """The time to notice dead links, dial again, hear a context of each node, pull, and hold sessions."""
+        """The time to notice dead links, dial again, hear a context of each node, pull, and hold repairs."""
         plan, tuning = self.world.plan, self.world.tuning
         count = len(self.world.core)
         links = tuning.silent_ms + 4 * tuning.redial_ms + 4 * tuning.dial_timeout_ms
         # One context message per period goes to one of the members: each pair has its turn within a few rounds.
         contexts = round(1.2 * tuning.context_ms * 8 * max(1, count - 1))
-        sessions = 2 * tuning.session_idle_ms + (2 * tuning.busy_ms + tuning.compare_ms + 1_000) * max(2, count)
+        repairs = 2 * tuning.session_idle_ms + (2 * tuning.busy_ms + tuning.compare_ms + 1_000) * max(2, count)
         parked = min(tuning.reject_ms, 2 * self.world.skew_ms + tuning.max_drift_ms)
         latency = round(20 * max(max(row) for row in plan.matrix_ms))
-        # A session lists at most `session_bytes`, so some plans need one for every few keys.
+        # A repair lists at most `session_bytes`, so some plans need one for every few keys.
         keys = max((len(node.replica.table.entries) for node in self.world.nodes if node.replica), default=0)
         limited = _LISTED_BYTES * keys // tuning.session_bytes * (tuning.busy_ms + latency // 2)
-        # Rounds may follow the last session, and their entries live for twice `session_idle_ms`.
+        # Rounds may follow the last repair, and their entries live for twice `session_idle_ms`.
         rounds = 4 * tuning.session_idle_ms if any(machine.max_bytes for machine in plan.machines) else 0
-        return links + contexts + sessions + limited + rounds + parked + latency + 2_000
+        return links + contexts + repairs + limited + rounds + parked + latency + 2_000
 
     def failure(self) -> Violation:
         """The violation: two nodes and a key on which they differ."""
@@ -313,11 +313,11 @@ class Bounded(Check):
 
 
 class Quiet(Check):
-    """I14: every session ends. Once all nodes agree, none sends entries, pulls or opens sessions any more.
+    """I14: every repair ends. Once all nodes agree, none sends entries, pulls or opens repairs any more.
 
     These exceptions are allowed once each, even at the very end:
       - Nodes collect a tombstone at different times. In between, a comparison may offer it again.
-      - An entry expires that late, at a different time on each clock. A session may then be running.
+      - An entry expires that late, at a different time on each clock. A repair may then be running.
       - Nodes stop waiting for a lost member at different times. The last offers its expired entries, and gets GONE.
       - A clock is corrected. Its node tells again the writes that it had stamped ahead of time.
       - Frontiers are pruned. A dot of a later tombstone makes a writer known again, and its writes are pulled.
@@ -360,17 +360,15 @@ class Quiet(Check):
                 continue
             collected = len(self._dead.get(node.index, set()) - left[0].intersection(*left))
             expired = node.replica.report.digest() != self._digests.get(node.index)
-            # A node adopts the prune point of a peer in a session. Followers leave frontiers to prune until the very
+            # A node adopts the prune point of a peer in a repair. Followers leave frontiers to prune until the very
             # end.
             prunes = not same and isinstance(node.replica, Replica)  # 0.2.0 does not tell its gaps
             adopts = prunes and not any(map(node.replica.report.expected, self.world.oracle.last))
             if not (node.replica.report.caught_up() or collected or expired or adopts):
-                raise self.fail(
-                    "a gap is still wanted, or a session still runs, after the quiet phase", node=node.index
-                )
+                raise self.fail("a gap is still wanted, or a repair still runs, after the quiet phase", node=node.index)
             stats = node.replica.report.stats()
             offered, waited = collected + expired, sum(ms <= node.most() for ms in self._expiries.get(node.index, ()))
-            # Each session also offers the tombstones that no frontier covers (C3).
+            # Each repair also offers the tombstones that no frontier covers (C3).
             uncovered = (stats["sessions"] - self._before.get((node.index, "sessions"), 0)) * _uncovered(node.replica)
             allowed = {"entries_sent": offered + waited + uncovered, "sessions": offered + waited, "gone": waited}
             for name in self.quiet:

@@ -1,6 +1,6 @@
 """An independent model of the right result: the list of all writes, and last writer wins over that list.
 
-It shares no rule with the core: no contexts, no digests, no sessions. Each write is kept with its version and expiries,
+It shares no rule with the core: no contexts, no digests, no repairs. Each write is kept with its version and expiries,
 and the version that its writer had seen. The winner of a key is the greatest version. That is all.
 
 Decision: versions come from the replicas, because only the clock of a writer can stamp a write. Everything that follows

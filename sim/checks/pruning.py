@@ -76,7 +76,7 @@ class Prunes(Check):
         """Whether the peer knows of that write, by a frontier or by an entry.
 
         An entry does not count if its frontier may have been dropped (D7, S1), and it has been away ever since. Nor
-        does it if a wrong clock has dated it back by `forget_ms`: only a session spreads it, and pruning is due at
+        does it if a wrong clock has dated it back by `forget_ms`: only a repair spreads it, and pruning is due at
         once.
         """
         world, write = self.world, self.world.oracle.by_version[version]

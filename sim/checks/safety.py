@@ -114,7 +114,7 @@ class NoResurrection(Check):
 class Covered(Check):
     """I6: a covered version is stored, or beaten by a stored entry, or dominated by a removal.
 
-    The removal is covered here. Or a node that knew of it answered GONE, or agreed in a session, which ignores
+    The removal is covered here. Or a node that knew of it answered GONE, or agreed in a repair, which ignores
     tombstones.
     """
 

@@ -34,7 +34,7 @@ def unsettled(nodes: Sequence[SimNode]) -> str:
         if late:
             return f"n{node.index} has not accounted for all that n{late[0].index} knows of"
         if not replica.report.caught_up():
-            return f"n{node.index} knows that it is missing something, or a session still runs"
+            return f"n{node.index} knows that it is missing something, or a repair still runs"
     return "" if equal_maps(nodes) else "maps differ"
 
 

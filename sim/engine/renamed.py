@@ -21,6 +21,7 @@ RENAMED: Final[tuple[tuple[str, str], ...]] = (
     ("standing", "state"),
     # Links and repair.
     ("rows", "frontiers"),
+    ("session", "repair"),
     # Calls.
     ("clear_space", "clear_namespace"),
 )

@@ -47,7 +47,7 @@ class _FrameKind(NamedTuple):
     name: str
 
 
-_WRITES, _SESSION = _FrameKind("l0 thick", "writes"), _FrameKind("l2 thick", "comparison")
+_WRITES, _REPAIR = _FrameKind("l0 thick", "writes"), _FrameKind("l2 thick", "comparison")
 _PULL, _OTHER, _EMPTY = (
     _FrameKind("l1 thick", "pull"),
     _FrameKind("l7", "context and other"),
@@ -55,7 +55,7 @@ _PULL, _OTHER, _EMPTY = (
 )
 _KINDS: dict[type, _FrameKind] = {
     Gone: _FrameKind("l5 thick", "gone"),
-    **dict.fromkeys((Offer, Open, Ready, Busy, End, Answered), _SESSION),
+    **dict.fromkeys((Offer, Open, Ready, Busy, End, Answered), _REPAIR),
     Delta: _WRITES,
     Pull: _PULL,
     TooOld: _PULL,

@@ -1,6 +1,6 @@
-"""Directed schedules about sessions: a node adopts what a peer has accounted for, while others return or die.
+"""Directed schedules about repairs: a node adopts what a peer has accounted for, while others return or die.
 
-Apart from `returners` because here the question is what one session may promise, and not how long anybody waits.
+Apart from `returners` because here the question is what one repair may promise, and not how long anybody waits.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def back_while_filled(seed: int, nodes: int | None) -> Plan:
     """Two nodes return after a long absence; the second brings deleted values to the first while that is being filled.
 
     A remote node tells the first what it has missed. The second is near and still shows what was deleted meanwhile. All
-    logs are short, so that only a session can tell the first node of the deletes.
+    logs are short, so that only a repair can tell the first node of the deletes.
     """
     rng, count = rng_of("back-while-filled", seed), max(nodes or 4, 4)
     returner, filled = 1, 3  # of one region; all even nodes are in the other
@@ -75,7 +75,7 @@ def dies_with_its_knowledge(seed: int, nodes: int | None) -> Plan:
     count = max(nodes or 5, 3)  # survivors without a majority would let no entry die (M5)
     writer, remover, *survivors = rng.sample(range(count), count)
     linked = rng.randrange(5_000, 5_400)
-    dies = linked + rng.randrange(800, 1_600)  # its links are slow: the delete is there before what a session tells
+    dies = linked + rng.randrange(800, 1_600)  # its links are slow: the delete is there before what a repair tells
     back = dies + rng.randrange(6_000, 8_000)
     ops = []
     for number in range(12):
@@ -114,7 +114,7 @@ def dies_with_its_knowledge(seed: int, nodes: int | None) -> Plan:
 def answered_late(seed: int, nodes: int | None) -> Plan:
     """A newcomer waits for one peer's answer about old writes, and adopts from another peer that they were deleted.
 
-    Remover, writer, donor, slow peer, newcomer: the donor knows the deletes from a session only. So its log cannot tell
+    Remover, writer, donor, slow peer, newcomer: the donor knows the deletes from a repair only. So its log cannot tell
     of them, and it has forgotten them. The slow peer knows only the writes. The writer returns before it answers.
     """
     rng, count = rng_of("answered-late", seed), max(nodes or 5, 5)
@@ -159,8 +159,8 @@ def collected_amid_a_session(seed: int, nodes: int | None) -> Plan:
     """A donor fills a node, and learns meanwhile that it need not remember some deletes any more.
 
     Writer, remover, donor, filled node: the remover has told the donor of the deletes, and died before it could tell
-    what these had seen. The writer returns during the session, and the donor asks for its writes at once. The filled
-    node asks for them after the session. Sessions are rare here. Otherwise the writer would hear of the deletes before.
+    what these had seen. The writer returns during the repair, and the donor asks for its writes at once. The filled
+    node asks for them after the repair. Repairs are rare here. Otherwise the writer would hear of the deletes before.
     """
     rng, count = rng_of("collected-amid-a-session", seed), max(nodes or 4, 4)
     writer, remover, donor, filled = rng.sample(range(count), 4)

@@ -48,7 +48,7 @@ def rolling_deploy(seed: int, nodes: int | None) -> Plan:
         seed=seed,
         machines=tuple(machines),
         ops=tuple(ops),
-        tuning=rng.choice(({}, {"log_records": 4})),  # with a short log, a joiner is filled by a session
+        tuning=rng.choice(({}, {"log_records": 4})),  # with a short log, a joiner is filled by a repair
         matrix_ms=matrix,
         jitter_percent=5,
         calm_ms=_WRITES_MS,

@@ -190,7 +190,7 @@ def stalled_link(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def full_logs(seed: int, nodes: int | None) -> Plan:
-    """Logs hold seconds only. A node that was away longer is answered TOO_OLD, and filled by a session under load."""
+    """Logs hold seconds only. A node that was away longer is answered TOO_OLD, and filled by a repair under load."""
     rng, count = rng_of("full-logs", seed), nodes or 4
     cuts = []
     for at in range(2_500, 15_000, 3_000):
@@ -220,7 +220,7 @@ def full_logs(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def written_amid_a_session(seed: int, nodes: int | None) -> Plan:
-    """During a session, more is written than there is room for dots.
+    """During a repair, more is written than there is room for dots.
 
     The adopted frontiers must not cover those writes.
     """
@@ -290,11 +290,11 @@ def clears(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def clear_amid_a_session(seed: int, nodes: int | None) -> Plan:
-    """A session fills a node, and the donor clears the cache with a clock that runs ahead.
+    """A repair fills a node, and the donor clears the cache with a clock that runs ahead.
 
-    The receiver parks the clear version, and the donor no longer offers the cleared entries. If the session continued,
+    The receiver parks the clear version, and the donor no longer offers the cleared entries. If the repair continued,
     it would end as if everything had been offered. Random faults rarely show this. The clear version travels before
-    everything else in a frame. So only a parked clear version, during the second that a session takes, makes a
+    everything else in a frame. So only a parked clear version, during the second that a repair takes, makes a
     difference.
     """
     rng, count = rng_of("clear-amid-a-session", seed), nodes or 2
@@ -315,7 +315,7 @@ def clear_amid_a_session(seed: int, nodes: int | None) -> Plan:
         calm_ms=20_000,
         faults=wrong,
         count=100,
-        writers=range(1, count),  # a write by the fast clock would make the session incomplete
+        writers=range(1, count),  # a write by the fast clock would make the repair incomplete
         rtt_ms=60.0,
         tuning={"log_records": 24, "window_entries": 2, "windows_in_flight": 1, "session_leaves": 512},
     )

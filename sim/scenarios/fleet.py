@@ -60,7 +60,7 @@ def confirmed_writes(seed: int, nodes: int | None) -> Plan:
 
 @scenario
 def aged_cluster(seed: int, nodes: int | None) -> Plan:
-    """Deploys replace all processes again and again, until joiners need sessions and old frontiers are pruned."""
+    """Deploys replace all processes again and again, until joiners need repairs and old frontiers are pruned."""
     rng, count = rng_of("aged-cluster", seed), nodes or 4
     restarts = faults.rolling_restart([index % count for index in range(24)], 2_000, 800, 200)
     return make(

@@ -85,5 +85,5 @@ def regional_values(seed: int, nodes: int | None) -> Plan:
         ops=ops,
         count=60,
         machines=limits,
-        tuning={"log_records": 16},  # so that sessions do the repairs
+        tuning={"log_records": 16},  # so that gaps are closed by repairs
     )

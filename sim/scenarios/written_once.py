@@ -86,7 +86,7 @@ def touched_by_a_fast_clock(seed: int, nodes: int | None) -> Plan:
         faults.cut(((1, 2),), 2_000, 4_300, "one"),
         Fault("step", 4_000, 7_000, nodes=(2,), amount=3_000),
     ]
-    tuning = {"log_records": (2_000, 4)[seed % 2]}  # by a delta, or by a session
+    tuning = {"log_records": (2_000, 4)[seed % 2]}  # by a delta, or by a repair
     return make(name, seed, nodes=count, calm_ms=8_000, faults=broken, ops=ops, count=0, tuning=tuning)
 
 

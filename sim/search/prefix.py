@@ -35,7 +35,7 @@ __all__ = ["ExploredWrite", "Prefix", "Step", "read_prefix"]
 
 _ACTS = {"link": 2, "cut": 2, "tick": 1, "crash": 1, "put": 2, "delete": 2, "clear": 1}
 _STEPS = _ACTS | {"deliver": 2, "wait": 1}
-# No failure detector, and one window for all that a session offers: fewer frames say the same about entries.
+# No failure detector, and one window for all that a repair offers: fewer frames say the same about entries.
 _TUNING = ("probe_ms=3600000", "probe_remote_ms=3600000", "windows_in_flight=64", "frame_bytes=16384")
 
 

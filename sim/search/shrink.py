@@ -99,7 +99,7 @@ class _Shrinker:
                     break
 
     def sooner(self) -> None:
-        """Halve the time from each operation to the event before it, because a session may need less time."""
+        """Halve the time from each operation to the event before it, because a repair may need less time."""
         for i, op in enumerate(self.best.plan.ops):
             plan = self.best.plan
             times = [f.end_ms * 1_000 for f in plan.faults] + [other.at_us for other in plan.ops[:i]]

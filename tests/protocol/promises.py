@@ -8,7 +8,7 @@ from crdtcache.core.entry import dead_entry, live_entry
 from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.wire.messages import Delta, Item
 from sim.engine.manual import FAST, HOUR_MS, World
-from tests.unit.core.repair import test_anti_entropy as sessions
+from tests.unit.core.repair import test_anti_entropy as repairs
 
 LONG_HOLD = replace(FAST, gc_hold_ms=HOUR_MS, log_records=1_000)
 
@@ -87,7 +87,7 @@ def a_delete_is_kept_until_nothing_older_can_arrive() -> bool:
     return world.get("a", "k") is None and world.get("b", "k") is None
 
 
-def what_the_peer_learned_during_a_session_is_not_taken_for_compared() -> bool:
+def what_the_peer_learned_during_a_repair_is_not_taken_for_compared() -> bool:
     """C3: `a` writes once more while `b` streams from `p`, and `p` tells of it, but has no more to offer."""
     world = World("apb", tuning=replace(FAST, compare_ms=HOUR_MS))
     world.link("a", "p")
@@ -98,11 +98,11 @@ def what_the_peer_learned_during_a_session_is_not_taken_for_compared() -> bool:
         world.put("a", number, number)
     world.run(100)
     world.link("p", "b")
-    sessions.until_the_session_begins(world, "b")
+    repairs.until_the_repair_begins(world, "b")
     for _ in range(100):
         world.pump("p", "b")
-        session = sessions.session_of(world, "p")
-        if session is not None and session.windows.ended and world.held("p", "late") is None:
+        repair = repairs.repair_of(world, "p")
+        if repair is not None and repair.windows.ended and world.held("p", "late") is None:
             world.put("a", "late", 1)
             world.carry(("a", "p"))
             [link] = [link for link in world["p"]._state.links.values() if link.hello.name == "b"]

@@ -1,7 +1,7 @@
 """What it takes to make two replicas equal again, in bytes: two that were equal, a cut, and writes on one side.
 
-Counted are the messages of pulls, deltas and sessions, encoded; context messages are sent whether or not anything is
-missing, and are left out. "By digest" empties the logs first, so that no pull can be answered and a session has to
+Counted are the messages of pulls, deltas and repairs, encoded; context messages are sent whether or not anything is
+missing, and are left out. "By digest" empties the logs first, so that no pull can be answered and a repair has to
 find what differs. The differing entries themselves, in one message, are what every repair has to move.
 """
 

@@ -25,7 +25,7 @@ from crdtcache.core.map.removal_queues import ExpiredEntries
 from crdtcache.core.map.replication_log import Log
 from crdtcache.core.members.clock_correction import Correction, offset_of
 from crdtcache.core.repair.anti_entropy import AntiEntropy
-from crdtcache.core.repair.session import RepairSession
+from crdtcache.core.repair.exchange import Repair
 from crdtcache.core.timers import Timers
 from crdtcache.core.wire.messages import Delta
 from tests.protocol import promises
@@ -36,8 +36,8 @@ from tests.unit.core.map import test_context as context
 from tests.unit.core.map import test_deltas as deltas
 from tests.unit.core.members import test_correction as correction
 from tests.unit.core.members import test_members as members
-from tests.unit.core.repair import test_anti_entropy as sessions
-from tests.unit.core.repair import test_session as comparing
+from tests.unit.core.repair import test_anti_entropy as repairs
+from tests.unit.core.repair import test_exchange as comparing
 
 Patch = pytest.MonkeyPatch
 
@@ -146,28 +146,28 @@ def no_drift_guard(patch: Patch) -> None:
     patch.setattr(Clock, "limit", lambda self, wall_ms: 1 << 63)
 
 
-# ---- sessions -------------------------------------------------------------------------------------------------------
+# ---- repairs -------------------------------------------------------------------------------------------------------
 
 
 def frontiers_of_the_last_message(patch: Patch) -> None:
     settle = AntiEntropy.settle
 
     def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
-        if link.session is not None and link.session.frontiers is not None:
-            link.session.frontiers = [
-                (o, last, max(now, link.frontiers.get(o, 0))) for o, last, now in link.session.frontiers
+        if link.repair is not None and link.repair.frontiers is not None:
+            link.repair.frontiers = [
+                (o, last, max(now, link.frontiers.get(o, 0))) for o, last, now in link.repair.frontiers
             ]
         settle(self, link, reading)
 
     patch.setattr(AntiEntropy, "settle", settled)
 
 
-def partial_sessions_adopted(patch: Patch) -> None:
+def partial_repairs_adopted(patch: Patch) -> None:
     settle = AntiEntropy.settle
 
     def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
-        if link.session is not None:
-            link.session.complete = True
+        if link.repair is not None:
+            link.repair.complete = True
         settle(self, link, reading)
 
     patch.setattr(AntiEntropy, "settle", settled)
@@ -178,7 +178,7 @@ def log_not_cut(patch: Patch) -> None:
 
 
 def the_dead_not_offered(patch: Patch) -> None:
-    patch.setattr(RepairSession, "_dead", lambda self: iter(()))
+    patch.setattr(Repair, "_dead", lambda self: iter(()))
 
 
 def never_busy(patch: Patch) -> None:
@@ -192,7 +192,7 @@ def never_busy(patch: Patch) -> None:
     patch.setattr(AntiEntropy, "on_open", opened)
 
 
-def clears_do_not_end_sessions(patch: Patch) -> None:
+def clears_do_not_end_repairs(patch: Patch) -> None:
     patch.setattr(AntiEntropy, "interrupt", lambda self: None)
 
 
@@ -263,7 +263,7 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     "the low watermark": (watermark_ignored, promises.a_delete_is_kept_until_nothing_older_can_arrive),
     "O3": (
         o3_off,
-        sessions.test_an_entry_that_is_deleted_on_one_side_only_is_gone_on_both_after_the_session,
+        repairs.test_an_entry_that_is_deleted_on_one_side_only_is_gone_on_both_after_the_repair,
     ),
     "O3 also where the key is present": (
         o3_only_when_absent,
@@ -290,21 +290,21 @@ OFF: dict[str, tuple[Callable[[Patch], None], Callable[[], bool | None]]] = {
     "the drift guard": (no_drift_guard, context.test_i7_a_lying_clock_moves_nobody_beyond_true_time_and_the_drift),
     "C3 from the first message": (
         frontiers_of_the_last_message,
-        promises.what_the_peer_learned_during_a_session_is_not_taken_for_compared,
+        promises.what_the_peer_learned_during_a_repair_is_not_taken_for_compared,
     ),
     "C3 only when complete": (
-        partial_sessions_adopted,
-        sessions.test_an_incomplete_session_adopts_nothing_and_runs_again,
+        partial_repairs_adopted,
+        repairs.test_an_incomplete_repair_adopts_nothing_and_runs_again,
     ),
-    "C3 cuts the log": (log_not_cut, sessions.test_what_was_adopted_from_a_session_has_no_log_and_is_answered_too_old),
+    "C3 cuts the log": (log_not_cut, repairs.test_what_was_adopted_from_a_repair_has_no_log_and_is_answered_too_old),
     "C3 brings the dead": (
         the_dead_not_offered,
         comparing.test_the_dead_of_an_adopted_origin_are_offered_also_where_the_digests_agree,
     ),
-    "BUSY while clearing": (never_busy, sessions.test_a_replica_that_clears_is_busy),
-    "a clear ends sessions": (
-        clears_do_not_end_sessions,
-        clear.test_a_session_ends_when_a_clear_begins_because_it_cannot_be_complete_any_more,
+    "BUSY while clearing": (never_busy, repairs.test_a_replica_that_clears_is_busy),
+    "a clear ends repairs": (
+        clears_do_not_end_repairs,
+        clear.test_a_repair_ends_when_a_clear_begins_because_it_cannot_be_complete_any_more,
     ),
     "D2's slowest clock": (own_clock_only, going.test_d2_reads_miss_by_the_own_clock_and_the_entry_dies_by_the_slowest),
     "D3 makes no version": (touch_as_a_write, going.test_d3_a_touch_never_revives_and_never_beats_a_set),

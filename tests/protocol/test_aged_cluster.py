@@ -51,7 +51,7 @@ def test_a_joiner_gets_all_logs_from_a_release_that_answers_each_pull() -> None:
     assert all(joiner.map.context.reach(origin) for origin in range(1, FORMER + 1))
 
 
-def test_a_joiner_that_several_peers_have_refused_is_caught_up_after_one_session() -> None:
+def test_a_joiner_that_several_peers_have_refused_is_caught_up_after_one_repair() -> None:
     world = aged(16)
     joiner = world.add("new")
     world.link_all()

@@ -59,7 +59,7 @@ B13 | keydb `<=`                    | of equal stamps the same one wins, whichev
     protocol/laws/test_merge.py::test_merge_is_commutative
 B14 | redis active-active, infinispan 9365 | concurrent expire, extend and set end the same in every order
     protocol/test_bugs_of_others.py::test_b14_concurrent_expire_extend_and_set_end_the_same_in_every_order
-B15 | olric 172, hazelcast 6799     | an expiry survives copies: another replica's, a joiner's, by log and by session
+B15 | olric 172, hazelcast 6799     | an expiry survives copies: another replica's, a joiner's, by log and by repair
     protocol/test_bugs_of_others.py::test_b15_a_joiner_has_the_same_expiries
     unit/cache/test_expiry.py::test_keep_ttl
 B16 | hazelcast 13409               | a clear leaves no timers behind
@@ -96,7 +96,7 @@ B28 | akka 25529, fly.io            | a long merge leaves others their turn
 """
 
 TESTS = Path(__file__).parents[1]
-QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a session
+QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a repair
 BY_LOG = replace(FAST, log_records=1_000)
 DAY_MS = 24 * HOUR_MS
 
@@ -126,7 +126,7 @@ def frames_of(world: World, source: str, target: str) -> int:
 
 @pytest.mark.parametrize("log_records", [16, 1_000])
 def test_b01_a_replica_restarts_and_soon_after_it_the_writer(log_records: int) -> None:
-    """As soon as the first says that nothing is missing, the other one may go: by the log, and by a session."""
+    """As soon as the first says that nothing is missing, the other one may go: by the log, and by a repair."""
     world = World("ab", tuning=replace(FAST, log_records=log_records))
     world.link_all()
     for number in range(60):
@@ -169,7 +169,7 @@ def test_b03_what_comes_out_of_order_leaves_no_hole_that_is_called_equal(order: 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("writer", "slow_ms"), [("a", 150), ("s", 150), ("s", 60_000)])
-@pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by session", "by log"])
+@pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by repair", "by log"])
 @pytest.mark.slow
 def test_b06_what_expired_is_not_brought_back_by_a_peer_with_a_slow_clock(
     writer: str, slow_ms: int, tuning: Tuning
@@ -212,7 +212,7 @@ def test_b09_limits_hold_on_both_sides_of_a_split_and_after_it() -> None:
     for name in "ab":
         stats = world[name].report.stats()
         assert (stats["live"], stats["visible"]) == (limit, 2 * each)
-        # The own surplus, and what the other still has: by its pushes, and once more by the session meanwhile.
+        # The own surplus, and what the other still has: by its pushes, and once more by the repair meanwhile.
         assert each - limit <= stats["evicted"] <= each + limit
 
 
@@ -342,7 +342,7 @@ def test_b14_concurrent_expire_extend_and_set_end_the_same_in_every_order(
         assert world.held(name, "expiries")[:STATE] == expiry
 
 
-@pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by session", "by log"])
+@pytest.mark.parametrize("tuning", [FAST, BY_LOG], ids=["by repair", "by log"])
 def test_b15_a_joiner_has_the_same_expiries(tuning: Tuning) -> None:
     world = World("ab", tuning=tuning)
     world.link_all()

@@ -105,7 +105,7 @@ def test_gone_is_not_followed_by_an_entry_that_a_clear_has_still_to_take() -> No
     assert len(link.control) == 1
 
 
-def test_a_session_ends_when_a_clear_begins_because_it_cannot_be_complete_any_more() -> None:
+def test_a_repair_ends_when_a_clear_begins_because_it_cannot_be_complete_any_more() -> None:
     """Random schedule 499: frontiers were adopted for entries that the peer had cleared, and so did not offer."""
     world = World("abc")
     world.link("a", "b")
@@ -117,7 +117,7 @@ def test_a_session_ends_when_a_clear_begins_because_it_cannot_be_complete_any_mo
     overwritten = {key: world.put("b", key % 16, "new") for key in range(20)}
     world.run(200)
     assert world.link("b", "c")
-    while not any(link.session is not None and link.session.frontiers for link in world["c"]._state.links.values()):
+    while not any(link.repair is not None and link.repair.frontiers for link in world["c"]._state.links.values()):
         for direction in (("b", "c"), ("c", "b")):
             world.pump(*direction)
             world.deliver(*direction)

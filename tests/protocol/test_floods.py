@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.entry import live_entry
 from crdtcache.core.events import LinkBroken
-from crdtcache.core.repair.session import Phase, RepairSession
+from crdtcache.core.repair.exchange import Phase, Repair
 from crdtcache.core.wire.messages import (
     ContextMessage,
     Delta,
@@ -60,7 +60,7 @@ def test_branches_that_the_peer_was_not_notified_of_end_the_link(message: Nodes 
     assert any("of the digest where it was not asked for" in reason for reason in broken(world))
 
 
-def test_a_branch_is_listed_once_in_a_session() -> None:
+def test_a_branch_is_listed_once_in_a_repair() -> None:
     world = linked()
     world.inject("b", "a", Open(2, 1, 0, (0, 0), 77, 2_000))
     while world.pump("a", "b"):
@@ -71,13 +71,13 @@ def test_a_branch_is_listed_once_in_a_session() -> None:
     assert broken(world) == ["node 17 of the digest where it was not asked for"]
 
 
-def test_of_many_requests_for_a_session_most_are_answered_busy() -> None:
+def test_of_many_requests_for_a_repair_most_are_answered_busy() -> None:
     world = linked()
     [link] = world["a"]._state.links.values()
     before = len(link.control)
     world.inject("b", "a", *[Open(2, 1, 0, (0, 0), 77, 2_000)] * 500)
     assert 480 <= len(link.control) - before <= 490
-    assert link.session is not None
+    assert link.repair is not None
 
 
 def test_the_sum_and_count_of_the_root_are_at_hand(monkeypatch) -> None:
@@ -115,29 +115,29 @@ def test_large_entries_that_answer_a_delta_wait_as_keys() -> None:
     assert link.waiting == 0
 
 
-def comparing(world: World) -> RepairSession:
-    """The session that b has opened, at a."""
+def comparing(world: World) -> Repair:
+    """The repair that b has opened, at a."""
     world.inject("b", "a", Open(2, 1, 0, (0, 0), 77, 2_000))
     [link] = world["a"]._state.links.values()
-    assert link.session is not None
-    return link.session
+    assert link.repair is not None
+    return link.repair
 
 
-def test_what_one_session_is_to_offer_is_bounded_whatever_is_listed_and_wanted() -> None:
+def test_what_one_repair_is_to_offer_is_bounded_whatever_is_listed_and_wanted() -> None:
     world = linked(replace(Tuning(), session_leaves=16, list_entries=1))
-    session = comparing(world)
+    repair = comparing(world)
     while world.pump("a", "b"):
         pass  # a has told the sums below the root
     stamp = (WALL_MS + world.now_ms) << 16
     for node in range(256, 272):
         lacked = [(f"{node}-{i}", live_entry(stamp, C, 0, None)) for i in range(100)]
         world.inject("b", "a", List(2, (node,), lacked))
-    assert len(session.comparison._wanted) <= 2 * 16 * 16
-    session.comparison._wanted.clear()
+    assert len(repair.comparison._wanted) <= 2 * 16 * 16
+    repair.comparison._wanted.clear()
     for start in range(0, 2_000, 100):
         world.inject("b", "a", Want(2, list(range(start, start + 100))))
-    assert len(session.comparison.found) <= 2 * 16 * 16 + 100
-    assert session.comparison.limited, "and so nothing is adopted from it"
+    assert len(repair.comparison.found) <= 2 * 16 * 16 + 100
+    assert repair.comparison.limited, "and so nothing is adopted from it"
     assert broken(world) == []
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from crdtcache.core.full_cache import evicted_keys
 from crdtcache.core.map import clears
-from crdtcache.core.repair import session
+from crdtcache.core.repair import exchange
 from crdtcache.core.replica import Replica
 from sim.engine.manual import FAST, World
 from tests.protocol.test_rounds import FLAGS, OTHERS, TUNING, Cluster
@@ -42,22 +42,22 @@ def test_a_bootstrap_sends_each_entry_once_although_several_dicts_note_what_was_
         assert world["b"].report.stats()["sessions"] == 1
         return world["a"].report.stats()["entries_sent"]
 
-    monkeypatch.setattr(session, "needs_order", lambda *_: True)
+    monkeypatch.setattr(exchange, "needs_order", lambda *_: True)
     whole = offered()
-    monkeypatch.setattr(session, "_MOST_IN_DICT", 10)
+    monkeypatch.setattr(exchange, "_MOST_IN_DICT", 10)
     assert offered() == whole >= 100
 
 
 def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_already(monkeypatch):
-    monkeypatch.setattr(session, "needs_order", lambda *_: True)
-    monkeypatch.setattr(session, "_SCANNED", 8)
-    empty_by_poll, poll, offer_of = [], Replica.poll, session.offer_of
+    monkeypatch.setattr(exchange, "needs_order", lambda *_: True)
+    monkeypatch.setattr(exchange, "_SCANNED", 8)
+    empty_by_poll, poll, offer_of = [], Replica.poll, exchange.offer_of
 
     def counted(number, window, keys, *others):
         empty_by_poll[-1] += not keys
         return offer_of(number, window, keys, *others)
 
-    monkeypatch.setattr(session, "offer_of", counted)
+    monkeypatch.setattr(exchange, "offer_of", counted)
     monkeypatch.setattr(Replica, "poll", lambda *arguments: empty_by_poll.append(0) or poll(*arguments))
     world = World("ab", tuning=STEPS)
     for key in range(100):

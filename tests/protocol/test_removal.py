@@ -11,7 +11,7 @@ from crdtcache.core.map.lwwmap import MergeResult
 from crdtcache.core.table.python_table import POLICIES
 from sim.engine.manual import FAST, HOUR_MS, World
 
-QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a session
+QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a repair
 
 
 def kinds(world: World, name: str, key: str = "k") -> list[str]:

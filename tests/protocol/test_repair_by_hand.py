@@ -24,7 +24,7 @@ class At:
 
 
 def differing(names: str = "ab") -> tuple[World, Repairing]:
-    """All hold the same but b, which has lost a key: only a session shows it, and none is due by itself."""
+    """All hold the same but b, which has lost a key: only a repair shows it, and none is due by itself."""
     world = World(names, tuning=replace(FAST, compare_ms=3_600_000, compare_remote_ms=3_600_000))
     world.link_all()
     world.put("a", "k", "v")
@@ -43,7 +43,7 @@ def go_on(world: World, repairing: Repairing, ms: int) -> bool:
     return False
 
 
-def test_what_only_a_session_shows_is_repaired() -> None:
+def test_what_only_a_repair_shows_is_repaired() -> None:
     world, repairing = differing()
     assert go_on(world, repairing, 1_000)
     assert repairing.result()[:2] == (True, 1)
@@ -52,7 +52,7 @@ def test_what_only_a_session_shows_is_repaired() -> None:
 
 def test_a_busy_peer_is_asked_again_and_others_have_their_turn_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     world, repairing = differing("abc")
-    monkeypatch.setattr(AntiEntropy, "_taken", lambda self, *_: self is world["b"]._components.sessions)
+    monkeypatch.setattr(AntiEntropy, "_taken", lambda self, *_: self is world["b"]._components.anti_entropy)
     assert not go_on(world, repairing, 1_000)
     assert repairing.result()[:2] == (False, 1)
     monkeypatch.undo()
@@ -62,7 +62,7 @@ def test_a_busy_peer_is_asked_again_and_others_have_their_turn_meanwhile(monkeyp
 
 
 def test_partial_members_are_not_asked() -> None:
-    """They hold no sessions. While one of them was connected, a repair lasted until its timeout, and had failed."""
+    """They run no repairs. While one of them was connected, `repair()` lasted until its timeout, and failed."""
     world = World("ab")
     world.add("p", released=True, partial=True)
     world.link_all()

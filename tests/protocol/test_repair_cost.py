@@ -28,7 +28,7 @@ def test_a_repair_by_deltas_takes_little_more_than_what_differs() -> None:
 
 
 def test_a_repair_by_digest_takes_a_few_times_what_differs() -> None:
-    """In more than one session, each within its limits."""
+    """In more than one repair, each within its limits."""
     world = equal_pair(KEYS, replace(Tuning(), session_leaves=200))
     done = repair(world, 500, by_digest=True)
     assert done.bytes <= 7 * done.entries, done
@@ -76,7 +76,7 @@ def test_where_a_thousand_entries_expire_per_second_on_both_no_entry_moves() -> 
 
 
 def filled(*, cut: bool) -> tuple[int, int]:
-    """Bytes until a joiner has all, while its donor goes on writing, and sessions that came to their limits."""
+    """Bytes until a joiner has all, while its donor goes on writing, and repairs that came to their limits."""
     count, burst = 12_000, 20
     world = World("a", tuning=replace(Tuning(), log_records=6_000, dots_per_origin=16, session_leaves=64))
     for number in range(count):

@@ -13,12 +13,12 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import Version
-from crdtcache.core.repair.session import Phase
+from crdtcache.core.repair.exchange import Phase
 from sim.engine.manual import FAST, HOUR_MS, Pipe, World
 from tests.unit.core.gc.test_origins import C, wrote
-from tests.unit.core.repair.test_anti_entropy import session_of
+from tests.unit.core.repair.test_anti_entropy import repair_of
 
-#: Nobody waits for long, a comparison is rare, and one session is enough.
+#: Nobody waits for long, a comparison is rare, and one repair is enough.
 AWAY = replace(FAST, gc_hold_ms=1_000, silent_ms=800, compare_ms=2_000, compare_remote_ms=2_000, session_leaves=512)
 AWAY = replace(AWAY, session_bytes=1 << 20)
 FAR_MS = 40
@@ -72,8 +72,8 @@ class Returns(World):
             assert not (covers and self.get(name, "k")), f"{name} shows the value, and accounts for its delete"
 
     def offers(self, name: str) -> bool:
-        session = session_of(self, name)
-        return session is not None and session.phase is Phase.OFFERING
+        repair = repair_of(self, name)
+        return repair is not None and repair.phase is Phase.OFFERING
 
 
 def b_is_filled(*, forgotten_by_the_log: bool = False, **arguments: object) -> Returns:
@@ -96,7 +96,7 @@ def b_is_filled(*, forgotten_by_the_log: bool = False, **arguments: object) -> R
     return world
 
 
-def test_a_value_that_returns_during_a_session_is_asked_about_before_anything_is_adopted() -> None:
+def test_a_value_that_returns_during_a_repair_is_asked_about_before_anything_is_adopted() -> None:
     world = b_is_filled()
     world.link("y", "b")
     world.go(1_500)
@@ -146,7 +146,7 @@ def test_so_is_a_value_that_only_the_prune_point_covers(late_ms: int) -> None:
     assert world.go(2_000, until=lambda: world.offers("b"))
     world.go(470 + late_ms)
     world.link("y", "b")
-    world["y"].links.ask_session(world["b"].origin, world.reading("y"))
+    world["y"].links.ask_repair(world["b"].origin, world.reading("y"))
     world.go(2_000)
     world.calm()
     assert world.get("y", "k") is None
@@ -218,8 +218,8 @@ def test_the_version_that_a_delete_names_stays_covered_after_another_entry_took_
     assert world.get("y", "k") is None
 
 
-def test_a_delete_is_not_forgotten_between_the_first_message_of_a_session_and_its_offers() -> None:
-    """p learns during the session what the delete had seen. b has its frontiers from before that."""
+def test_a_delete_is_not_forgotten_between_the_first_message_of_a_repair_and_its_offers() -> None:
+    """p learns during the repair what the delete had seen. b has its frontiers from before that."""
     tuning = replace(AWAY, gc_hold_ms=HOUR_MS, busy_ms=200)
     world = Returns("wypb", tuning=tuning, tunings={"y": replace(tuning, log_records=1_000)})
     for i in range(60):
@@ -243,11 +243,11 @@ def test_a_delete_is_not_forgotten_between_the_first_message_of_a_session_and_it
     assert world.held("p", "k") is not None, "it waits for y"
     world.link("b", "p")
     assert world.go(3_000, until=lambda: world.offers("b"))
-    session = session_of(world, "b")
+    repair = repair_of(world, "b")
     world.link("p", "y")
     assert world.go(1_000, until=lambda: world.covers("p", value, "k"))
     world.cut("p", "y")
-    assert world.go(3_000, until=lambda: session_of(world, "b") is not session)
+    assert world.go(3_000, until=lambda: repair_of(world, "b") is not repair)
     world.link("b", "y")
     world.go(1_000)
     world.calm()
@@ -255,7 +255,7 @@ def test_a_delete_is_not_forgotten_between_the_first_message_of_a_session_and_it
 
 
 def test_all_frontiers_of_the_peer_are_adopted_also_those_of_origins_whose_log_could_answer() -> None:
-    """A newcomer asks q for the log of y, and the answer takes long. Meanwhile a session with p covers the delete."""
+    """A newcomer asks q for the log of y, and the answer takes long. Meanwhile a repair with p covers the delete."""
     world = Returns("wypq")
     world.put("y", "k", "x")
     world.run(100)

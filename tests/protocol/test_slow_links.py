@@ -391,7 +391,7 @@ def test_a_backlog_outlives_the_cap_of_the_log(crashes):
     assert ocean[2].map.log.count <= 100
 
 
-def test_a_backlog_beyond_any_log_is_repaired_by_sessions():
+def test_a_backlog_beyond_any_log_is_delivered_by_repairs():
     ocean = Ocean(4, log_records=50)
     ocean.burst(0, 350, 3_000)
     assert ocean[0].map.log.count <= 4 * 50

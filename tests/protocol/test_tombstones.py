@@ -10,7 +10,7 @@ from crdtcache.core.entry import DEAD, STATE, live_entry
 from crdtcache.core.map.lwwmap import MergeResult
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
-QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a session
+QUIET = replace(FAST, compare_ms=HOUR_MS)  # what heals here is not a repair
 
 
 def test_a_dead_entry_is_forgotten_after_its_least_age_when_all_in_use_were_heard_beyond_it() -> None:

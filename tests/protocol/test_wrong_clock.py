@@ -1,4 +1,4 @@
-"""A member whose clock is wrong keeps every session from being complete; that may not become a habit of all others."""
+"""A member whose clock is wrong keeps every repair from being complete; that may not become a habit of all others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sim.engine.manual import FAST, World
 _MINUTE_MS = 60_000
 
 
-def test_sessions_that_cannot_be_complete_run_less_and_less_often() -> None:
+def test_repairs_that_cannot_be_complete_run_less_and_less_often() -> None:
     world = World("ab", offsets={"b": 2 * _MINUTE_MS})
     for i in range(FAST.log_records + 8):
         world.put("a", f"a{i}", i)
@@ -39,8 +39,8 @@ def test_what_was_parked_is_settled_soon_after_it_falls_due() -> None:
     assert world.get("a", "b0") is None
     world.calm(2 * ahead_ms)
     assert world.get("a", "b0") == 0
-    # One more session, now complete, and the next that is not waits no longer than the first did.
-    assert all(link.repairs.incomplete == 0 for link in world["a"]._state.links.values())
+    # One more repair, now complete, and the next that is not waits no longer than the first did.
+    assert all(link.repair_history.incomplete == 0 for link in world["a"]._state.links.values())
 
 
 def test_what_was_counted_since_a_number_was_set_stays_when_the_clock_is_set_back() -> None:

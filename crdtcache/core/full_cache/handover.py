@@ -1,7 +1,7 @@
 """The last task of a replica that leaves: another member must store everything that is here.
 
 A member has everything if it accounts for the last write of each process that is known here. This replica may store
-entries for which it does not account itself, such as those of a killed process. Then a session must have left no
+entries for which it does not account itself, such as those of a killed process. Then a repair must have left no
 difference, too. A member that is still being bootstrapped answers BUSY. So it never counts.
 
 The next replica of a host accounts for the entries a moment after it got them. This replica waits for that, but not
@@ -22,7 +22,7 @@ step takes a second, in which the index here goes on growing, so it is left out 
 In a full cache, the members of the region then take the used values that they lack (`drain_sender`). A new one may
 still be copying the evicted values (`full_cache.warm_up`).
 
-Decision: the leaving replica asks for a comparison and sends nothing by itself. The session moves what is missing, and
+Decision: the leaving replica asks for a comparison and sends nothing by itself. The repair moves what is missing, and
 equal maps cost one round trip.
 """
 
@@ -55,10 +55,10 @@ class Handover:
     """Makes sure that another member has all entries before this replica closes. Call `step` until it is True."""
 
     def __init__(
-        self, state: ReplicaState, sessions: AntiEntropy, drains: Drains, warm_up: WarmUp, outbox: Outbox
+        self, state: ReplicaState, anti_entropy: AntiEntropy, drains: Drains, warm_up: WarmUp, outbox: Outbox
     ) -> None:
         self._state, self._map, self._links, self._book = state, state.map, state.links, state.directory.book
-        self._sessions, self._drains, self._outbox = sessions, drains, outbox
+        self._anti_entropy, self._drains, self._outbox = anti_entropy, drains, outbox
         self._warm_up = warm_up
         self._last_frontiers: dict[int, int] = {}  # what the staying peer whose link ended last had confirmed
         self.reset()
@@ -66,14 +66,14 @@ class Handover:
     def reset(self) -> None:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
         self._drains.reset()
-        # Link -> when its peer was notified, and how many sessions had compared the maps on it by then.
+        # Link -> when its peer was notified, and how many repairs had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
         # For each peer, by origin, the last link on which it was told that we leave. Ended links stay here, so that the
         # handover can wait for their peers to return.
         self._latest: dict[int, Link] = {}
-        # For each link, when we first saw that a session during the handover had left both maps equal.
+        # For each link, when we first saw that a repair during the handover had left both maps equal.
         self._equal_ns: dict[int, int] = {}
-        # Whether the table has entries that the context does not cover; None until it is checked. If so, only a session
+        # Whether the table has entries that the context does not cover; None until it is checked. If so, only a repair
         # can prove that a peer has everything.
         self._unaccounted: bool | None = None
         # The number of chunks that had been sent to peers at the last check. While it grows, they still fetch values.
@@ -136,7 +136,7 @@ class Handover:
 
         It may close once a connected member has all entries, the region has the used values, and no peer still fetches
         values here; or if no member is connected or expected. While no member has all entries, one is asked for a
-        session.
+        repair.
         """
         known = self._others_know(reading)
         # A member takes only values whose entries it has. But a handover that does not end must not prevent the drain.
@@ -249,8 +249,8 @@ class Handover:
     def _ask_to_compare(self, links: list[Link], reading: Reading) -> None:
         self._state.rng.shuffle(links)  # vary the peer, so that one that always answers BUSY cannot block the handover
         for link in links:
-            self._sessions.open(link, reading, differs=True, frontiers=True)
-            if link.session is not None:
+            self._anti_entropy.open(link, reading, differs=True, frontiers=True)
+            if link.repair is not None:
                 self._state.ready[link.number] = None
 
     def _recent(self) -> list[Key]:
@@ -262,7 +262,7 @@ class Handover:
         """Notify the peers on new links that this replica leaves, and of new members that only it may know."""
         for link in links:
             if link.number not in self._notified:
-                self._notified[link.number] = reading.mono_ns, link.repairs.compared
+                self._notified[link.number] = reading.mono_ns, link.repair_history.compared
                 self._latest[link.hello.origin] = link
                 self._announced.discard(link.hello.name)
                 # Restart the wait for requests of values. If this link replaces a lost one, the peer must repeat its
@@ -279,7 +279,7 @@ class Handover:
         if now_ns - since_ns < timeout_ns:
             # The peer may be leaving too, and its notice may still be on its way to us. Do not rely on the peer yet.
             return False
-        equal = link.repairs.compared > compared
+        equal = link.repair_history.compared > compared
         if _has(link, last) and (equal or not self._unaccounted):
             return True
         if any(each.send_queue.ahead for each in self._links.values()):

@@ -20,7 +20,7 @@ def to_prune(
 
     Nothing is pruned while a peer has a greater prune point. This replica may lack writes whose frontiers that peer has
     pruned, and raising our prune point over them would make them count as deleted (GONE). For the same reason, the
-    first prune point is set only after a session with each region (D7, S1 and T5 drop frontiers).
+    first prune point is set only after a repair with each region (D7, S1 and T5 drop frontiers).
 
     `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
     service on one host would gain a frontier for each worker that ends.
@@ -46,7 +46,7 @@ def to_prune(
 def _may_lack_pruned_writes(prune_point: int, least: int, links: Collection[Link]) -> bool:
     if any(prune_point < link.prune_point <= least for link in links):
         return True
-    compared = {link.hello.region for link in links if link.repairs.compared}
+    compared = {link.hello.region for link in links if link.repair_history.compared}
     return not prune_point and any(link.hello.region not in compared for link in links)
 
 
@@ -78,7 +78,7 @@ def lasts(lwwmap: LWWMap, wall_ms: int) -> int:
 
 
 def adopt(lwwmap: LWWMap, prune_point: int, reading: Reading) -> None:
-    """Raise the prune point to that of a peer, after a session in which all its entries were taken over."""
+    """Raise the prune point to that of a peer, after a repair in which all its entries were taken over."""
     if lwwmap.context.prune_point < prune_point <= youngest(lwwmap, reading.wall_ms):
         prune(lwwmap, [], prune_point, ())
 

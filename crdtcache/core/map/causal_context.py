@@ -117,7 +117,7 @@ class Context:
         """Remove all writes of `origin` from the context, so that they are accepted again when peers offer them.
 
         The prune point is reset too, because it would cover these writes again as soon as the origin's frontier is
-        pruned. The replica adopts a peer's prune point after the next session (C6).
+        pruned. The replica adopts a peer's prune point after the next repair (C6).
         """
         self.frontier[origin] = self.prune_point = 0
         self.last.pop(origin, None)

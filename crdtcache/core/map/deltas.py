@@ -62,7 +62,7 @@ def make_delta(lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int
             part = Stretch(lwwmap, origin, lo, UNLIMITED, overtaken).collect(upto=seam)
             if part.size > max(budget, 2 * lwwmap.tuning.frame_bytes):
                 # These writes arrived as one delta and cannot be split, but their current entries no longer fit a
-                # frame. Drop them from the log, so that the peer is answered TOO_OLD and gets them in a session.
+                # frame. Drop them from the log, so that the peer is answered TOO_OLD and gets them in a repair.
                 lwwmap.log.cut(origin, seam)
                 return None
     hi = part.hi if part.cut else max(part.hi, context.frontier.get(origin, 0))

@@ -13,7 +13,7 @@ Writes from before the start of this process are not refused. The process may ha
 otherwise empty the cluster that it joins. Once it has all writes of its peers, that limit (`since`) moves back to the
 start of any ongoing partition.
 
-A joiner inherits the times after the last offer of the session that bootstraps it, and a restarted process after the
+A joiner inherits the times after the last offer of the repair that bootstraps it, and a restarted process after the
 entries of its disk. Before that, it would refuse some of these entries.
 """
 

@@ -16,7 +16,7 @@ Decision: columns of references instead of record objects (16 bytes a record ins
 cap, and the oldest records go first. Refused: a queue per peer. There a slow peer costs memory; here it costs a cursor.
 
 Decision: records that a linked region still lacks outlive the cap, up to `BACKLOG_FACTOR` times as many (X2). Refused:
-to let a session replace the backlog. It needs several round trips of a full link, and repeats values.
+to let a repair replace the backlog. It needs several round trips of a full link, and repeats values.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The answers that a replica still owes a peer in a session.
+"""The answers that a replica still owes a peer in a repair.
 
 They are queued as keys. The entries are looked up when the link can take them.
 
@@ -20,7 +20,7 @@ _HEAD_BYTES = 48  # the memory that a message, or a key in one, takes here besid
 
 
 class Answers:
-    """The queue of answers that one session has yet to send. `waiting` estimates its memory in bytes."""
+    """The queue of answers that one repair has yet to send. `waiting` estimates its memory in bytes."""
 
     __slots__ = ("_queue", "waiting")
 
@@ -37,7 +37,7 @@ class Answers:
         self._append(message, keys)
 
     def window(
-        self, session: int, gone: list[tuple[Key, int, int]], newer: list[Key], window: int, complete: bool
+        self, repair: int, gone: list[tuple[Key, int, int]], newer: list[Key], window: int, complete: bool
     ) -> None:
         """Queue the answers to the peer's batch of offers with the number `window`.
 
@@ -49,12 +49,12 @@ class Answers:
         if newer:
             self._append(newer, newer)
         if window:
-            self.send(Answered(session, window, complete))
+            self.send(Answered(repair, window, complete))
 
     def collected(self, keys: list[Key], known: dict[Key, tuple[int, int] | None], lwwmap: LWWMap) -> None:
         """Tell the peer by GONE to drop its versions of those `keys` that are no longer stored here.
 
-        We meant to offer their tombstones, but these were collected during the session. Without GONE, the peer would
+        We meant to offer their tombstones, but these were collected during the repair. Without GONE, the peer would
         keep the deleted values (scenario `collected-amid-a-session`). `known` has the versions that the peer stores.
         """
         theirs = {key: known.get(key) for key in keys if key not in lwwmap.table.entries} if known else {}
@@ -62,7 +62,7 @@ class Answers:
         if gone:
             self.send(Gone(gone))
 
-    def take(self, session: int, lwwmap: LWWMap, budget: int) -> Message:
+    def take(self, repair: int, lwwmap: LWWMap, budget: int) -> Message:
         """Remove and return the first answer of the queue, which must not be empty.
 
         A queued list of keys becomes an offer of their current entries. Keys that do not fit into `budget` bytes stay
@@ -72,7 +72,7 @@ class Answers:
         self.waiting -= size
         if not isinstance(head, list):
             return head
-        offer, rest = offer_of(session, 0, head, lwwmap, budget, {})
+        offer, rest = offer_of(repair, 0, head, lwwmap, budget, {})
         if rest:
             self._append(rest, rest, first=True)
         return offer

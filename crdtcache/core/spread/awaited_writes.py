@@ -12,7 +12,7 @@ from crdtcache.core.replica_state import ReplicaState
 
 
 class AwaitedWrites:
-    """Answers whether a replica has caught up with its peers, from its gaps, sessions and fetches."""
+    """Answers whether a replica has caught up with its peers, from its gaps, repairs and fetches."""
 
     def __init__(self, state: ReplicaState) -> None:
         self._state, self._map, self._links = state, state.map, state.links
@@ -20,7 +20,7 @@ class AwaitedWrites:
     def caught_up(self) -> bool:
         """Whether every connected member has sent its frontiers, and none of its writes is missing here."""
         return not self._state.gaps and all(
-            k.frontiers and (k.hello.partial or not k.too_old) and (k.session is None or k.session.frontiers is None)
+            k.frontiers and (k.hello.partial or not k.too_old) and (k.repair is None or k.repair.frontiers is None)
             for k in self._links.values()
         )
 
@@ -35,7 +35,7 @@ class AwaitedWrites:
             return False
         if late:
             return True
-        # A peer that has pruned the frontier of a writer does not name its writes. They come with the first session.
+        # A peer that has pruned the frontier of a writer does not name its writes. They come with the first repair.
         if any(link.hello.origin not in context.frontier or link.prune_point > context.prune_point for link in full):
             return False
         started = (self._state.detector.own.generation + 1 << COUNTER_BITS) - 1

@@ -62,7 +62,7 @@ class Window:
 
     @property
     def full(self) -> bool:
-        """Whether the bytes in flight have reached the window, so that chunks and session messages must wait."""
+        """Whether the bytes in flight have reached the window, so that chunks and repair messages must wait."""
         return 0 < self.size <= (self._sent - self._arrived) * (3 if self._drain_ns else 1)
 
     @property

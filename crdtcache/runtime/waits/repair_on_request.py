@@ -1,6 +1,6 @@
 """Repair on request: compare with peers now, and exchange the differences.
 
-Replicas find and repair most gaps at once. A comparison of the whole map is rare, and this starts one. A session with a
+Replicas find and repair most gaps at once. A comparison of the whole map is rare, and this starts one. A repair with a
 peer may end early, because the peer is busy or the link is lost. Then the next peer has its turn, and the first one is
 asked again while there is time.
 
@@ -20,7 +20,7 @@ from crdtcache.process.wait import Wakeable, now
 
 
 class Repairing:
-    """Runs a session with each peer in turn, for `Node.repair`. Call `step` until it returns True, then `result`."""
+    """Runs a repair with each peer in turn, for `Node.repair`. Call `step` until it returns True, then `result`."""
 
     def __init__(
         self,
@@ -35,8 +35,8 @@ class Repairing:
         self._clock = clock
         self._driver = driver
         self._began = now()
-        #: The link on which a session was requested, and its count of finished comparisons at that time. A higher count
-        #: means that the session is done.
+        #: The link on which a repair was requested, and its count of finished comparisons at that time. A higher count
+        #: means that the repair is done.
         self._asked: tuple[int, int] | None = None
         self._done = self._failed = 0
         with lock:
@@ -44,27 +44,27 @@ class Repairing:
             self._before = replica.report.stats()
         if peer is not None and not up:
             raise ConfigError(f"repair({peer!r}): no peer of that name is connected")
-        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no sessions
+        self._to_come = [each.origin for each in up if not each.indirect]  # partial members of 0.2.0 run no repairs
 
     def step(self) -> bool:
-        """Begin or check the session with the peer whose turn it is. Returns whether no peer is left."""
+        """Begin or check the repair with the peer whose turn it is. Returns whether no peer is left."""
         if not self._to_come:
             return True
         with self._lock:
             first = self._to_come[0]
-            found = self._replica.report.session_with(first)
+            found = self._replica.report.repair_with(first)
             # The link to this peer was lost, so the comparison with it counts as failed.
             if found is None:
                 self._failed += 1
                 self._next()
             elif not found[0]:
-                # No session is running on the link, so the requested one is over or a new one can be requested. A
-                # running session must end first, even if the peer has opened it.
+                # No repair is running on the link, so the requested one is over or a new one can be requested. A
+                # running repair must end first, even if the peer has opened it.
                 _, link, compared = found
                 if self._asked is not None and self._asked[0] == link and self._asked[1] < compared:
                     self._done += 1
                     self._next()
-                elif self._asked is None and self._replica.links.ask_session(first, self._clock.reading()):
+                elif self._asked is None and self._replica.links.ask_repair(first, self._clock.reading()):
                     self._asked = link, compared
                 else:
                     self._next()

@@ -135,7 +135,7 @@ class ReplicaReadiness:
         peers = report.connected()
         if not peers:
             return True
-        frontiers = report.frontier  # a peer has no frontier here until a session has transferred its entries
+        frontiers = report.frontier  # a peer has no frontier here until a repair has transferred its entries
         return all(peer.origin in frontiers or peer.partial for peer in peers) and report.caught_up(coverage)
 
     def can_serve(self) -> bool:

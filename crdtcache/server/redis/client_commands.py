@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command, container
 from crdtcache.server.redis.connection_commands import checked_name
 from crdtcache.server.redis.protocol import OK, CommandError, bulk, number

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hmac
 from typing import Final
 
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
 from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.keyspace import LoadingError

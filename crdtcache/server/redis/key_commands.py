@@ -12,7 +12,7 @@ import trio
 
 from crdtcache.core.entry import Key
 from crdtcache.server.redis import keyspace_walk
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
 from crdtcache.server.redis.conversion import DATABASES, text_of
 from crdtcache.server.redis.glob import matcher

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import COMMANDS, command, container, find
 from crdtcache.server.redis.key_commands import check_flush_mode
 from crdtcache.server.redis.lua import SOURCE_BYTES

@@ -8,7 +8,7 @@ import time
 from typing import Final
 
 from crdtcache.server.redis import keyspace_walk
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, check_count, command, container, find
 from crdtcache.server.redis.connection_commands import VERSION
 from crdtcache.server.redis.conversion import DATABASES

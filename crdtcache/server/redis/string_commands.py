@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command
 from crdtcache.server.redis.protocol import LARGEST, OK, ONE, ZERO, CommandError, array, bulk, number, whole_number
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from crdtcache.server.redis.client_session import Client
+from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import command
 from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.protocol import OK, CommandError, bulk, bulks, number, push, table

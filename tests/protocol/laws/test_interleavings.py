@@ -2,7 +2,7 @@
 
 A plan is a list of steps drawn by hypothesis: writes of every kind, frames carried one by one or all, links cut
 with what is in flight, frames received twice or from links that are gone, time passing with or without
-delivery. The tuning is so small that logs overflow, dots run out, sessions are held and the dead are collected.
+delivery. The tuning is so small that logs overflow, dots run out, repairs are held and the dead are collected.
 After each step the oracle checks safety; after a calm the replicas must agree.
 """
 

@@ -40,7 +40,7 @@ async def test_two_equal_idle_nodes_say_little(remote_crew, network, figure):
     assert equal <= 1 + seconds // 10
     assert rate <= 2_000
     figure(
-        f"{2 * count:,} equal keys, {seconds} s: {2 * equal} session messages, no lists, no entries, "
+        f"{2 * count:,} equal keys, {seconds} s: {2 * equal} repair messages, no lists, no entries, "
         f"{rate:.0f} bytes/s sent by each node, headers included"
     )
 

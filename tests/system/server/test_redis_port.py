@@ -539,7 +539,7 @@ class TestSafety:
     def test_no_command_takes_more_memory_or_time_than_it_needs(self, monkeypatch):
         monkeypatch.setattr("crdtcache.server.redis.string_commands.LARGEST", 1_000)
         monkeypatch.setattr("crdtcache.server.redis.connection_commands.LARGEST", 1_000)
-        monkeypatch.setattr("crdtcache.server.redis.client_session.LARGEST", 1_000)
+        monkeypatch.setattr("crdtcache.server.redis.client.LARGEST", 1_000)
         with door() as (cache, port), Peer(port) as client:
             cache["large"] = "x" * 600
             assert "ask for fewer keys" in str(client.ask("MGET", "large", "large"))

@@ -16,7 +16,7 @@ from sim.search.sweep import Outcome, one, sweep
 from tests.system.sim.many import SEEDS, TWICE, Many, two_processes
 
 # Seen in sweeps only: they need logs and dots that are short and full at the wrong moment.
-RARE = {"O5 no room for a dot: not taken", "session given up: no progress"}
+RARE = {"O5 no room for a dot: not taken", "repair given up: no progress"}
 
 
 @pytest.fixture(scope="module")
@@ -49,13 +49,13 @@ def test_nearly_every_run_counts_and_everything_happens_in_them():
     assert [outcome.seed for outcome in outcomes if outcome.violation] == []
     counted = [outcome.coverage for outcome in outcomes if outcome.counted]
     assert len(counted) >= 0.9 * len(outcomes)
-    # A step for good, a wrong clock and a local clear are in scenarios of their own. A stuck session is rare.
+    # A step for good, a wrong clock and a local clear are in scenarios of their own. A stuck repair is rare.
     never = {line.partition("  ")[0] for line in table(counted) if line.endswith("never")}
     assert never <= {
         "fault jump",
         "fault wrong",
         "op clear_local",
-        "rule session given up: no progress",
+        "rule repair given up: no progress",
     }
 
 

@@ -65,13 +65,13 @@ def test_when_nothing_is_new_nothing_is_sent_until_a_sign_of_life_is_due() -> No
     assert take(world, "a", "b") == []
 
 
-def test_control_goes_before_deltas_and_deltas_before_sessions() -> None:
+def test_control_goes_before_deltas_and_deltas_before_repairs() -> None:
     world = World("ab", tuning=LONG)
     world.link_all()
     world.carry()
     world.put("a", "k", "v")
     [link] = world["a"]._state.links.values()
-    link.session = offering(world["a"].map)
+    link.repair = offering(world["a"].map)
     link.send(encode(Pull(A, 1)))
     kinds = [type(message) for messages in take(world, "a", "b") for message in messages]
     assert kinds[:3] == [Pull, Delta, Offer]

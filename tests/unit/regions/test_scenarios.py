@@ -11,7 +11,7 @@ from sim.scenarios import find
 @pytest.mark.parametrize(
     ("bug", "rule"),
     [
-        ("sessions-export-regional-values", "H1"),
+        ("repairs-export-regional-values", "H1"),
         ("lag-ignores-late-changes", "A5"),
         ("detour-waits-for-a-pull", "W6"),
         ("regions-asked-in-turn", "L7"),

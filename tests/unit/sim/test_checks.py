@@ -208,7 +208,7 @@ def test_a_slow_process_gets_no_more_time_to_read_a_refutation(world):
     expect("I12", stalled.judged, node, 1, "silent", limit + MS)
 
 
-def test_an_entry_that_expires_when_all_agree_exempts_one_session(world):
+def test_an_entry_that_expires_when_all_agree_exempts_one_repair(world):
     quiet, counts = check(world, Quiet), world.nodes[0].replica._state.counts
     quiet.converged()
     forge(world, 0, "brief", (*world.nodes[0].replica.table.entries["brief"][:STATE], DEAD, None))

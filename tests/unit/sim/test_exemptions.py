@@ -88,7 +88,7 @@ EXEMPTIONS = {
     "a forgotten tombstone is needed again": (kitchen_sink(5000451), StaysForgotten, "o4-dead-stored-again"),
     "a full replica uncovers a follower": (kitchen_sink(93), StaysForgotten, "o4-dead-stored-again"),
     "expired entries are offered once": ({"scenario": "calm-sea", "ops": EXPIRING}, Quiet, "last-write-sent-again"),
-    "a session offers uncovered tombstones": (kitchen_sink(8000490), Quiet, "last-write-sent-again"),
+    "a repair offers uncovered tombstones": (kitchen_sink(8000490), Quiet, "last-write-sent-again"),
     "one round may begin late": ({"scenario": "full-cache"}, Quiet, "rounds-never-stop"),
     "a slow process is some calls behind": (kitchen_sink(8000035), Stalled, "frames-hide-a-stall"),
     "a follower's delete is spread as a touch": (

@@ -443,9 +443,9 @@ def test_the_first_prune_point_waits_for_a_comparison():
     world.calm()
     (link,) = world["b"]._state.links.values()
     arguments = world["b"].map, {world["a"].origin}, [link], WALL_MS + world.now_ms + BRIEF.forget_ms + 1
-    link.repairs.compared = 0
+    link.repair_history.compared = 0
     assert to_prune(*arguments) == []
-    link.repairs.compared = 1
+    link.repair_history.compared = 1
     assert to_prune(*arguments) == [C]
 
 

@@ -95,8 +95,8 @@ def test_a_clear_that_comes_late_is_kept_until_all_its_keys_are_gone() -> None:
 
 
 @pytest.mark.parametrize("turns", range(4))
-def test_it_may_arrive_in_the_middle_of_a_session(turns: int) -> None:
-    """A clear of everything ends sessions. This one need not: its tombstone is offered before frontiers are adopted."""
+def test_it_may_arrive_in_the_middle_of_a_repair(turns: int) -> None:
+    """A clear of everything ends repairs. This one need not: its tombstone is offered before frontiers are adopted."""
     keys = [f"page:{number}" for number in range(24)]
     world = World("abc")
     world.link("a", "b")
@@ -108,7 +108,7 @@ def test_it_may_arrive_in_the_middle_of_a_session(turns: int) -> None:
     overwritten = {key: world.put("b", key, "new") for key in keys}  # more than the log holds
     world.run(200)
     assert world.link("b", "c")
-    while not any(link.session is not None and link.session.frontiers for link in world["c"]._state.links.values()):
+    while not any(link.repair is not None and link.repair.frontiers for link in world["c"]._state.links.values()):
         exchange(world)
         world.step(1)
     for _ in range(turns):

@@ -79,7 +79,7 @@ def test_a_removal_that_comes_from_a_disk_reaches_those_that_still_count(removal
     world = World("abc", tuning=replace(FAST, log_records=1, list_entries=1))
     world.link("a", "b")
     for number in range(20):
-        world.put("a", number, number)  # so that sessions compare branches
+        world.put("a", number, number)  # so that repairs compare branches
     add(world, "a", "page:hits")
     world.run(100)
     world.cut("a", "b")
@@ -207,7 +207,7 @@ def test_a_set_that_ends_several_registers_is_reported_once() -> None:
     parts = [(register_key("hits", number), entry) for number, entry in enumerate(world["b"].table.entries.values(), 1)]
     parts += [(register_key("hits", 2), parts[0][1])]
     world.put("a", "hits", 0)
-    assert world["a"]._components.sessions._offers(None, parts, world.reading("a"), None) == ([], ["hits"])
+    assert world["a"]._components.anti_entropy._offers(None, parts, world.reading("a"), None) == ([], ["hits"])
 
 
 def test_a_number_that_was_set_is_continued() -> None:

@@ -93,7 +93,7 @@ def test_a_relay_does_not_end_a_delta_between_a_record_and_what_it_stands_for() 
     assert (part.hi, [i.key for i in part.items]) == (AT + 50, ["m"])
 
 
-def test_what_has_grown_beyond_a_frame_and_may_not_be_parted_is_left_to_a_session() -> None:
+def test_what_has_grown_beyond_a_frame_and_may_not_be_parted_is_left_to_a_repair() -> None:
     relay = LWWMap(B, Tuning(), 7)
     items = [item(f"k{i:03}", AT + 10 + i) for i in range(140)]
     apply_delta(relay, a_delta(0, AT + 200, item("x", AT + 1, AT + 200), *items), NOW, None)
@@ -170,7 +170,7 @@ def test_an_early_version_waits_a_moment_for_a_delta_that_no_frontier_has_named(
     assert [key for key, _ in lwwmap.large.undelivered(lwwmap.context, later_ns, lambda _: 0)] == ["k"]
 
 
-def test_an_origin_that_a_session_is_fetching_may_have_more_dots_and_an_empty_delta_is_no_duplicate():
+def test_an_origin_that_a_repair_is_fetching_may_have_more_dots_and_an_empty_delta_is_no_duplicate():
     world = World("ab")
     world.calm()
     world.inject("b", "a", Delta(5, 0, 0, 0, (0, 0), (), []))

@@ -173,7 +173,7 @@ def test_the_limit_holds_when_an_older_reading_shows_an_expired_entry_again(call
     if call == "touch":
         assert replica.operations.touch("brief", 0, older)
     else:
-        replica._components.sweeper.swept_ns = replica._components.sessions._due_ns[0] = older.mono_ns
+        replica._components.sweeper.swept_ns = replica._components.anti_entropy._due_ns[0] = older.mono_ns
         replica.advance(older)
     assert replica.table.budget.live == 2
 

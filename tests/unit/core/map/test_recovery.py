@@ -41,7 +41,7 @@ def interrupted(act: Callable[[], object], line: int) -> bool:
         return trace
 
     before = sys.gettrace()
-    gc.disable()  # it may close a generator of an earlier test's session, which would swallow the exception
+    gc.disable()  # it may close a generator of an earlier test's repair, which would swallow the exception
     sys.settrace(trace)
     try:
         act()

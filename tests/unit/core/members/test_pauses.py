@@ -101,7 +101,7 @@ def test_an_answer_from_before_a_second_pause_proves_nothing():
 @pytest.mark.parametrize(
     ("tuning", "pause_ms"),
     [(Tuning(), 10_000), (Tuning(log_records=4), 10_000), (Tuning(), 2 * HOUR_MS)],
-    ids=["from the log", "by a session", "after the tombstone is collected"],
+    ids=["from the log", "by a repair", "after the tombstone is collected"],
 )
 def test_it_is_behind_until_it_has_the_writes_of_the_pause(tuning, pause_ms):
     world = cluster(tuning=tuning)

@@ -61,9 +61,9 @@ def test_a_detour_stays_unless_another_is_much_shorter():
     assert chosen == ["us"] * 4 + ["sa"] * 2
 
 
-def test_a_session_waits_for_a_full_window():
+def test_a_repair_waits_for_a_full_window():
     world = regions("eu", "us")
-    world["us"]._components.sessions.open(
+    world["us"]._components.anti_entropy.open(
         world["us"]._state.link_to(world["eu"].origin), world.reading("us"), differs=True, frontiers=True
     )
     world["us"].advance(world.reading("us"))
@@ -71,7 +71,7 @@ def test_a_session_waits_for_a_full_window():
     link = world["eu"]._state.link_to(world["us"].origin)
     link.window.sent(link.window.size, world.reading("eu").mono_ns)
     world.carry(("eu", "us"))
-    assert link.session.sent_bytes == 0
+    assert link.repair.sent_bytes == 0
 
 
 def test_a_full_delta_is_encoded_once_for_all_links():
@@ -123,7 +123,7 @@ def test_only_a_comparison_that_moves_entries_counts_as_unequal(differ):
     world.run(100)
     if differ:  # a write that no log has
         world["b"].map.offer("k", live_entry(stamp + 64, 7, 0, 2), world.reading("b"), None)
-    assert world["a"].links.ask_session(world["b"].origin, world.reading("a"))
+    assert world["a"].links.ask_repair(world["b"].origin, world.reading("a"))
     world.carry()
     assert world.get("a", "k") == (2 if differ else 1)
     assert world["a"].report.stats()["compared_unequal"] == differ

@@ -83,7 +83,7 @@ def test_the_reduction_leaves_out_no_state_of_a_replica(two_calls: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("bug", "prefix"), [("collected-during-a-session", "collected"), ("writer-not-heard-out", "two-deep")]
+    ("bug", "prefix"), [("collected-during-a-repair", "collected"), ("writer-not-heard-out", "two-deep")]
 )
 def test_a_prefix_leads_to_the_rule_that_it_is_about(bug: str, prefix: str) -> None:
     """Without the rule a deleted value is back. A search that never comes there would find nothing, too."""

@@ -1,4 +1,4 @@
-"""How a session finds what differs: turns, lists, streams, limits; what is moved for it, and what is not."""
+"""How a repair finds what differs: turns, lists, streams, limits; what is moved for it, and what is not."""
 
 from __future__ import annotations
 
@@ -9,10 +9,22 @@ from itertools import pairwise
 import pytest
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Entry, dead_entry, live_entry
-from crdtcache.core.repair.session import EXPECTED, Comparison, Phase
+from crdtcache.core.repair.exchange import EXPECTED, Comparison, Phase
 from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire.frames import Limits, decode
-from crdtcache.core.wire.messages import Busy, Delta, Equal, InSession, List, Message, Nodes, Offer, Open, Turn, Want
+from crdtcache.core.wire.messages import (
+    Busy,
+    Delta,
+    Equal,
+    List,
+    Message,
+    Nodes,
+    Offer,
+    Open,
+    RepairMessage,
+    Turn,
+    Want,
+)
 from sim.engine.manual import FAST, HOUR_MS, World
 
 QUIET = replace(FAST, compare_ms=HOUR_MS, compare_remote_ms=HOUR_MS, log_records=4_000)
@@ -50,19 +62,19 @@ def messages_of(world: World) -> list[tuple[str, Message]]:
     sent: list[tuple[str, Message]] = []
 
     def watch(source: str, _target: str, data: bytes) -> None:
-        sent.extend((source, m) for m in decode(data, Limits(64, 1_024))[1] if isinstance(m, Open | InSession))
+        sent.extend((source, m) for m in decode(data, Limits(64, 1_024))[1] if isinstance(m, Open | RepairMessage))
 
     world.watch = watch
     return sent
 
 
 def compare(world: World, name: str = "a") -> list[tuple[str, Message]]:
-    """Let `name` open a session, and see what is sent until it is over."""
+    """Let `name` open a repair, and see what is sent until it is over."""
     sent = messages_of(world)
-    world[name]._components.sessions._due_ns = [1, 0]
+    world[name]._components.anti_entropy._due_ns = [1, 0]
     world.step(0)
     world.carry()
-    assert all(link.session is None for replica in world.nodes.values() for link in replica._state.links.values())
+    assert all(link.repair is None for replica in world.nodes.values() for link in replica._state.links.values())
     world.check()
     return sent
 
@@ -171,7 +183,7 @@ def test_an_evicted_value_is_no_difference_and_a_listed_ghost_is_wanted_as_what_
     assert stored[STATE] == GHOST
 
 
-def test_a_listed_entry_of_a_clock_too_far_ahead_makes_the_session_incomplete() -> None:
+def test_a_listed_entry_of_a_clock_too_far_ahead_makes_the_repair_incomplete() -> None:
     world = equal_pair(3)
     stamp = (world.wall_ms("b") + FAST.max_drift_ms + 500) << 16
     behind(world, "a", 1, live_entry(stamp, 77, 0, "ahead"))
@@ -189,7 +201,7 @@ def test_a_listed_entry_that_cannot_be_judged_makes_it_incomplete_for_the_node_t
     assert [world[name].report.stats()["sessions_incomplete"] for name in "ab"] == [1, 1]
 
 
-def test_a_session_at_its_limits_is_followed_by_the_next_until_all_is_equal() -> None:
+def test_a_repair_at_its_limits_is_followed_by_the_next_until_all_is_equal() -> None:
     world = equal_pair(600, session_leaves=16, list_entries=2)
     for i in range(0, 600, 5):
         unsent(world, "a", i, "newer")
@@ -204,7 +216,7 @@ def test_a_session_at_its_limits_is_followed_by_the_next_until_all_is_equal() ->
     assert max(listed) <= 2 * 16  # by both
 
 
-def test_a_session_that_has_offered_enough_bytes_leaves_the_rest_to_the_next() -> None:
+def test_a_repair_that_has_offered_enough_bytes_leaves_the_rest_to_the_next() -> None:
     world = equal_pair(60, session_bytes=1_000, session_leaves=512)
     for i in range(60):
         unsent(world, "a", i, "x" * 200)
@@ -213,7 +225,7 @@ def test_a_session_that_has_offered_enough_bytes_leaves_the_rest_to_the_next() -
     assert world["a"].report.digest() == world["b"].report.digest()
 
 
-def test_a_limited_session_adopts_nothing() -> None:
+def test_a_limited_repair_adopts_nothing() -> None:
     world = World("ab", tuning=replace(FAST, session_bytes=400, compare_ms=HOUR_MS))
     world.link_all()
     for i in range(40):
@@ -384,9 +396,9 @@ def test_only_what_the_peer_lacks_of_an_adopted_origin_is_offered_of_the_dead() 
     assert [key for key, _ in moved(sent)["a"]] == ["late"]
 
 
-def test_the_phases_expect_each_message_of_a_session_and_no_other() -> None:
+def test_the_phases_expect_each_message_of_a_repair_and_no_other() -> None:
     expected = {kind for kinds in EXPECTED.values() for kind in kinds}
-    assert expected == set(InSession.__args__)
+    assert expected == set(RepairMessage.__args__)
     assert set(EXPECTED) == set(Phase)
 
 
@@ -394,7 +406,7 @@ def test_the_phases_expect_each_message_of_a_session_and_no_other() -> None:
 
 
 def opened(world: World, ms: int) -> list[tuple[str, int]]:
-    """Who opens sessions in the time to come, and when."""
+    """Who opens repairs in the time to come, and when."""
     found: list[tuple[str, int]] = []
 
     def watch(source: str, _target: str, data: bytes) -> None:
@@ -452,7 +464,7 @@ def test_a_replica_of_another_digest_is_not_compared_with_but_filled_all_the_sam
         world.put("a", i, i)
     [link] = world["b"]._state.links.values()
     link.too_old[world["a"].origin] = 1 << 63
-    world["b"]._components.sessions.open(link, world.reading("b"))
+    world["b"]._components.anti_entropy.open(link, world.reading("b"))
     sent = messages_of(world)
     world.carry()
     assert (1,) in [message.streams for _, message in sent if isinstance(message, Turn)]
@@ -477,7 +489,7 @@ def test_what_expires_while_two_compare_is_listed_and_moved_by_neither() -> None
         world.put("a", number, number, ttl_ms=150 + 10 * number)
     world.run(650)
     sent = messages_of(world)
-    world["a"]._components.sessions._due_ns = [1, 0]
+    world["a"]._components.anti_entropy._due_ns = [1, 0]
     world.step(0)
     for _ in range(20):
         for direction in (("a", "b"), ("b", "a")):

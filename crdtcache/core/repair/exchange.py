@@ -1,4 +1,4 @@
-"""One anti-entropy session over one link: compare the digests, turn by turn, then offer what differs.
+"""One repair (a run of anti-entropy) over one link: compare the digests, turn by turn, then offer what differs.
 
     ASKED       OPEN was sent.
     COMPARING   The sides take turns. In its turn a side sends, for each node of the digest that differs, the sums of
@@ -7,20 +7,20 @@
     OFFERING    Both sides offer what they found the other to lack, in windows, a few unanswered at a time.
 
 If one side has less than a quarter of the other's entries below a node, nothing is listed there. Both sides offer all
-their entries below it. So one session bootstraps a joiner. The most recently used values go first, the others in the
-order of the tree. If the link is cut, the branches that were sent before are nearly equal, and the next session sends
+their entries below it. So one repair bootstraps a joiner. The most recently used values go first, the others in the
+order of the tree. If the link is cut, the branches that were sent before are nearly equal, and the next repair sends
 little of them. If the entries take half of either side's limit, all values go first, because the joiner needs their
 order (V3).
 Refused: a sixteenth instead of a quarter. During a cut, the joiner receives enough new writes in every branch to have
 it listed. (1e6 entries then take 183 s, and 40 s without a cut.)
 
-The map may change during a session, because changes are pushed as well and O1 to O5 make the order irrelevant. Once
+The map may change during a repair, because changes are pushed as well and O1 to O5 make the order irrelevant. Once
 every window is answered, neither side shows a value that the other knows to be removed. Only then are frontiers adopted
 (C3). The digest omits tombstones, so these are offered apart: an adopted frontier may cover a delete whose value is
 still on its way (I3), or a write that another node has deleted since (I6).
 
 Decision: the sides take turns. So both know when there is nothing more to compare, without counting messages in flight.
-A session holds no copy of the map, and a slow peer costs nothing.
+A repair holds no copy of the map, and a slow peer costs nothing.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Comparison:
         self._number, self._table, self._tuning = number, lwwmap.table, lwwmap.tuning
         self._weighted = weighted  # whether the peer compares weighted sums, too
         self.our_turn = not opener
-        # True if this session cannot repair everything: too much differs, or another peer sent entries too late to be
+        # True if this repair cannot cover everything: too much differs, or another peer sent entries too late to be
         # offered. No frontiers are adopted then.
         self.limited = False
         self._below: deque[int] = deque()  # digest nodes whose children's sums are to be sent
@@ -113,7 +113,7 @@ class Comparison:
 
     def _within(self, more: int) -> bool:
         fits = self._listing + self._charged + more <= self._tuning.session_leaves
-        # A branch beyond the limit is left to a later session. The branches accepted before it are still compared.
+        # A branch beyond the limit is left to a later repair. The branches accepted before it are still compared.
         self.limited = self.limited or not fits
         return fits
 
@@ -139,7 +139,7 @@ class Comparison:
         self._listing += len(nodes)
         self._their_lists += len(nodes)
         if self._their_lists > self._tuning.session_leaves:
-            self.limited = True  # the peer has listed more than allowed; a later session does the rest
+            self.limited = True  # the peer has listed more than allowed; a later repair does the rest
             return
         for node in nodes:
             for group in self._table.digest.keys_below(node):
@@ -156,7 +156,7 @@ class Comparison:
             self.found.update((key, version) for key in keys)
 
     def _notes(self) -> bool:
-        """Whether there is room to note more keys to offer or to request. If not, mark the session as `limited`.
+        """Whether there is room to note more keys to offer or to request. If not, mark the repair as `limited`.
 
         The limit is the most keys that two correct sides can list, so that a faulty peer cannot fill our memory.
         """
@@ -232,19 +232,19 @@ class Comparison:
 
 
 class Phase(IntEnum):
-    """The phase of a session."""
+    """The phase of a repair."""
 
     ASKED = 0
     COMPARING = 1
     OFFERING = 2
 
 
-EXPECTED: dict[Phase, tuple[type[wire.InSession], ...]] = {
+EXPECTED: dict[Phase, tuple[type[wire.RepairMessage], ...]] = {
     Phase.ASKED: (wire.Ready, wire.Equal, wire.Busy),
     Phase.COMPARING: (wire.Ready, wire.Nodes, wire.List, wire.Want, wire.Turn, wire.Busy),
     Phase.OFFERING: (wire.Ready, wire.Offer, wire.Forgotten, wire.Answered, wire.End, wire.Busy),
 }
-"""The messages that each phase expects. Others belong to an earlier session and are ignored."""
+"""The messages that each phase expects. Others belong to an earlier repair and are ignored."""
 
 # The most keys in one dict of sent keys. Resizing or freeing a dict of a million would hold the lock for about 100 ms.
 _MOST_IN_DICT = 80_000
@@ -278,21 +278,21 @@ class Windows:
         self.ended = False  # whether END was sent, which says that this side has nothing more to offer
 
 
-class RepairSession:
-    """The state of one session on one side. `frontiers` are the peer's, as of its first message."""
+class Repair:
+    """The state of one repair on one side. `frontiers` are the peer's, as of its first message."""
 
     def __init__(
         self, number: int, own: wire.Ready, lwwmap: LWWMap, peer: wire.Hello, *, opener: bool, now_ns: int
     ) -> None:
         self.number = number
         self._map = lwwmap
-        self.own = own  # our READY message, with our frontiers at the start of the session
+        self.own = own  # our READY message, with our frontiers at the start of the repair
         self.opener = opener
         self._their_max_bytes = peer.max_bytes
         self.phase = Phase.ASKED
         self.frontiers: list[wire.Frontier] | None = None
         self.prune_point = 0  # the peer's prune point, as of its first message
-        self._known: dict[int, int] = {}  # the peer's frontier of each origin at the start of the session
+        self._known: dict[int, int] = {}  # the peer's frontier of each origin at the start of the repair
         self._theirs: tuple[int, ...] = ()  # the origins whose frontiers the peer will adopt from us at the end
         self.size = 0  # entries that the peer stored when it began
         self.active_ns = now_ns
@@ -310,13 +310,13 @@ class RepairSession:
     # ---- comparing ------------------------------------------------------------------------------------------------
 
     def agree(self, adopts: tuple[int, ...]) -> None:
-        """Both sides want the session: queue READY, with the origins whose frontiers are adopted here at its end."""
+        """Both sides want the repair: queue READY, with the origins whose frontiers are adopted here at its end."""
         self.own = self.own._replace(adopts=adopts)
         self.answers.send(self.own)
         self.phase = Phase.COMPARING
 
     def begin(self, ready: wire.Ready) -> None:
-        """Store the frontiers and the prune point of the peer's READY, which may be adopted when the session ends.
+        """Store the frontiers and the prune point of the peer's READY, which may be adopted when the repair ends.
 
         Everything that the peer sends afterwards is at least as new as these frontiers.
         """
@@ -327,10 +327,10 @@ class RepairSession:
         self.brought(early)
 
     def brought(self, keys: Iterable[Key]) -> None:
-        """Note that a third node has sent us new entries of these keys since this session began (C3).
+        """Note that a third node has sent us new entries of these keys since this repair began (C3).
 
-        This session's peer may know that such a value was deleted, and the frontiers to be adopted may cover that
-        delete. So the value is offered to the peer. After the offers have begun it is too late: the session is
+        This repair's peer may know that such a value was deleted, and the frontiers to be adopted may cover that
+        delete. So the value is offered to the peer. After the offers have begun it is too late: the repair is
         repeated.
         """
         if self.frontiers is None:
@@ -421,12 +421,12 @@ class RepairSession:
     def _to_offer(self) -> Iterator[list[Key]]:
         """The keys to offer, in batches.
 
-        First come those found to differ, up to the session's limit. Tombstones follow if the peer adopts our frontiers,
+        First come those found to differ, up to the repair's limit. Tombstones follow if the peer adopts our frontiers,
         and then all keys of the digest branches that are exchanged in full.
         """
         found, most = iter(sorted(self.comparison.found, key=self._may_be_collected)), self._map.tuning.window_entries
         while batch := list(islice(found, most)):
-            yield batch  # before the limit is checked, so that each session makes progress
+            yield batch  # before the limit is checked, so that each repair makes progress
             if self.sent_bytes > self._map.tuning.session_bytes:
                 self.comparison.limited = self.comparison.limited or next(found, None) is not None
                 break
@@ -459,7 +459,7 @@ class RepairSession:
         """Whether `key` has a tombstone here, and the peer has listed no version of it.
 
         The peer may have collected that tombstone already. Sending it does not bring the digests closer, so such keys
-        are offered last, in case the session reaches its limit.
+        are offered last, in case the repair reaches its limit.
         """
         entry = self._map.table.entries.get(key)
         return entry is not None and entry[STATE] == DEAD and self.comparison.found[key] is None
