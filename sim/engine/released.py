@@ -122,6 +122,8 @@ class _OldTable:
 class _OldAccounted(Accounted):
     """Today's `Accounted`, as the releases up to 0.9.0 read it."""
 
+    clear_mark = property(lambda self: self.clear_version)
+    prune_mark = property(lambda self: self.prune_point)
     doubted = property(lambda self: self.untrusted)
     rows = property(lambda self: self.frontiers)
 
