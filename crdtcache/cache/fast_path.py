@@ -21,7 +21,7 @@ from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
-from crdtcache.core.batched_writes import Batch, Batches
+from crdtcache.core.batched_writes import Batches, NativeWrites
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension
 from crdtcache.process.fork_hooks import rng, same_process
@@ -121,7 +121,7 @@ class Shortcuts:
         The node's lock calls this when it is next acquired after such writes.
         """
         assert self._batches is not None
-        batch = Batch(*self._fast_path.batch())
+        batch = NativeWrites(*self._fast_path.batch())
         self._batches.flush(batch)
         self._state.writes += len(batch.keys)
         self._fast_path.end_batch()

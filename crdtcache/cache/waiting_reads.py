@@ -64,7 +64,7 @@ class WaitPolicy(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Search:
+class _ValueSearch:
     """A lookup that has missed, and asks for the value of `key` until `end_s`."""
 
     key: Any
@@ -81,7 +81,7 @@ class _Search:
         return pause_s
 
 
-class _Answer(NamedTuple):
+class _FetchOutcome(NamedTuple):
     """The outcome of one attempt to fetch a value."""
 
     value: object  # or MISSING
@@ -289,7 +289,7 @@ class Lookups:
         self, key: Any, default: object, wait_policy: WaitPolicy, end_s: float, prefetch: Prefetch
     ) -> StepsTo[object]:
         """Ask for the value of `key` until it comes, is known not to exist, or the caller's time is over."""
-        search = _Search(key, wait_policy, end_s, asked_s=now())
+        search = _ValueSearch(key, wait_policy, end_s, asked_s=now())
         prefetch.hold()
         while (yield from self._may_ask(search)):
             answer = yield from self._ask(search, prefetch)
@@ -314,11 +314,11 @@ class Lookups:
             yield self._sleep(_RETRY_S)
         return _unanswered(wait_policy, default)
 
-    def _note_lost(self, search: _Search, answer: _Answer) -> None:
+    def _note_lost(self, search: _ValueSearch, answer: _FetchOutcome) -> None:
         if search.wait_policy.far_s == inf:  # a search with a limit asks only a few members
             self._state.note_lost(self._converter.as_key(search.key), answer.entry)
 
-    def _may_ask(self, search: _Search) -> StepsTo[bool]:
+    def _may_ask(self, search: _ValueSearch) -> StepsTo[bool]:
         """Wait for the end of an outage. If it lasts, only a lookup that is not strict goes on."""
         wait_policy = search.wait_policy
         if self.is_sure(strict=wait_policy.strict):
@@ -329,7 +329,7 @@ class Lookups:
         search.asked_s = now()
         return has_ended or not wait_policy.strict
 
-    def _ask(self, search: _Search, prefetch: Prefetch) -> StepsTo[_Answer]:
+    def _ask(self, search: _ValueSearch, prefetch: Prefetch) -> StepsTo[_FetchOutcome]:
         """Ask the sources of an evicted value once, and wait for them."""
         state = self._state
         own = self._converter.as_key(search.key)
@@ -351,9 +351,9 @@ class Lookups:
             value = self._mapping.peek(search.key, MISSING)
             if traced is not None:
                 traced.set_attribute("crdtcache.found", value is not MISSING)
-        return _Answer(value, is_complete, silent_s, self._evictions() - evictions, ghost)
+        return _FetchOutcome(value, is_complete, silent_s, self._evictions() - evictions, ghost)
 
-    def _is_known(self, search: _Search) -> bool:
+    def _is_known(self, search: _ValueSearch) -> bool:
         """Whether this node has the current entry of the key, or knows that there is none."""
         if not self.is_sure(strict=search.wait_policy.strict):
             return False
@@ -361,16 +361,16 @@ class Lookups:
         own = self._converter.as_key(search.key)
         return bool(state.disabled) or state.cluster.knows(own) or state.is_absent(own)
 
-    def _is_over(self, search: _Search) -> bool:
+    def _is_over(self, search: _ValueSearch) -> bool:
         if self._gives_up(search.wait_policy, search.end_s):
             return True
         return now() - search.asked_s >= search.wait_policy.value_s and self._is_known(search)
 
-    def _may_serve(self, search: _Search) -> bool:
+    def _may_serve(self, search: _ValueSearch) -> bool:
         """Whether to return a value that was found. One that may be stale is a last resort."""
         return not self.is_behind() or (self._is_over(search) and not search.wait_policy.strict)
 
-    def _may_refetch(self, search: _Search, answer: _Answer) -> bool:
+    def _may_refetch(self, search: _ValueSearch, answer: _FetchOutcome) -> bool:
         # A value that has arrived is evicted last, so it can be gone only if most other values are, too.
         may_have_come = 2 * answer.evictions > self._state.table.budget.live
         return may_have_come and search.refetches < MOST_REFETCHES and not self._is_over(search)

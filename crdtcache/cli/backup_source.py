@@ -27,7 +27,7 @@ _ANSWER_S: Final = 600.0
 _AS_THE_SERVICE: Final = "run this as the user of the service and with its TMPDIR"
 
 
-class Running(NamedTuple):
+class LocalReplica(NamedTuple):
     """A replica of this host: its control socket, its user, and its status."""
 
     socket: Path
@@ -45,7 +45,7 @@ class Running(NamedTuple):
         return ask(self.socket, request, _ANSWER_S, self.user)
 
 
-def replicas_for(folders: Sequence[Path]) -> list[Running]:
+def replicas_for(folders: Sequence[Path]) -> list[LocalReplica]:
     """The replicas of this user. Root also asks those of the users whose files it copies."""
     found = []
     with suppress(OSError):  # without the sockets' folder, no node can be asked
@@ -53,14 +53,14 @@ def replicas_for(folders: Sequence[Path]) -> list[Running]:
         for user in sorted({unix_user(), *owners}):
             for socket in sorted(directory(user).glob("*.sock")):
                 with suppress(OSError, ValueError):
-                    found.append(Running(socket, user, ask(socket, {"do": "status"}, user=user)))
+                    found.append(LocalReplica(socket, user, ask(socket, {"do": "status"}, user=user)))
     return [each for each in found if not each.status["partial"]]
 
 
 class FolderSource:
-    """The `Source` of `folder`. `checked` says how current its copy is, and `problems` why it may lack something."""
+    """The `FolderUser` of `folder`. `checked` says how current its copy is, and `problems` what it may lack."""
 
-    def __init__(self, folder: Path, replicas: Sequence[Running]) -> None:
+    def __init__(self, folder: Path, replicas: Sequence[LocalReplica]) -> None:
         self.checked = "no node uses this folder, so no peer was asked"
         self.problems: list[str] = []
         #: What to do about values whose place is unknown.
@@ -97,7 +97,7 @@ class FolderSource:
                     where = f"saves in {each.folder}: give that as --path" if each.folder else "has no path="
                     self.problems = [f"no node uses this folder, while {each.status['name']} of its cluster {where}"]
 
-    def _ask_to_save(self, node: Running) -> None:
+    def _ask_to_save(self, node: LocalReplica) -> None:
         try:
             confirmation = Confirmation(**node.ask(do="save"))
         except ValueError:  # releases up to 0.6 do not know this request, but save twice a second

@@ -65,7 +65,7 @@ class Permit(NamedTuple):
     longest_load: int
 
 
-class Batch(NamedTuple):
+class NativeWrites(NamedTuple):
     """The writes and evictions that the native fast path has made, in order."""
 
     stamps: list[int]  # the stamp of each write
@@ -146,7 +146,7 @@ class Batches:
         """Enforce the memory limits where the permit did not allow an eviction."""
         self._memory.enforce(reading)
 
-    def flush(self, batch: Batch) -> None:
+    def flush(self, batch: NativeWrites) -> None:
         """Record the writes and evictions of `batch` in the log, the context and the journal.
 
         If a signal handler interrupts this method, call it again with the same batch.
@@ -181,13 +181,13 @@ class Batches:
         journal.note_evicted(batch.evicted_keys)
         self._is_interrupted = False
 
-    def _unsaved_evictions(self, batch: Batch) -> list[Key]:
+    def _unsaved_evictions(self, batch: NativeWrites) -> list[Key]:
         is_on_disk = self._map.journal.is_on_disk
         if is_on_disk is None or self._forgets:
             return batch.evicted_keys
         return [key for key, entry in zip(batch.evicted_keys, batch.evicted, strict=True) if not is_on_disk(key, entry)]
 
-    def _settle_evictions(self, batch: Batch) -> None:
+    def _settle_evictions(self, batch: NativeWrites) -> None:
         """Do the bookkeeping of `eviction.make_room` for values that the batch has evicted."""
         lwwmap, evicted = self._map, zip(batch.evicted_keys, batch.evicted, strict=True)
         if self._forgets:

@@ -23,7 +23,7 @@ from crdtcache.core.entry import STAMP, Key, order_of
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.members.member_list import Member, Members
-from crdtcache.core.spread.topology import GROUPS, Delivery, Receiver, Role, Topology, group_of, nearest
+from crdtcache.core.spread.topology import GROUPS, Delivery, ReceivedAs, Receiver, Topology, group_of, nearest
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Answer, Delta, Question, TooOld
 
@@ -201,7 +201,7 @@ class TopologyWithPartial(Topology):
         self._alone = [origin for origin, region, _ in partial if region not in self._regions]
         self._above = {origin: nearest(here, origin) for origin, region, _ in partial if region == self.region}
 
-    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
+    def targets(self, origin: int, role: ReceivedAs, linked: Container[int]) -> dict[int, Delivery]:
         """The targets of `Topology.targets`, and the linked partial members that this replica supplies."""
         notified = [leaf for leaf, above in self._above.items() if above == self.origin]
         if self._crosses(origin, role):

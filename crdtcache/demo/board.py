@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TextIO
 
-from crdtcache.demo.measurements import Delivery, ServiceFigures, totals
+from crdtcache.demo.measurements import ServiceFigures, WriteDelay, totals
 from crdtcache.demo.scenario import PHASES
 from crdtcache.demo.verdict import Finding
 
@@ -37,7 +37,7 @@ class BoardData:
     limit: float = 0.0
     phase: str = PHASES[0]
     services: list[ServiceFigures] = field(default_factory=list)
-    deliveries: list[Delivery] = field(default_factory=list)
+    deliveries: list[WriteDelay] = field(default_factory=list)
     relay: dict[str, int] = field(default_factory=dict)
     news: list[str] = field(default_factory=list)
 
@@ -70,7 +70,7 @@ def render(view: BoardData, width: int = 100, height: int = 50, *, colour: bool 
     return [_paint(text[:width].rstrip(), style if colour else "") for text, style in rows]
 
 
-def matrix_lines(deliveries: list[Delivery]) -> list[str]:
+def matrix_lines(deliveries: list[WriteDelay]) -> list[str]:
     """The table of replication delays: a row for each writer's region, and a column for each reader's."""
     regions = list(dict.fromkeys(each.source for each in deliveries))
     lines = ["write to visible, ms:  p50 / p99  (one-way delay of the relay)"]
@@ -214,7 +214,7 @@ def _duration(ms: float) -> str:
     return f"{ms / 1000:.2f} s" if ms >= 10_000 else f"{ms:.0f} ms"
 
 
-def _cell(each: Delivery) -> str:
+def _cell(each: WriteDelay) -> str:
     if each.p50 is None or each.p99 is None:
         return f"{'-':>7} / {'-':<6} ({each.one_way_ms:g})".ljust(24)
     return f"{each.p50:>7.1f} / {each.p99:<6.1f} ({each.one_way_ms:g})".ljust(24)

@@ -28,7 +28,7 @@ import trio
 
 from crdtcache.demo.board import Board, BoardData
 from crdtcache.demo.measurements import Latencies, ServiceFigures
-from crdtcache.demo.processes import Child, ChildGone, Crew
+from crdtcache.demo.processes import ChildGone, ChildProcess, Crew
 from crdtcache.demo.scenario import Geography, slots, step_timeout
 from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
@@ -317,7 +317,7 @@ class Conductor:
             nursery.cancel_scope.cancel()
         return at
 
-    async def _waive(self, child: Child, target: dict[str, tuple[str, str]]) -> None:
+    async def _waive(self, child: ChildProcess, target: dict[str, tuple[str, str]]) -> None:
         """Keep telling `child` to stop waiting for those keys of `target` that later traffic has changed again."""
         while True:
             await trio.sleep(_FRAME)
@@ -356,7 +356,7 @@ class Conductor:
 
     # -- reports and news
 
-    def _heard(self, child: Child, fields: dict[str, Any]) -> None:
+    def _heard(self, child: ChildProcess, fields: dict[str, Any]) -> None:
         if fields.get("say") == "report":
             if not self.facts.deployed:
                 self._take_report(child.name, fields)
@@ -383,7 +383,7 @@ class Conductor:
         side = self._origin_side.get(version.rpartition("-")[2])
         return side is not None and side is not self._side[name] and stamp_ms(version) > cut_ms
 
-    def _died(self, child: Child) -> None:
+    def _died(self, child: ChildProcess) -> None:
         self.facts.deaths.append(child.name)
         raise ChildGone(f"{child.name} ended with status {child.process.returncode}\n{child.last_words()}")
 

@@ -16,7 +16,7 @@ from crdtcache.demo.verdict import percentile
 _RATE_WINDOW = 3.0  # the board's requests per second are averaged over this many seconds
 
 
-class Outage(NamedTuple):
+class Downtime(NamedTuple):
     """A period, in monotonic seconds, in which the region or service `place` was cut off or not running."""
 
     place: str
@@ -24,7 +24,7 @@ class Outage(NamedTuple):
     ended: float
 
 
-class Delivery(NamedTuple):
+class WriteDelay(NamedTuple):
     """One pair of regions: ms between a write and the event that shows it elsewhere."""
 
     source: str
@@ -44,11 +44,11 @@ class Latencies:
         self._regions = {service.name: service.region for service in world.services}
         self._samples: dict[tuple[str, str], list[float]] = defaultdict(list)
         self._late: dict[tuple[str, str], int] = defaultdict(int)
-        self._outages: list[Outage] = []
+        self._outages: list[Downtime] = []
 
     def begin(self, place: str, at: float) -> None:
         """From `at` on, writes from or to `place` count as late."""
-        self._outages.append(Outage(place, at, float("inf")))
+        self._outages.append(Downtime(place, at, float("inf")))
 
     def end(self, place: str, at: float) -> None:
         """The outage of `place` ended at `at`."""
@@ -62,12 +62,12 @@ class Latencies:
         else:
             self._samples[pair].append(ms)
 
-    def _hit(self, outage: Outage, source: str, target: str) -> bool:
+    def _hit(self, outage: Downtime, source: str, target: str) -> bool:
         if outage.place in self._regions:
             return outage.place in {source, target}
         return (self._regions[source] == outage.place) != (self._regions[target] == outage.place)
 
-    def table(self) -> list[Delivery]:
+    def table(self) -> list[WriteDelay]:
         """The median and p99 delay for each pair of regions, in the order of `Geography.regions`."""
         rows = []
         for source in self._world.regions:
@@ -75,7 +75,7 @@ class Latencies:
                 taken = self._samples[source, target]
                 p50, p99 = percentile(taken, 0.50), percentile(taken, 0.99)
                 one_way = self._world.one_way_ms(source, target)
-                rows.append(Delivery(source, target, one_way, p50, p99, len(taken), self._late[source, target]))
+                rows.append(WriteDelay(source, target, one_way, p50, p99, len(taken), self._late[source, target]))
         return rows
 
 

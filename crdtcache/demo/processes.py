@@ -95,7 +95,7 @@ class ChildGone(Exception):
     """
 
 
-class Child:
+class ChildProcess:
     """One process: `ask` waits for the answer to a command, `send` does not."""
 
     def __init__(self, name: str, process: trio.Process, log: Path) -> None:
@@ -173,21 +173,21 @@ class Crew:
         self,
         nursery: trio.Nursery,
         logs: Path,
-        heard: Callable[[Child, dict[str, Any]], None],
-        died: Callable[[Child], None],
+        heard: Callable[[ChildProcess, dict[str, Any]], None],
+        died: Callable[[ChildProcess], None],
     ) -> None:
-        self.children: dict[str, Child] = {}
+        self.children: dict[str, ChildProcess] = {}
         self._nursery = nursery
         self._logs = logs
         self._heard = heard
         self._died = died
 
-    async def launch(self, name: str, module: str) -> Child:
+    async def launch(self, name: str, module: str) -> ChildProcess:
         """Start `module`.main() in a process called `name` (the previous one of that name must have ended)."""
         log = self._logs / f"{name}.log"
         with log.open("ab") as errors:
             process = await _spawn([json.dumps(sys.path), module], errors)
-        child = Child(name, process, log)
+        child = ChildProcess(name, process, log)
         self.children[name] = child
         self._nursery.start_soon(self._listen, child)
         return child
@@ -212,7 +212,7 @@ class Crew:
                 for child in self.children.values():
                     nursery.start_soon(self._end, child)
 
-    async def _end(self, child: Child) -> None:
+    async def _end(self, child: ChildProcess) -> None:
         child.expected_to_end = True
         if child.process.stdin is not None:
             await child.process.stdin.aclose()
@@ -222,7 +222,7 @@ class Crew:
             child.process.kill()
             await child.process.wait()
 
-    async def _listen(self, child: Child) -> None:
+    async def _listen(self, child: ChildProcess) -> None:
         """Forward the lines of `child` until it ends."""
         if child.process.stdout is None or child.process.stdin is None:
             raise AssertionError("launched without pipes")

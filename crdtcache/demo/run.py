@@ -32,7 +32,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class DemoOptions:
     """The options of the command line."""
 
     world: Geography
@@ -45,7 +45,7 @@ class Options:
             raise ConfigError(f"{self.seconds:g} seconds: between {MIN_SECONDS:g} and 3600")
 
 
-def run(options: Options) -> int:
+def run(options: DemoOptions) -> int:
     """Run the demo. Returns the exit status: 0 if every check holds, 1 if not, 128 + the signal that ended it."""
     modules = list(standard_modules())
     logs = Path(tempfile.mkdtemp(prefix="crdtcache-demo-"))
@@ -108,7 +108,7 @@ async def _until_done_or_signalled(conductor: Conductor) -> int | None:
     return caught
 
 
-def document(options: Options, conductor: Conductor, checks: list[Finding]) -> dict[str, Any]:
+def document(options: DemoOptions, conductor: Conductor, checks: list[Finding]) -> dict[str, Any]:
     """The run as one JSON document: the verdict, each check with its figures, and the measurements."""
     view = conductor.view
     total = totals(view.services)

@@ -99,7 +99,7 @@ class Geography:
         return f"{self.regions[-2]}-{self.nodes}"
 
 
-class Slots(NamedTuple):
+class PhaseSeconds(NamedTuple):
     """Seconds per phase, in the order of `PHASES` after "start"."""
 
     work: float
@@ -113,10 +113,10 @@ class Slots(NamedTuple):
     deploy: float
 
 
-def slots(left: float) -> Slots:
+def slots(left: float) -> PhaseSeconds:
     """Divide the remaining `left` seconds among the phases. One second is kept for shutting down."""
     left = max(left - 1.0, 8.0)
-    return Slots(*(share * left for share in _SHARES))
+    return PhaseSeconds(*(share * left for share in _SHARES))
 
 
 def step_timeout(bare_start: float) -> float:

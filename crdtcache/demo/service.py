@@ -49,7 +49,7 @@ class ServiceSettings:
     probes: float = 5.0
 
 
-class _Service:
+class _ServiceProcess:
     """The node, its traffic, and the answers to the conductor."""
 
     def __init__(self, settings: ServiceSettings, cache: Node[str, Any]) -> None:
@@ -177,7 +177,7 @@ class _Service:
 class _Orders:
     """Carries out the conductor's orders: quick ones at once, the others in tasks that answer when done."""
 
-    def __init__(self, service: _Service, nursery: trio.Nursery) -> None:
+    def __init__(self, service: _ServiceProcess, nursery: trio.Nursery) -> None:
         self._service = service
         self._nursery = nursery
         self._traffic = trio.CancelScope()
@@ -253,7 +253,7 @@ async def _run() -> None:
         maxsize=MAXSIZE,
         max_bytes=MAX_BYTES,
     )
-    service = _Service(settings, cache)
+    service = _ServiceProcess(settings, cache)
     async with cache, trio.open_nursery() as nursery:
         status = cache.status()
         say({"id": start["id"], "port": int(status["address"].rpartition(":")[2]), "origin": status["origin"]})
@@ -264,7 +264,7 @@ async def _run() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _report_for_ever(service: _Service) -> None:
+async def _report_for_ever(service: _ServiceProcess) -> None:
     while True:
         await trio.sleep(_REPORT_EVERY)
         say(service.report())

@@ -39,7 +39,7 @@ class LedgerOp(NamedTuple):
     kind: str
 
 
-class Loss(NamedTuple):
+class LostWrite(NamedTuple):
     """A lost write or delete: `node` ended with the version `shown`, but should have `owed` or a newer one."""
 
     node: str
@@ -119,11 +119,11 @@ class Ledger:
         """The keys that were written on both sides of the cut."""
         return sorted(key for key, sides in self.sides.items() if len(sides) == 2)
 
-    def losses(self, finals: Mapping[str, Mapping[str, str]]) -> list[Loss]:
+    def losses(self, finals: Mapping[str, Mapping[str, str]]) -> list[LostWrite]:
         """Compare `finals` (node -> key -> visible version) with `owed`; list the differences."""
         owed = self.owed(finals)
         return [
-            Loss(node, key, op, shown.get(key))
+            LostWrite(node, key, op, shown.get(key))
             for node, shown in sorted(finals.items())
             for key, op in sorted(owed.items())
             if not honours(op.kind, op.version, shown.get(key))
@@ -284,7 +284,7 @@ def _conflicts(facts: Facts) -> Finding:
     return Finding("conflicts", ok, text, figures)
 
 
-def _deletes(facts: Facts, losses: list[Loss]) -> Finding:
+def _deletes(facts: Facts, losses: list[LostWrite]) -> Finding:
     owed = facts.ledger.owed(facts.finals)
     deleted = sorted(key for key, op in owed.items() if op.kind == "deleted")
     of_cut = [key for key in deleted if key in facts.ledger.cut_deletes]
@@ -310,7 +310,7 @@ def _rejoined(facts: Facts) -> Finding:
     return Finding("rejoin", ok, text, {"seconds": seconds, "keys": keys, "node": node})
 
 
-def _lost(facts: Facts, losses: list[Loss]) -> Finding:
+def _lost(facts: Facts, losses: list[LostWrite]) -> Finding:
     lost = [loss for loss in losses if loss.owed.kind == "set"]
     left = len(facts.ledger.writes_left)
     text = f"{len(lost)} of {left} writes that had left their process were lost"

@@ -41,7 +41,7 @@ class NeedsCaller(BaseException):
     """
 
 
-class Until:
+class NamedWait:
     """The step that waits until `done` returns True, for at most `most_s`. `name` labels the wait in traces."""
 
     def __init__(self, name: str, waiters: Waiters, done: Callable[[], bool], most_s: float) -> None:

@@ -5,7 +5,7 @@ Forked workers end that way: those of RQ, Celery, `socketserver` and `multiproce
 
 Decision: the cleanup runs after all functions of `atexit`, because these may write to a node, or even start one.
 `atexit` offers no way to be called last. But it frees the registered objects after it has called them all, while the
-interpreter still works. So an `_End` object is registered, and its finalizer runs the cleanup.
+interpreter still works. So an `_LastExitHook` object is registered, and its finalizer runs the cleanup.
 
 Decision: `os._exit` is wrapped, because Python has no hook for it. It is wrapped in every process that has a node, not
 only in known forks: RQ imports a job after the fork, so this module cannot see that fork. The wrapper skips the cleanup
@@ -38,12 +38,12 @@ _calls: Final[dict[Callable[[], object], int]] = {}
 _locks: Final[weakref.WeakKeyDictionary[Any, float]] = weakref.WeakKeyDictionary()
 _hooked: Final[list[object]] = []
 _finalizers: Final[dict[Callable[[], object], Any]] = {}  # the `multiprocessing` finalizer of each call
-# The `_End` that is registered with `atexit`. The reference is weak, because the cleanup runs when that object is
-# freed.
-_ends: Final[weakref.WeakSet[_End]] = weakref.WeakSet()
+# The `_LastExitHook` that is registered with `atexit`. The reference is weak, because the cleanup runs when that object
+# is freed.
+_ends: Final[weakref.WeakSet[_LastExitHook]] = weakref.WeakSet()
 
 
-class _End:
+class _LastExitHook:
     """Runs the cleanup calls when it is freed, which happens after all functions of `atexit` have run."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ def at_exit(call: Callable[[], object]) -> None:
     """Register a cleanup call for the end of the process. It may run twice, so it must be idempotent."""
     _calls[call] = os.getpid()
     if not _ends:
-        _ends.add(atexit.register(_End()))  # type: ignore[arg-type]
+        _ends.add(atexit.register(_LastExitHook()))  # type: ignore[arg-type]
     _hook_into_os()
     _hook_into_uvicorn()
     # If `multiprocessing` is missing or only half imported, this process is not one of its children, and needs no

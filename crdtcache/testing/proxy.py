@@ -77,7 +77,7 @@ class Relay:
         self._throttled: Callable[[str, str], bool] = _nobody
         self._bits_per_second = 0.0
         self._busy_until: dict[tuple[str, str], float] = {}  # when each bottleneck is free again, by trio's clock
-        self._connections: list[_Connection] = []
+        self._connections: list[_RelayedConnection] = []
 
     async def listen(self, nursery: trio.Nursery) -> dict[str, int]:
         """Open a port for each node and serve it in `nursery`; returns name -> port."""
@@ -136,7 +136,7 @@ class Relay:
                 self.counts["refused"] += 1
                 reset(far)
                 return
-            connection = _Connection(source, target, near, far)
+            connection = _RelayedConnection(source, target, near, far)
             self._connections.append(connection)
             self.counts["opened"] += 1
             try:
@@ -160,7 +160,7 @@ def _nobody(source: str, target: str) -> bool:  # noqa: ARG001 - as `cut` asks
     return False
 
 
-class _Connection:
+class _RelayedConnection:
     """One relayed connection: the caller's stream, the target's stream, and the delayed bytes between them."""
 
     def __init__(self, source: str, target: str, near: trio.SocketStream, far: trio.SocketStream) -> None:

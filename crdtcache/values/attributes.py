@@ -43,7 +43,7 @@ class Layout(NamedTuple):
     has_extra: bool = False
 
 
-class Codec(NamedTuple):
+class ClassCodec(NamedTuple):
     """How the objects of one class are stored."""
 
     #: Turns an object into its state: the plain data that is stored, such as a dict of its attributes.
@@ -66,7 +66,7 @@ def derived_attributes(kind: type) -> tuple[str, ...]:
     return (*cached, _CACHED_HASH, *([_ALIAS] if hasattr(kind, "__class_getitem__") else []))
 
 
-def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
+def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> ClassCodec:
     """The codec for the `__dict__` and the slots of an object."""
     has_dict = kind.__dictoffset__ != 0
     dicts = [vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)]
@@ -107,7 +107,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> Codec:
         and all(map(inspect.isgetsetdescriptor, dicts))
         and slots == [getattr(slot, "__name__", None) for slot in layout.slots]
     )
-    return Codec(take_apart, rebuild, layout if is_usual else None)
+    return ClassCodec(take_apart, rebuild, layout if is_usual else None)
 
 
 def _hidden_attributes(obj: object) -> dict[str, object]:

@@ -38,7 +38,7 @@ from crdtcache.native import compiled, extension
 from crdtcache.values.class_names import full_name
 from crdtcache.values.libraries.arrays import is_raw_array
 from crdtcache.values.native_format import new_format
-from crdtcache.values.object_graphs import Graph, NeedsGraph, Table, reading, writing
+from crdtcache.values.object_graphs import Graph, NeedsGraph, ObjectNumbers, reading, writing
 from crdtcache.values.pydantic_models import TOO_OLD, is_old_model
 from crdtcache.values.registry import BUILT_IN, WRITERS, for_extension, read_like, read_named, register, writer_of
 from crdtcache.values.second_attempt import fails_again
@@ -169,7 +169,7 @@ def decode(value: Packed) -> object:
         if form == PLAIN:
             return msgpack.unpackb(body, strict_map_key=False, unicode_errors=HALVES)
         if form == RICH:
-            return _Reader().read(body)
+            return _ValueDecoder().read(body)
     except (EncodeError, MemoryError):
         raise
     except Exception as error:  # damaged bytes can raise anything, and callers expect only `EncodeError`
@@ -325,7 +325,7 @@ def _pack_whole(value: object, limit: int | None) -> tuple[Value, bool]:
         return _pack_container(value, limit)
     except NeedsGraph as needed:
         reader, write = needed.reader, needed.write
-    table = Table()
+    table = ObjectNumbers()
     with writing(table):
         body, keeps_classes = _pack_explained(value, limit)
     with writing(None):
@@ -546,7 +546,7 @@ class _Trailer:
         self.build = build
 
 
-class _Reader:
+class _ValueDecoder:
     """Decodes one value that uses extension types, such as tuples, dates or registered classes.
 
     A `_Trailer` is valid only at the end of an array. `open_trailers` counts those not yet found there, to detect
@@ -586,7 +586,7 @@ class _Reader:
 def _is_readable(body: bytes) -> bool:
     try:
         walk(body)
-        _Reader().read(body)
+        _ValueDecoder().read(body)
     except Exception:  # noqa: BLE001 - as in `decode`
         return False
     return True

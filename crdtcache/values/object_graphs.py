@@ -39,7 +39,7 @@ class Graph(NamedTuple):
     body: bytes
 
 
-class Table:
+class ObjectNumbers:
     """Numbers the ORM objects of one value as they are met, so that each is stored once and referred to by number."""
 
     def __init__(self) -> None:
@@ -56,11 +56,11 @@ class Table:
 
 # The table that collects the ORM objects of the value being packed. With None, each object is written in full.
 # It is False outside of `writing`.
-_written: Final[ContextVar[Table | Literal[False] | None]] = ContextVar("crdtcache_graph", default=False)
+_written: Final[ContextVar[ObjectNumbers | Literal[False] | None]] = ContextVar("crdtcache_graph", default=False)
 _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", default=None)
 
 
-def writing(table: Table | None) -> AbstractContextManager[None]:
+def writing(table: ObjectNumbers | None) -> AbstractContextManager[None]:
     """Inside the `with`, ORM objects are packed as positions in `table`. With None, each is packed in full."""
     return assigned(_written, table)
 

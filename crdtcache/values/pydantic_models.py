@@ -11,7 +11,7 @@ import inspect
 import sys
 from typing import Any, Final
 
-from crdtcache.values.attributes import MODEL, Codec, attributes_codec
+from crdtcache.values.attributes import MODEL, ClassCodec, attributes_codec
 from crdtcache.values.missing_fields import Field, MissingFields
 from crdtcache.values.self_checks import is_faithful, passes
 
@@ -48,7 +48,7 @@ def pydantic_fields(kind: Any) -> dict[str, Field]:
     }
 
 
-def model_codec(kind: type) -> Codec:
+def model_codec(kind: type) -> ClassCodec:
     """How the objects of the model `kind` are stored."""
     return _slots_codec(kind) if _knows_slots() else _getstate_codec(kind)
 
@@ -87,7 +87,7 @@ def _private_attributes(kind: Any) -> dict[str, Field]:
     return fields
 
 
-def _slots_codec(kind: Any) -> Codec:
+def _slots_codec(kind: Any) -> ClassCodec:
     declared, private_names = pydantic_fields(kind), _private_attributes(kind)
     take_fields, rebuild_fields, layout, _ = attributes_codec(kind, declared)
     missing_private = MissingFields(kind, private_names)
@@ -126,12 +126,12 @@ def _slots_codec(kind: Any) -> Codec:
     slots = tuple(inspect.getattr_static(kind, name, None) for name in _SLOTS)
     # The C fast path needs exactly pydantic's three slots. A `RootModel` has only one, so Python handles it.
     if layout is None or set(layout.slots) != set(slots):
-        return Codec(take_apart, rebuild, None)
+        return ClassCodec(take_apart, rebuild, None)
     layout = layout._replace(shape=MODEL, slots=slots, computed=tuple(private_names), has_extra=has_extra)
-    return Codec(take_apart, rebuild, layout)
+    return ClassCodec(take_apart, rebuild, layout)
 
 
-def _getstate_codec(kind: Any) -> Codec:
+def _getstate_codec(kind: Any) -> ClassCodec:
     """The fallback codec, by `__getstate__`. Only the same pydantic version and the same fields can read its state."""
     declaration = [sys.modules["pydantic"].VERSION, *kind.model_fields, *getattr(kind, "__private_attributes__", ())]
 
@@ -142,4 +142,4 @@ def _getstate_codec(kind: Any) -> Codec:
         model.__setstate__(written[1])
         return model
 
-    return Codec(lambda model: [declaration, model.__getstate__()], rebuild, None)
+    return ClassCodec(lambda model: [declaration, model.__getstate__()], rebuild, None)

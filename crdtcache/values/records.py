@@ -20,7 +20,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from crdtcache.errors import ConfigError
-from crdtcache.values.attributes import ENUMERATION, NAMED_TUPLE, Codec, Layout, attributes_codec, derived_attributes
+from crdtcache.values.attributes import (
+    ENUMERATION,
+    NAMED_TUPLE,
+    ClassCodec,
+    Layout,
+    attributes_codec,
+    derived_attributes,
+)
 from crdtcache.values.missing_fields import Field, constant
 from crdtcache.values.pydantic_models import TOO_OLD, is_model, is_old_model, model_codec, pydantic_fields
 from crdtcache.values.subclasses import extended_scalar, scalar_of
@@ -39,7 +46,7 @@ def is_record(kind: type) -> bool:
     )
 
 
-def codec_of(kind: type[Any]) -> Codec:
+def codec_of(kind: type[Any]) -> ClassCodec:
     """How objects of `kind` are written and read. Raises `ConfigError`, the caller's fault, if that is not known."""
     if issubclass(kind, enum.Enum):
         return _enum_codec(kind)
@@ -60,11 +67,13 @@ def codec_of(kind: type[Any]) -> Codec:
 # -- the kinds of classes --------------------------------------------------------------------------------------------
 
 
-def _enum_codec(kind: Any) -> Codec:
+def _enum_codec(kind: Any) -> ClassCodec:
     take_apart, rebuild = _enum_functions(kind)
     pairs = [(state, member) for member in kind if type(state := take_apart(member)) in (str, int)]
     members, states = dict(pairs), {id(member): state for state, member in pairs}
-    return Codec(take_apart, rebuild, Layout(ENUMERATION, kind, members=members, states=states), bool(scalar_of(kind)))
+    return ClassCodec(
+        take_apart, rebuild, Layout(ENUMERATION, kind, members=members, states=states), bool(scalar_of(kind))
+    )
 
 
 def _enum_functions(kind: Any) -> tuple[Callable[[Any], object], Callable[[Any], object]]:
@@ -104,7 +113,7 @@ def named_fields(kind: type) -> tuple[str, ...] | None:
     return fields if isinstance(fields, tuple) else None
 
 
-def _named_tuple_codec(kind: Any) -> Codec:
+def _named_tuple_codec(kind: Any) -> ClassCodec:
     has_dict, derived = kind.__dictoffset__ != 0, derived_attributes(kind)
 
     def take_apart(obj: Any) -> dict[str, object]:
@@ -120,7 +129,7 @@ def _named_tuple_codec(kind: Any) -> Codec:
         return obj
 
     is_usual = not has_dict and kind.__iter__ is tuple.__iter__ and _code_of_make(kind) is _code_of_make(Layout)
-    return Codec(take_apart, rebuild, Layout(NAMED_TUPLE, kind, kind._fields) if is_usual else None, is_plain=True)
+    return ClassCodec(take_apart, rebuild, Layout(NAMED_TUPLE, kind, kind._fields) if is_usual else None, is_plain=True)
 
 
 def _code_of_make(kind: type) -> object:

@@ -28,7 +28,7 @@ import msgpack
 from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.values.attributes import Codec, Layout
+from crdtcache.values.attributes import ClassCodec, Layout
 from crdtcache.values.class_names import fingerprint, full_name, own_name, parametrized
 from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
 from crdtcache.values.native_format import handles
@@ -56,7 +56,7 @@ class _Known(NamedTuple):
     rebuild: Callable[[Any], Any]
     #: The codec of the class, and the function that encodes its objects under this name. None if the name is only
     #: decoded, such as one that an earlier release wrote.
-    writing: tuple[Codec, Callable[[Any], object]] | None = None
+    writing: tuple[ClassCodec, Callable[[Any], object]] | None = None
     #: Whether the application has given the class to `register`.
     is_explicit: bool = False
 
@@ -123,12 +123,12 @@ def register(
         raise ConfigError(f"register({kind!r}): not a class")
     if (encode is None) != (decode is None):
         raise ConfigError(f"register({kind.__name__}): give both encode= and decode=, or none")
-    codec = None if encode is None or decode is None else Codec(encode, decode, None)
+    codec = None if encode is None or decode is None else ClassCodec(encode, decode, None)
     _register(kind, name or own_name(kind), codec, is_explicit=True)
     return kind
 
 
-def _register(kind: type, name: str, codec: Codec | None, *, is_explicit: bool) -> None:
+def _register(kind: type, name: str, codec: ClassCodec | None, *, is_explicit: bool) -> None:
     if kind in BUILT_IN:
         raise ConfigError(f"{kind.__name__} is built in and needs no register()")
     # A SQLAlchemy model needs no registration, but the classes in its JSON columns may.
@@ -177,13 +177,13 @@ def _with_suffix(kind: type, name: str) -> str:
     return next(free for number in itertools.count() if (free := f"{stem}_{number}") not in _named)
 
 
-def _enter(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> None:
+def _enter(kind: type, name: str, codec: ClassCodec, *, is_explicit: bool) -> None:
     WRITERS[kind] = _name(kind, name, codec, is_explicit=is_explicit)
     # Forget the cached encoders of unregistered classes. One for a named tuple may use this name, and needs another.
     _writer_of_family.cache_clear()
 
 
-def _name(kind: type, name: str, codec: Codec, *, is_explicit: bool) -> Callable[[Any], object]:
+def _name(kind: type, name: str, codec: ClassCodec, *, is_explicit: bool) -> Callable[[Any], object]:
     """Let `name` stand for `kind` in stored bytes. Returns the function that encodes its objects under that name."""
     end = _LIKE_END if codec.is_plain else _NAMED_END
     write = _named_writer(name, codec.take_apart, end)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from crdtcache.core import entry as entries
 from crdtcache.core.entry import STATE, TOUCH, Entry, Key
 from crdtcache.core.map import counter_value, counter_writes, counters, lwwmap
-from crdtcache.core.map.counter_value import Tally
+from crdtcache.core.map.counter_value import CounterInputs
 from sim.bugs import Patch, bug
 
 
@@ -52,10 +52,10 @@ def i7_late_touch_tells_the_end() -> list[Patch]:
 @bug("windows")
 def i18_an_expiry_ends_the_whole_counter() -> list[Patch]:
     """I18: with one part of a counter, all parts end that were begun before. Another side may have begun anew."""
-    since = Tally.last_removal
+    since = CounterInputs.last_removal
 
-    def broken(self: Tally) -> tuple[int, int]:
+    def broken(self: CounterInputs) -> tuple[int, int]:
         last = since(self)
         return max(last, self.last_expiry(last, 0))
 
-    return [Patch(Tally, "last_removal", broken)]
+    return [Patch(CounterInputs, "last_removal", broken)]

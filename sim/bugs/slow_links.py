@@ -10,7 +10,7 @@ from crdtcache.core.outbox import Outbox
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
 from crdtcache.core.spread.forwarding import Forwarding
-from crdtcache.core.spread.topology import Delivery, Role
+from crdtcache.core.spread.topology import Delivery, ReceivedAs
 from crdtcache.core.wire.messages import Echo
 from sim.bugs import Patch, bug
 
@@ -20,7 +20,7 @@ def second_member_gets_a_copy() -> list[Patch]:
     """W2: the second member of another region is sent each write, where a frontier would do."""
     targets = Forwarding._targets  # noqa: SLF001 - a planted bug reaches inside
 
-    def broken(self: Forwarding, origin: int, role: Role) -> dict[int, Delivery]:
+    def broken(self: Forwarding, origin: int, role: ReceivedAs) -> dict[int, Delivery]:
         return {
             to: Delivery.COPY if form is Delivery.FRONTIER else form for to, form in targets(self, origin, role).items()
         }

@@ -13,7 +13,7 @@ from itertools import groupby
 
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import TOP, Axis, legend, seconds, shade, short
-from crdtcache.testing.pictures.history import Row
+from crdtcache.testing.pictures.history import NodeLane
 from crdtcache.testing.pictures.history import history as draw_history
 from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS, Drawing
 from sim.engine.faults import SHAPES, longest_cut, sides
@@ -297,7 +297,7 @@ def history(history: History) -> Drawing:
         steps = [(at, held[node]) for at, held in history.steps]
         writes = [(op.at_us * 1_000, op.kind) for op in ops if op.node == node]
         faults = [_wrong_clock(name, fault) for fault in clocks if node in fault.nodes]
-        rows.append(Row(name, steps, writes, faults))
+        rows.append(NodeLane(name, steps, writes, faults))
     return draw_history(f"{history.key!r} on each node: {history.rule}", rows, history.end, cuts_of(plan))
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache.core.compat import TopologyWithPartial
 from crdtcache.core.entry import DEAD, STATE
-from crdtcache.core.spread.topology import Receiver, Role
+from crdtcache.core.spread.topology import ReceivedAs, Receiver
 from crdtcache.core.wire.messages import Gone, Question
 from crdtcache.tuning import Tuning
 from sim.engine import released
@@ -48,13 +48,13 @@ def test_both_releases_compute_the_same_receivers_and_links(sizes, partial):
         old = topology.Spread(place.origin, place.region, 24, 8)
         new.see(places), old.see(places)
         assert new.neighbours() == old.neighbours()
-        assert new.targets(place.origin, Role.WRITER, origins) == old.targets(
-            place.origin, topology.Role["WRITER"], origins
+        assert new.targets(place.origin, ReceivedAs.WRITER, origins) == old.targets(
+            place.origin, topology.ReceivedAs["WRITER"], origins
         )
         for writer in rng.sample(places, 2):
-            for role in (Role.MEMBER, Role.GATEWAY, Role.PULLED):
+            for role in (ReceivedAs.MEMBER, ReceivedAs.GATEWAY, ReceivedAs.PULLED):
                 assert new.targets(writer.origin, role, origins) == old.targets(
-                    writer.origin, topology.Role(role), origins
+                    writer.origin, topology.ReceivedAs(role), origins
                 )
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache.core.entry import live_entry
 from crdtcache.core.events import LinkBroken
-from crdtcache.core.repair.exchange import Phase, Repair
+from crdtcache.core.repair.exchange import Repair, RepairPhase
 from crdtcache.core.wire.messages import (
     ContextMessage,
     Delta,
@@ -146,7 +146,7 @@ def test_a_node_that_asks_and_does_not_read_loses_the_link(flood: str) -> None:
     world = linked()
     asks: list[Message] = [Pull(99, 0)] * 5_000
     if flood == "windows":
-        comparing(world).phase = Phase.OFFERING
+        comparing(world).phase = RepairPhase.OFFERING
         beaten = live_entry(1, C, 0, 0)
         asks = [Offer(2, window, [(key, beaten) for key in range(1_000)]) for window in range(1, 4)]
     for _ in range(100):

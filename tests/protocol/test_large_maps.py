@@ -71,13 +71,13 @@ def test_one_frame_of_a_bootstrap_scans_one_window_of_keys_that_were_sent_alread
 @pytest.mark.parametrize("per_step", [1, 3, 7])
 def test_a_round_that_handles_its_names_in_steps_keeps_every_key_in_use(monkeypatch, per_step):
     monkeypatch.setattr(evicted_keys, "_NAMES_PER_STEP", per_step)
-    names_by_step, step, update = [], evicted_keys.Rounds.step, evicted_keys._Names.update
+    names_by_step, step, update = [], evicted_keys.Rounds.step, evicted_keys._NumberSet.update
 
     def counted(known, names):
         names_by_step[-1] += len(names)
         update(known, names)
 
-    monkeypatch.setattr(evicted_keys._Names, "update", counted)
+    monkeypatch.setattr(evicted_keys._NumberSet, "update", counted)
     monkeypatch.setattr(evicted_keys.Rounds, "step", lambda *arguments: names_by_step.append(0) or step(*arguments))
     world = Cluster(tuning=replace(TUNING, inline_bytes=evicted_keys._HEAD.size + 2 * 4))  # two names in a batch
     world.write("a", FLAGS, "b")
@@ -92,7 +92,7 @@ def test_a_round_that_handles_its_names_in_steps_keeps_every_key_in_use(monkeypa
 
 @given(st.lists(st.integers(0, 2**32 - 1) | st.sampled_from([0, 1 << 12, 0xD800 << 12, 2**32 - 1])), st.data())
 def test_the_names_of_a_round_act_as_a_set(numbers, data):
-    names, added = evicted_keys._Names(), numbers[: data.draw(st.integers(0, len(numbers)))]
+    names, added = evicted_keys._NumberSet(), numbers[: data.draw(st.integers(0, len(numbers)))]
     names.update(added)
     assert [number in names for number in numbers] == [number in added for number in numbers]
     assert (names.count, bool(names)) == (len(set(added)), bool(added))

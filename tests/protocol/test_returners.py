@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import Version
-from crdtcache.core.repair.exchange import Phase
+from crdtcache.core.repair.exchange import RepairPhase
 from sim.engine.manual import FAST, HOUR_MS, Pipe, World
 from tests.unit.core.gc.test_origins import C, wrote
 from tests.unit.core.repair.test_anti_entropy import repair_of
@@ -73,7 +73,7 @@ class Returns(World):
 
     def offers(self, name: str) -> bool:
         repair = repair_of(self, name)
-        return repair is not None and repair.phase is Phase.OFFERING
+        return repair is not None and repair.phase is RepairPhase.OFFERING
 
 
 def b_is_filled(*, forgotten_by_the_log: bool = False, **arguments: object) -> Returns:

@@ -188,7 +188,7 @@ class Subscription:
         self.close()
 
 
-class _Table:
+class _SubscriptionsByPrefix:
     """The subscriptions to one kind of event, by their prefix."""
 
     def __init__(self) -> None:
@@ -255,7 +255,7 @@ class Subscriptions:
         self._decode = decode
         self._live = live
         self.use = use
-        self._tables: dict[str, _Table] = {}
+        self._tables: dict[str, _SubscriptionsByPrefix] = {}
         self._all: dict[Subscription, None] = {}
         self._forgotten: list[Subscription] = []
         self._count = 0
@@ -289,7 +289,7 @@ class Subscriptions:
                 subscription.number = self._count
                 self._all[subscription] = None
                 for kind in subscription.kinds:
-                    self._tables.setdefault(kind, _Table()).add(subscription)
+                    self._tables.setdefault(kind, _SubscriptionsByPrefix()).add(subscription)
         self._changed()
         self.use()
 

@@ -21,7 +21,7 @@ from crdtcache.process.event_loops import refuse_loop, sleeper
 _POLL_S = 0.5  # how often a thread that waits checks whether the process ends
 
 
-class _Inbox:
+class _WatchQueue:
     """Receives the events of a `Watch`, and wakes the loops that wait for them.
 
     The node refers to this object and not to the watch. So a watch that the program has dropped is garbage collected,
@@ -76,7 +76,7 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         self._subscription = subscription
         if buffer < 1:
             raise ConfigError(f"buffer={buffer!r}: a number of events, at least 1")
-        self._inbox = _Inbox(subscription, buffer)
+        self._inbox = _WatchQueue(subscription, buffer)
         self._buffer, self._wakers = self._inbox.buffer, self._inbox.wakers
 
     @property

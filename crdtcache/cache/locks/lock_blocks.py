@@ -22,7 +22,7 @@ from crdtcache.context_variables import assign
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class _Block:
+class _ExitLookup:
     """One lookup of an `__exit__` or `__aexit__`."""
 
     #: A reference to the result of the lookup.
@@ -39,7 +39,7 @@ class _Block:
         self.has_returned = True
 
 
-_entering: ContextVar[_Block | None] = ContextVar("crdtcache block", default=None)
+_entering: ContextVar[_ExitLookup | None] = ContextVar("crdtcache block", default=None)
 
 
 class _Exit:
@@ -47,10 +47,10 @@ class _Exit:
 
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
-        self._call: Callable[..., Any] = _Block.acall if iscoroutinefunction(method) else _Block.call
+        self._call: Callable[..., Any] = _ExitLookup.acall if iscoroutinefunction(method) else _ExitLookup.call
 
     def __get__(self, lock: object, owner: type | None = None) -> Callable[..., Any]:
-        block = _Block()
+        block = _ExitLookup()
         unbound = partial(self._call, block, self._method)
         end = update_wrapper(unbound, self._method) if lock is None else partial(unbound, lock)
         block.end = weakref.ref(end)

@@ -128,7 +128,7 @@ class LockEntry:
             self._warn_of_value()
             if now() + pause_s > end_s:
                 return None
-            yield _Pause(self._state.waiters, lambda: False, pause_s)
+            yield _RetryPause(self._state.waiters, lambda: False, pause_s)
 
     def _warn_of_value(self) -> None:
         state = self._state
@@ -150,7 +150,7 @@ class LockEntry:
                 return self._reserved(reservations, self._stored_forms(secret))
             if now() >= end_s:
                 raise NoAnswer(f"the replica has not said who holds the lock {self.key!r}")
-            yield _Pause(self._state.waiters, lambda: False, _AGAIN_S)
+            yield _RetryPause(self._state.waiters, lambda: False, _AGAIN_S)
         return grant
 
     def reservations(self, *, full_wait: bool = True) -> list[Reservation] | None:
@@ -196,7 +196,9 @@ class LockEntry:
                 return None
             if grant is not None:
                 return grant
-            yield _Pause(state.waiters, lambda: False, _AGAIN_S)  # the replica was away for the first of the two reads
+            yield _RetryPause(
+                state.waiters, lambda: False, _AGAIN_S
+            )  # the replica was away for the first of the two reads
 
     def ends_ms(self, grant: Grant) -> float | None:
         """When `grant` expires: -inf if it is gone, and None if the node cannot tell."""
@@ -294,7 +296,7 @@ class _Attempt:
         self.has_won = await self._waiting.aelect(*self._arguments, counter=False)
 
 
-class _Pause(Poll):
+class _RetryPause(Poll):
     """The step between two attempts. A thread just sleeps, so that the node's traffic does not wake it."""
 
     def block(self) -> None:

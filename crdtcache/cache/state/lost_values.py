@@ -18,7 +18,7 @@ from crdtcache.timeouts import TIMEOUTS
 _MOST: Final = 4_096
 
 
-class _Loss(NamedTuple):
+class _LostValue(NamedTuple):
     version: tuple[int, int]
     end_s: float
 
@@ -32,13 +32,13 @@ class LostValues:
     """The recent losses that one process knows of. It needs no lock."""
 
     def __init__(self) -> None:
-        self._losses: dict[Key, _Loss] = {}
+        self._losses: dict[Key, _LostValue] = {}
 
     def note(self, key: Key, ghost: Entry) -> None:
         """Record that no source has the value of `ghost`."""
         if len(self._losses) >= _MOST:
             self._losses.clear()  # a forgotten loss costs only another search
-        self._losses[key] = _Loss(ghost[:2], now() + TIMEOUTS.lost_value_s)
+        self._losses[key] = _LostValue(ghost[:2], now() + TIMEOUTS.lost_value_s)
 
     def has(self, key: Key, entry: Entry | None) -> bool:
         """Whether the value of `entry`, the entry of `key`, is known to be lost."""

@@ -39,7 +39,7 @@ _MOST_KEYS: Final = 50_000  # hits are held back for so many counters; those of 
 _UNSEEN: Final = 0, 0
 
 
-class Counters(Protocol):
+class CounterCalls(Protocol):
     """The methods of `Node` that read and write the counters."""
 
     def peek(self, key: str, default: int) -> int: ...
@@ -91,13 +91,13 @@ class HeldHits:
         windows = [window_key(hit.key, number - ago) for ago in range(1 + hit.slides)]
         return windows + _census_keys(_period(hit.expiry), int(now)) if hit.limit > EXACT else windows
 
-    def known(self, node: Counters, key: str) -> int:
+    def known(self, node: CounterCalls, key: str) -> int:
         """The hits of the counter `key` that this process knows of. It does not wait for a silent replica."""
         self._notice_fork()
         with self._lock:
             return self._known(node, key, may_ask=True)[0]
 
-    def _known(self, node: Counters, key: str, *, may_ask: bool) -> tuple[int, bool]:
+    def _known(self, node: CounterCalls, key: str, *, may_ask: bool) -> tuple[int, bool]:
         """The hits of a counter, and whether the node has answered for it. If not, the last known number stands in."""
         last, held = self._seen.get(key, _UNSEEN)
         if self._is_local(key):
@@ -114,7 +114,7 @@ class HeldHits:
                 for keys in self._ends.values():
                     keys.discard(key)
 
-    def count_at_once(self, node: Counters, hit: Hit) -> int | None:
+    def count_at_once(self, node: CounterCalls, hit: Hit) -> int | None:
         """As `count`, if that needs no write and no answer of a replica. Else it counts nothing, and gives None."""
         self._notice_fork()
         if not self._lock.acquire(blocking=False):
@@ -124,7 +124,7 @@ class HeldHits:
         finally:
             self._lock.release()
 
-    def count(self, node: Counters, hit: Hit) -> int:
+    def count(self, node: CounterCalls, hit: Hit) -> int:
         """Count `hit` unless its limit is used up. Returns the known hits, these included. Wait for `keys` first."""
         self._notice_fork()
         with self._lock:
@@ -132,7 +132,7 @@ class HeldHits:
         assert total is not None
         return total
 
-    def _count(self, node: Counters, hit: Hit, *, may_wait: bool) -> int | None:
+    def _count(self, node: CounterCalls, hit: Hit, *, may_wait: bool) -> int | None:
         name, limit, expiry, amount, slides = hit
         now = self.now()
         processes = self._processes(node, _period(expiry), int(now), may_wait=may_wait) if limit > EXACT else math.inf
@@ -169,7 +169,7 @@ class HeldHits:
             self._seen[key] = known, held
         return total
 
-    def _processes(self, node: Counters, period: int, second: int, *, may_wait: bool) -> int | None:
+    def _processes(self, node: CounterCalls, period: int, second: int, *, may_wait: bool) -> int | None:
         """How many processes share the slack. This one counts itself once a period, and reads once a second."""
         read, processes = self._censuses.get(period, (-period, _FEWEST))
         if read == second:

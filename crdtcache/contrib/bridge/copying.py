@@ -15,7 +15,7 @@ from crdtcache.admin.commands.confirmation import Confirmation, confirmation_of
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.own_keys import OwnKeys
-from crdtcache.contrib.bridge.sides import Record
+from crdtcache.contrib.bridge.sides import RedisValue
 from crdtcache.process.wait import wait_until
 from crdtcache.timeouts import TIMEOUTS
 
@@ -259,7 +259,7 @@ def _copy_back(both: DualWriter, names: Sequence[str], unexplained: list[str] | 
     A key that crdtcache lacks for no known reason is added to `unexplained`, or deleted if that is None.
     """
     outcomes: Counter[str] = Counter()
-    created: dict[str, Record] = {}
+    created: dict[str, RedisValue] = {}
     before = both.redis.records(names)
     time.sleep(TIMEOUTS.bridge_lag_s)
     both.ours.request(names)
@@ -268,7 +268,7 @@ def _copy_back(both: DualWriter, names: Sequence[str], unexplained: list[str] | 
             outcomes["unreadable"] += 1
             continue
         value, ttl = both.ours.value_and_ttl(name)
-        new = Record() if value is MISSING else Record(both.redis.encoded(value), ttl)
+        new = RedisValue() if value is MISSING else RedisValue(both.redis.encoded(value), ttl)
         if value is MISSING and both.ours.is_unreadable(name):
             outcomes[UNREADABLE] += 1
         elif not (old.data or new.data):
@@ -280,17 +280,17 @@ def _copy_back(both: DualWriter, names: Sequence[str], unexplained: list[str] | 
     time.sleep(TIMEOUTS.bridge_lag_s if created else 0)
     for name, record in created.items():
         if not both.ours.has(name):
-            both.redis.replace(name, record, Record())
+            both.redis.replace(name, record, RedisValue())
     return outcomes
 
 
-def _replace(both: DualWriter, name: str, old: Record, new: Record, created: dict[str, Record]) -> str:
+def _replace(both: DualWriter, name: str, old: RedisValue, new: RedisValue, created: dict[str, RedisValue]) -> str:
     """Change one key of Redis from `old` to `new`, and return the outcome. A key that it lacked goes to `created`."""
     if both.redis.replace(name, old, new):
         if not old.data:
             created[name] = new
         return "copied" if new.data else "deleted"
-    if old.data and new.data and both.redis.replace(name, Record(), new):
+    if old.data and new.data and both.redis.replace(name, RedisValue(), new):
         created[name] = new
         return "copied"
     return "changed meanwhile"

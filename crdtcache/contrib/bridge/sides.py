@@ -30,7 +30,7 @@ return 1
 """
 
 
-class Record(NamedTuple):
+class RedisValue(NamedTuple):
     """The bytes of a key in Redis, and the seconds until it expires. An absent key has no bytes."""
 
     data: bytes = b""
@@ -62,7 +62,7 @@ class RedisSide:
             with suppress(UnicodeDecodeError):  # a framework's keys are text
                 yield key.decode().removeprefix(self.prefix)
 
-    def records(self, names: Sequence[str]) -> list[Record]:
+    def records(self, names: Sequence[str]) -> list[RedisValue]:
         """The record of each name, in one round trip."""
         batch = self.client.pipeline(transaction=False)
         for name in names:
@@ -73,9 +73,9 @@ class RedisSide:
             if isinstance(reply, Exception) and "WRONGTYPE" not in str(reply):
                 raise reply
         return [  # PTTL is -1 without an expiry, and -2 if the key has gone since the GET
-            Record(data, None if ms == -1 else ms / 1_000)
+            RedisValue(data, None if ms == -1 else ms / 1_000)
             if isinstance(data, bytes) and ms not in (0, -2)
-            else Record()
+            else RedisValue()
             for data, ms in zip(replies[::2], replies[1::2], strict=True)
         ]
 
@@ -86,7 +86,7 @@ class RedisSide:
             batch.exists(self.prefix + name)
         return [name for name, exists in zip(names, batch.execute(), strict=True) if not exists]
 
-    def value(self, record: Record) -> Any:
+    def value(self, record: RedisValue) -> Any:
         """The value in `record`. MISSING if the backend cannot read it, such as the token of a lock."""
         try:
             return self.loads(record.data) if record.data else MISSING
@@ -98,7 +98,7 @@ class RedisSide:
         data = self.dumps(value)
         return data if isinstance(data, bytes) else str(data).encode()
 
-    def replace(self, name: str, expected: Record, new: Record) -> bool:
+    def replace(self, name: str, expected: RedisValue, new: RedisValue) -> bool:
         """Store `new` if the key still has the bytes of `expected`. Returns whether the key was changed."""
         ms = "" if new.ttl is None else max(1, round(1_000 * new.ttl))
         return bool(self.client.eval(_REPLACE, 1, self.prefix + name, expected.data, new.data, ms))

@@ -30,7 +30,7 @@ _NEEDED: Final = (Request, Response, BackgroundTasks)
 _URL: Final = ("method", "scheme", "root_path", "path", "raw_path", "query_string")
 
 
-class _Placement(NamedTuple):
+class _RouteFacts(NamedTuple):
     """What is known of one route that leads to the function."""
 
     app: object
@@ -82,26 +82,26 @@ class CachedRoute:
             key = self._key(request, headers, self._arguments(placement, args, kwargs))
         if key is None:
             return await self._run(*args, **kwargs)
-        visit = _RouteVisit(self._run, args, kwargs, placement.renderer, _Exchange(request, additions, tasks))
+        visit = _RouteVisit(self._run, args, kwargs, placement.renderer, _RequestObjects(request, additions, tasks))
         page = await self._pages.aget(key, visit)
         if page is None:
             return visit.own_response()
         return visit.response_from(page.answering(by_name.get("if-none-match")))
 
-    def _placement(self, scope: Scope) -> _Placement | None:
+    def _placement(self, scope: Scope) -> _RouteFacts | None:
         """None if the request has another route, which calls the function or depends on it, and wants its data."""
         if (route := scope.get("route")) is None:
             return None
-        known: dict[CachedRoute, _Placement] = vars(route).setdefault("_crdtcache_placements", {})
+        known: dict[CachedRoute, _RouteFacts] = vars(route).setdefault("_crdtcache_placements", {})
         app = scope.get("app")
         if self not in known or known[self].app is not app:
             if self._function not in layers_of(route.endpoint):
                 return None
             plain = {name for name, inputs in RouteInputs(route, scope).by_parameter().items() if not inputs}
-            known[self] = _Placement(app, Renderer(app, route, is_async=self._is_async), plain)
+            known[self] = _RouteFacts(app, Renderer(app, route, is_async=self._is_async), plain)
         return known[self]
 
-    def _arguments(self, placement: _Placement, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    def _arguments(self, placement: _RouteFacts, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """The arguments that the answer may depend on."""
         arguments = dict(self._pages.parameters.bound(args, kwargs) if args else kwargs)
         for name in self._needed:
@@ -120,7 +120,7 @@ class CachedRoute:
         return self._pages.key(target, headers, arguments, session)
 
 
-class _Exchange(NamedTuple):
+class _RequestObjects(NamedTuple):
     """The objects that FastAPI gives to a route and to all of its dependencies."""
 
     request: Request
@@ -136,7 +136,7 @@ class _RouteVisit(Visit):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         renderer: Renderer,
-        exchange: _Exchange,
+        exchange: _RequestObjects,
     ) -> None:
         super().__init__(args, kwargs)
         self._run = run

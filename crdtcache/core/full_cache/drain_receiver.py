@@ -34,7 +34,7 @@ _USE_TIMES: Final = 512  # so many of the sorted values keep their time
 
 
 @dataclass(slots=True)
-class _Room:
+class _FreeMemory:
     """How much of one limit can be filled before a used value is evicted (V1)."""
 
     free: int  # the part of the limit that no value takes
@@ -69,12 +69,12 @@ class Selection:
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
-        self._count = _Room(
+        self._count = _FreeMemory(
             max(0, maxsize - budget.live), int(shares.DRAINED * (maxsize - budget.pins - budget.sessions))
         )
         displaceable = budget.value_bytes - budget.pin_bytes - budget.session_bytes
         for_values = max(max_bytes - budget.bytes + displaceable, shares.VALUES * max_bytes)
-        self._bytes = _Room(max(0, max_bytes - budget.bytes), int(shares.DRAINED * for_values))
+        self._bytes = _FreeMemory(max(0, max_bytes - budget.bytes), int(shares.DRAINED * for_values))
 
     def learn(self, run: LastUses) -> None:
         """Note the next of the values that are used here."""

@@ -62,7 +62,7 @@ def is_note(key: Key) -> bool:
     return begins_with(key, _ROUND[0]) or begins_with(key, _NAMES) or begins_with(key, RESERVED)
 
 
-class _Names:
+class _NumberSet:
     """A compact set of 32-bit numbers. The low 12 bits select a string, which stores the other 20 as one character.
 
     A `set` of a million numbers takes 70 MB instead of 4, and holds the lock for 50 ms when it grows or is freed.
@@ -96,7 +96,7 @@ class _Round:
     low: int
     high: int
     is_early: bool = False  # whether memory is not short yet, so that no member need give up a value
-    named: _Names = field(default_factory=_Names)
+    named: _NumberSet = field(default_factory=_NumberSet)
     # The members that have sent all hashes of the keys that they keep, each with the stamp of its last batch.
     done: dict[int, int] = field(default_factory=dict)
     # The keys of the answers from members that have just joined. We read them only after writing our own answer, so
@@ -116,7 +116,9 @@ class _Round:
     filtered: int = 0
     # The keys that were read from the disk, the latest first. None until the names of values in memory are chosen.
     read_back: Iterator[Key] | None = None
-    read_names: _Names = field(default_factory=_Names)  # those of them that are in `new`; a key may be read often
+    read_names: _NumberSet = field(
+        default_factory=_NumberSet
+    )  # those of them that are in `new`; a key may be read often
     written: int = 0  # how many of `new` were written
     # When to write our answer. A random delay lets us omit the hashes that other members list first.
     speak_ns: int = 0

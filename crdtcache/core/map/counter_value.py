@@ -46,7 +46,7 @@ _MOST: Final = 1 << 63
 _version, _expiry, _as_of = itemgetter(STAMP, ORIGIN), itemgetter(TOUCH, TOUCHER, EXPIRES), itemgetter(AS_OF)
 
 
-class Tally(NamedTuple):
+class CounterInputs(NamedTuple):
     """The entries and the clear version from which the value of one counter is computed.
 
     >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)

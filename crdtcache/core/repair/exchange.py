@@ -231,7 +231,7 @@ class Comparison:
         return turn
 
 
-class Phase(IntEnum):
+class RepairPhase(IntEnum):
     """The phase of a repair."""
 
     ASKED = 0
@@ -239,10 +239,10 @@ class Phase(IntEnum):
     OFFERING = 2
 
 
-EXPECTED: dict[Phase, tuple[type[wire.RepairMessage], ...]] = {
-    Phase.ASKED: (wire.Ready, wire.Equal, wire.Busy),
-    Phase.COMPARING: (wire.Ready, wire.Nodes, wire.List, wire.Want, wire.Turn, wire.Busy),
-    Phase.OFFERING: (wire.Ready, wire.Offer, wire.Forgotten, wire.Answered, wire.End, wire.Busy),
+EXPECTED: dict[RepairPhase, tuple[type[wire.RepairMessage], ...]] = {
+    RepairPhase.ASKED: (wire.Ready, wire.Equal, wire.Busy),
+    RepairPhase.COMPARING: (wire.Ready, wire.Nodes, wire.List, wire.Want, wire.Turn, wire.Busy),
+    RepairPhase.OFFERING: (wire.Ready, wire.Offer, wire.Forgotten, wire.Answered, wire.End, wire.Busy),
 }
 """The messages that each phase expects. Others belong to an earlier repair and are ignored."""
 
@@ -289,7 +289,7 @@ class Repair:
         self.own = own  # our READY message, with our frontiers at the start of the repair
         self.opener = opener
         self._their_max_bytes = peer.max_bytes
-        self.phase = Phase.ASKED
+        self.phase = RepairPhase.ASKED
         self.frontiers: list[wire.Frontier] | None = None
         self.prune_point = 0  # the peer's prune point, as of its first message
         self._known: dict[int, int] = {}  # the peer's frontier of each origin at the start of the repair
@@ -313,7 +313,7 @@ class Repair:
         """Both sides want the repair: queue READY, with the origins whose frontiers are adopted here at its end."""
         self.own = self.own._replace(adopts=adopts)
         self.answers.send(self.own)
-        self.phase = Phase.COMPARING
+        self.phase = RepairPhase.COMPARING
 
     def begin(self, ready: wire.Ready) -> None:
         """Store the frontiers and the prune point of the peer's READY, which may be adopted when the repair ends.
@@ -359,7 +359,7 @@ class Repair:
     # ---- offering -------------------------------------------------------------------------------------------------
 
     def _offering(self) -> None:
-        self.phase = Phase.OFFERING
+        self.phase = RepairPhase.OFFERING
         wide = any(node < LEAF >> 4 for node in self.comparison.streams)
         self.bootstrapping = wide and len(self._map.table.entries) < self.size
 
@@ -387,12 +387,12 @@ class Repair:
         """
         if self.answers:
             return self.answers.take(self.number, self._map, budget)
-        if self.phase is Phase.COMPARING and self.comparison.our_turn:
+        if self.phase is RepairPhase.COMPARING and self.comparison.our_turn:
             message = self.comparison.next_message(budget)
             if isinstance(message, wire.Turn) and message.last:
                 self._offering()
             return message
-        if self.phase is Phase.OFFERING and self.frontiers is not None:
+        if self.phase is RepairPhase.OFFERING and self.frontiers is not None:
             return self._window_of_offers(budget, _FILLING_PACED if is_paced else _FILLING)
         return None
 

@@ -20,7 +20,7 @@ from crdtcache.core.link_state import DIRECT, Link, Scope
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
-from crdtcache.core.spread.topology import Delivery, Receiver, Role, group_of
+from crdtcache.core.spread.topology import Delivery, ReceivedAs, Receiver, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
 
@@ -48,7 +48,7 @@ class Forwarding:
         self._wait_ns = tuning.graft_delay_ms * MS
         self.detours = Detours(state)
         self.link_of: dict[int, Link] = {}  # the link of each member, as of the last computation of routes
-        self._deliveries: dict[tuple[int, Role], dict[int, Delivery]] = {}
+        self._deliveries: dict[tuple[int, ReceivedAs], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the routes are next recomputed, after a change of the members
         state.map.log.backlog = self._backlog
@@ -91,7 +91,7 @@ class Forwarding:
         self._deliveries.clear()
         self.detours.review(now_ns)
         own, context = self._map.origin, self._map.context
-        wanted = self._targets(own, Role.WRITER)
+        wanted = self._targets(own, ReceivedAs.WRITER)
         targets = self._keep_gateways(own, wanted)
         self._kept = {
             member: None
@@ -140,7 +140,7 @@ class Forwarding:
             mesh |= dict.fromkeys([member.record.origin for member in full])
         return mesh
 
-    def _targets(self, origin: int, role: Role) -> dict[int, Delivery]:
+    def _targets(self, origin: int, role: ReceivedAs) -> dict[int, Delivery]:
         targets = self._deliveries.get((origin, role))
         if targets is None:
             targets = self._deliveries[origin, role] = self._spread.targets(origin, role, self.link_of)
@@ -148,7 +148,7 @@ class Forwarding:
 
     def sends_to(self, origin: int, member: int) -> bool:
         """Whether this replica sends its own writes, or those of its follower `origin`, directly to `member`."""
-        return self._targets(origin, Role.WRITER).get(member) in DIRECT
+        return self._targets(origin, ReceivedAs.WRITER).get(member) in DIRECT
 
     def wrote(self) -> None:
         """Wake the links that carry own writes, after this replica has written."""
@@ -208,9 +208,9 @@ class Forwarding:
         if link.hello.origin in self._kept:
             self.changed(reading)
 
-    def pass_ahead(self, ahead: Ahead, role: Role, *, news: bool) -> None:
+    def pass_ahead(self, ahead: Ahead, role: ReceivedAs, *, news: bool) -> None:
         """X4: forward versions that have overtaken their values to the members of this region that get our deltas."""
-        for member, delivery in self._targets(ahead.origin, role).items() if news or role is Role.GATEWAY else ():
+        for member, delivery in self._targets(ahead.origin, role).items() if news or role is ReceivedAs.GATEWAY else ():
             link = self.link_of[member]
             if (
                 delivery is not Delivery.FRONTIER
@@ -232,7 +232,9 @@ class Forwarding:
                 link.send(encode(ahead))
                 self._ready[link.number] = None
 
-    def took(self, origin: int, since: int, role: Role, *, ask: Scope = Scope.NONE, source: Link | None = None) -> None:
+    def took(
+        self, origin: int, since: int, role: ReceivedAs, *, ask: Scope = Scope.NONE, source: Link | None = None
+    ) -> None:
         """Forward the writes of `origin` between `since` and its frontier.
 
         `ask` says whose acks the writer waits for. Those members are sent a request even if they have all the writes.
@@ -240,9 +242,9 @@ class Forwarding:
         cannot reach.
         """
         targets = self._targets(origin, role)
-        if role is Role.WRITER:  # these are the writes of a follower of this replica
+        if role is ReceivedAs.WRITER:  # these are the writes of a follower of this replica
             targets = self._keep_gateways(origin, targets)
-        elif role is Role.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
+        elif role is ReceivedAs.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
             targets = targets | self._spread.onward(origin, regions, self.link_of)
         last = self._map.context.last.get(origin, 0)
         for member, delivery in targets.items():
@@ -250,7 +252,7 @@ class Forwarding:
             asks = ask and (ask is Scope.ALL or link.hello.region == self._spread.region)
             if link.frontiers.get(origin, 0) >= last and not asks:
                 continue
-            if delivery is Delivery.FRONTIER or (role is Role.JOINED and not asks):
+            if delivery is Delivery.FRONTIER or (role is ReceivedAs.JOINED and not asks):
                 link.send_queue.due_frontiers[origin] = None
             else:
                 if asks:

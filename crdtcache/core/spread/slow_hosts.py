@@ -35,7 +35,7 @@ _PROBED_LINKS: Final = 4  # with more links the interval grows, so that the traf
 _MOST_ANNOUNCED_KEYS: Final = 4_096
 
 
-class Readers(Protocol):
+class LocalFollowers(Protocol):
     """The followers of a replica, which must know that it is out before any member does."""
 
     def can_catch_up(self) -> bool:
@@ -78,7 +78,7 @@ class SlowHosts:
     def __init__(
         self, state: ReplicaState, awaited: AwaitedWrites, send_frontiers: Callable[[Link, Reading], None]
     ) -> None:
-        self.readers: Readers | None = None
+        self.readers: LocalFollowers | None = None
         self._state = state
         self._send_frontiers = send_frontiers
         self._notice = OutOfSyncNotice(state.members, state.links, state.region, self._tell, awaited.missing_nearby)

@@ -45,7 +45,7 @@ class Receiver(NamedTuple):
     partial: bool = False  # whether it is a node of release 0.2.0 that stores only some keys (`compat`)
 
 
-class Role(IntEnum):
+class ReceivedAs(IntEnum):
     """How a replica has received writes of an origin."""
 
     MEMBER = 0  # from the member above it in the region's forwarding tree
@@ -109,15 +109,15 @@ class Topology:
         """
         return sorted(self.order(region, group), key=self.joiners.__contains__)
 
-    def targets(self, origin: int, role: Role, linked: Container[int]) -> dict[int, Delivery]:
+    def targets(self, origin: int, role: ReceivedAs, linked: Container[int]) -> dict[int, Delivery]:
         """The members of `linked` that this replica notifies of writes of `origin`, and in which form."""
         group = group_of(origin)
         deliveries: dict[int, Delivery] = {}
         order, below = self._tree(group)
         star = len(order) <= self._star
-        if role is Role.WRITER and not star and order[0] != self.origin:
+        if role is ReceivedAs.WRITER and not star and order[0] != self.origin:
             self._enter(order, linked, deliveries)
-        elif role is not Role.MEMBER:
+        elif role is not ReceivedAs.MEMBER:
             deliveries |= dict.fromkeys(order if star else (order[0], *below[order[0]]), Delivery.COPY)
         if self._crosses(origin, role):
             for region in self._regions:
@@ -140,13 +140,13 @@ class Topology:
                 self._enter(self.gateways(region, group_of(origin)), linked, entries)
         return entries
 
-    def _crosses(self, origin: int, role: Role) -> bool:
+    def _crosses(self, origin: int, role: ReceivedAs) -> bool:
         """Whether this replica sends these writes to the other regions."""
         order = self.order(self.region, group_of(origin))
-        if role is Role.WRITER and len(order) > self._star and order[0] != self.origin:
+        if role is ReceivedAs.WRITER and len(order) > self._star and order[0] != self.origin:
             return False  # in a large region, the writer leaves that to the region's gateway
-        is_from_here = role in (Role.WRITER, Role.RELAYED) or self._region_of.get(origin) == self.region
-        return role is not Role.MEMBER and is_from_here
+        is_from_here = role in (ReceivedAs.WRITER, ReceivedAs.RELAYED) or self._region_of.get(origin) == self.region
+        return role is not ReceivedAs.MEMBER and is_from_here
 
     def _enter(self, order: Sequence[int], linked: Container[int], deliveries: dict[int, Delivery]) -> None:
         """Choose the members through which writes enter a region, and add them to `deliveries`.

@@ -16,7 +16,7 @@ _NEAR: Final = 6  # a near slot spans 2**6 = 64 ms
 _FAR: Final = 16  # a far slot spans 2**16 ms, about 65 s
 
 
-class _Slots:
+class _TimeSlots:
     """Keys grouped into numbered time slots, with a heap that finds the earliest slot.
 
     A slot vanishes with its last key. Its number stays in the heap until `first` skips it, or the heap is rebuilt.
@@ -82,8 +82,8 @@ class Wheel(Expiring):
     __slots__ = ("_earliest_ms", "_far", "_moved", "_near")
 
     def __init__(self) -> None:
-        self._near = _Slots()
-        self._far = _Slots()
+        self._near = _TimeSlots()
+        self._far = _TimeSlots()
         # The 65 s slots below this number have been split into 64 ms slots, or are being split. A new key that expires
         # in one of them goes directly into a 64 ms slot.
         self._moved = 0

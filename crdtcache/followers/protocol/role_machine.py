@@ -95,7 +95,7 @@ class RoleMachine:
         self.role, self.larger, self.confirmed = Role.REPLICA, None, NEVER
 
 
-class _Phase(Enum):
+class _RolePhase(Enum):
     AWAITING_SUCCESSOR = 0
     FILLING_SUCCESSOR = 1
     DISCONNECTING = 2
@@ -118,23 +118,23 @@ class Retirement:
             budget_ns * 3 // 10,
             min(budget_ns * 2 // 5, _DISCONNECT_NS),
         ]
-        self._phase, self._since_ns = _Phase.AWAITING_SUCCESSOR, now_ns
+        self._phase, self._since_ns = _RolePhase.AWAITING_SUCCESSOR, now_ns
         upstream.retire()
 
     def step(self, now_ns: int, successor: str = "") -> bool:
         """Advance, and return whether the replica may stop. `successor`: the process that now holds the host lock."""
-        while self._phase is not _Phase.DONE:
+        while self._phase is not _RolePhase.DONE:
             if self._waits(successor) and now_ns - self._since_ns < self._limits_ns[self._phase.value]:
                 return False
-            self._phase, self._since_ns = _Phase(self._phase.value + 1), now_ns
-            if self._phase is _Phase.DISCONNECTING:
+            self._phase, self._since_ns = _RolePhase(self._phase.value + 1), now_ns
+            if self._phase is _RolePhase.DISCONNECTING:
                 self._upstream.retire(disconnect_followers=True)
         return True
 
     def _waits(self, successor: str) -> bool:
-        if self._phase is _Phase.DISCONNECTING:
+        if self._phase is _RolePhase.DISCONNECTING:
             return bool(self._upstream.followers)
-        awaited = "awaited" if self._phase is _Phase.AWAITING_SUCCESSOR else "bootstrapping"
+        awaited = "awaited" if self._phase is _RolePhase.AWAITING_SUCCESSOR else "bootstrapping"
         return self._upstream.succession(successor) == awaited
 
 

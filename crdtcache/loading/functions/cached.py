@@ -47,7 +47,7 @@ from crdtcache.loading.functions.call_result import CallResult, loaded, result_o
 from crdtcache.loading.functions.native_hits import awaiting, native_call
 from crdtcache.loading.functions.stored_rows import StoredRows
 from crdtcache.loading.keys.call_keys import KeyOf, Tags, TagsOf, key_maker, rows_in, tag_maker
-from crdtcache.loading.keys.function_names import Names, function_name
+from crdtcache.loading.keys.function_names import FunctionNames, function_name
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.misses.loader import Loader
 from crdtcache.loading.misses.miss import Miss
@@ -522,7 +522,7 @@ def _remembered(key_of: KeyOf) -> Callable[..., Hashable]:
     return functools.lru_cache(_MOST, typed=True)(key_for) if key_of.repeats else lambda *a, **kw: key_of(a, kw)
 
 
-class Options(NamedTuple):
+class CachedOptions(NamedTuple):
     """The arguments of `Node.cached` and `Node.cached_many`, which document them."""
 
     ttl: Ttl
@@ -543,7 +543,7 @@ class Options(NamedTuple):
     partition_ttl: Seconds | None
 
     @classmethod
-    def of(cls, arguments: Mapping[str, Any]) -> Options:
+    def of(cls, arguments: Mapping[str, Any]) -> CachedOptions:
         """Pick the options out of `arguments`, the `locals()` of `Node.cached` or `Node.cached_many`."""
         return cls(*[arguments[name] for name in cls._fields])
 
@@ -588,7 +588,7 @@ class Options(NamedTuple):
 
 
 def make_cached(
-    cache: LoaderApi, flights: Flights, names: Names, function: Callable[P, Any], options: Options
+    cache: LoaderApi, flights: Flights, names: FunctionNames, function: Callable[P, Any], options: CachedOptions
 ) -> Cached[P, Any]:
     """The cached `function`, for `Node.cached`. Raises `ConfigError`, the caller's fault, for what cannot be cached."""
     check_function(function, "cached")

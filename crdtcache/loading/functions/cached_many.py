@@ -30,7 +30,7 @@ from crdtcache.cache.reading import checking_lists_once
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.functions import id_spellings
-from crdtcache.loading.functions.cached import Cached, Options, check_function, is_async
+from crdtcache.loading.functions.cached import Cached, CachedOptions, check_function, is_async
 from crdtcache.loading.functions.call_result import loaded, result_of
 from crdtcache.loading.keys.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader_api import LoaderApi
@@ -52,7 +52,7 @@ _ID_FIELD: Final = re.compile(r"\{\{|\{0?(?=[}:!.\[])")  # the beginning of "{}"
 class _Ids:
     """Finds the parameter of `function` that takes the list of ids, and reads or replaces its argument."""
 
-    def __init__(self, function: Callable[..., Any], options: Options) -> None:
+    def __init__(self, function: Callable[..., Any], options: CachedOptions) -> None:
         plain = KeyOf(function, options.ignore)
         named = re.findall(r"\{(\w+)", options.key) if isinstance(options.key, str) else []
         others = {"self", "cls", *plain.ignored, *(named if options.key != _named(options.key, "_") else ())}
@@ -89,7 +89,7 @@ class _Ids:
         return args, {**kwargs, self.name: by}
 
 
-class _Batch(Miss):
+class _BatchMiss(Miss):
     """One call of a function of `cached_many`."""
 
     # A batch waits longer for the acks of its region than a single load. Hundreds of announcements take a while, and
@@ -179,7 +179,7 @@ class _Batch(Miss):
         return {each: values[key] for each, key in self._keys.items() if values[key] is not None} | self._strays
 
 
-class _BatchWithStatus(_Batch):
+class _BatchWithStatus(_BatchMiss):
     """One call of `CachedMany.with_status`."""
 
     _tracks_hits = True
@@ -252,16 +252,16 @@ class CachedMany(Cached[P, R]):
 
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Run the function for all these ids whatever is cached, and store what it returns."""
-        batch = _Batch(self._declared, self.args + args, kwargs)
+        batch = _BatchMiss(self._declared, self.args + args, kwargs)
         return (_await_result if self.is_async else _result)(batch, batch.reloads())
 
 
-def _result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+def _result(batch: _BatchMiss, steps: Steps) -> dict[Any, Any]:
     block(steps)
     return batch.result()
 
 
-async def _await_result(batch: _Batch, steps: Steps) -> dict[Any, Any]:
+async def _await_result(batch: _BatchMiss, steps: Steps) -> dict[Any, Any]:
     await await_(steps)
     return batch.result()
 
@@ -274,7 +274,7 @@ def _named(template: Any, name: str) -> Any:
 
 
 def make_cached_many(
-    cache: LoaderApi, flights: Flights, function: Callable[P, R], options: Options
+    cache: LoaderApi, flights: Flights, function: Callable[P, R], options: CachedOptions
 ) -> CachedMany[P, R]:
     """The cached `function`, for `Node.cached_many`. Raises `ConfigError`, the caller's fault."""
     check_function(function, "cached_many")
@@ -286,11 +286,11 @@ def make_cached_many(
     tags_of: TagsOf | None = tag_maker(function, tags)
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        batch = _Batch(many, args, kwargs)
+        batch = _BatchMiss(many, args, kwargs)
         return _result(batch, batch.lookups())
 
     async def acall(*args: Any, **kwargs: Any) -> Any:
-        batch = _Batch(many, args, kwargs)
+        batch = _BatchMiss(many, args, kwargs)
         return await _await_result(batch, batch.lookups())
 
     caller = functools.wraps(function)(acall if is_async(function) else call)

@@ -22,7 +22,7 @@ from crdtcache.native import compiled
 _MOST_PARAMETERS: Final = 16
 
 
-class _Pending(NamedTuple):
+class _AsyncMiss(NamedTuple):
     """Wraps the awaitable that an async function returns on a miss, to tell it from a cached value."""
 
     result: Awaitable[Any]
@@ -50,10 +50,12 @@ def native_call(
 
     def missed(key: Any, found: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         produce, tags = functools.partial(function, *args, **kwargs), tags_of(args, kwargs) if tags_of else ()
-        return _Pending(loader.aload(key, produce, found, tags)) if is_async else loader.load(key, produce, found, tags)
+        return (
+            _AsyncMiss(loader.aload(key, produce, found, tags)) if is_async else loader.load(key, produce, found, tags)
+        )
 
     native = compiled.CachedCall(
-        function=(lambda *args, **kwargs: _Pending(call(*args, **kwargs))) if is_async else call,
+        function=(lambda *args, **kwargs: _AsyncMiss(call(*args, **kwargs))) if is_async else call,
         # The C code calls this to load a key that is missing, or whose value must be refreshed.
         missed=missed,
         # The C code calls this to ask whether a value that it has found must be loaded again. It skips the call if the
@@ -82,6 +84,6 @@ def awaiting(native: compiled.CachedCall, function: Callable[..., Any]) -> Calla
     @functools.wraps(function)
     async def acall(*args: Any, **kwargs: Any) -> Any:
         found = native(*args, **kwargs)
-        return await found.result if type(found) is _Pending else found
+        return await found.result if type(found) is _AsyncMiss else found
 
     return acall

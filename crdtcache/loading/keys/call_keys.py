@@ -44,7 +44,7 @@ from crdtcache.loading.keys.argument_bytes import (
     is_large,
 )
 from crdtcache.loading.keys.function_names import (
-    Names,
+    FunctionNames,
     class_name,
     function_name,
     has_identity,
@@ -54,7 +54,7 @@ from crdtcache.loading.keys.function_names import (
 )
 from crdtcache.values.format import encode, encode_tree
 from crdtcache.values.libraries import name_of
-from crdtcache.values.object_graphs import Table, writing
+from crdtcache.values.object_graphs import ObjectNumbers, writing
 from crdtcache.values.second_attempt import fails_again
 from crdtcache.values.subclasses import scalar_of
 from crdtcache.values.type_hints import signature
@@ -247,7 +247,9 @@ class _ByArguments(KeyOf):
 
     by_arguments = True
 
-    def __init__(self, function: Callable[..., object], ignore: Collection[str], version: int, names: Names) -> None:
+    def __init__(
+        self, function: Callable[..., object], ignore: Collection[str], version: int, names: FunctionNames
+    ) -> None:
         super().__init__(function, ignore, version)
         self._add = functools.partial(names.add, function, ignore)
         self._first, self.later = self._add(needed=False)
@@ -393,7 +395,7 @@ def item_for(argument: Any, encoder: Callable[[object], Any]) -> object:
 
 def rows_in(arguments: Iterable[object]) -> list[object]:
     """The ORM objects whose content goes into a key of these arguments: those that the encoder meets."""
-    with writing(table := Table()):
+    with writing(table := ObjectNumbers()):
         for argument in arguments:
             with suppress(EncodeError):  # making the key reports it
                 _search(identity(argument)[1] if has_identity(argument) else argument)
@@ -654,7 +656,7 @@ def key_maker(
     key: str | Callable[..., Hashable] | None,
     ignore: Collection[str],
     version: int,
-    names: Names,
+    names: FunctionNames,
 ) -> KeyOf:
     """Build the `KeyOf` that computes the keys of `function`. Raises `ConfigError` for a bad `key=` or `ignore=`."""
     if isinstance(ignore, str):

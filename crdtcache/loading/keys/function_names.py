@@ -10,7 +10,7 @@ the name ends in a digest of the source file, the place in it, and the values fr
 True
 
 A value that can change, or that has no encoding, is no part of the digest. Two functions that differ only in such a
-value cannot be told apart, and the second one is refused (`Names.add`). A cached function among the values counts as
+value cannot be told apart, and the second one is refused (`FunctionNames.add`). A cached function among them counts as
 the function that it runs, or by its `key=`. If a value is assigned below the function, the name is made when it is
 first needed.
 
@@ -148,7 +148,7 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
     elif isinstance(value, type):
         parts.fixed.append((name, class_name(value)))
         # A class that is defined inside a function is new in each call, under the same name. Keep the class itself too,
-        # so that `Names.add` notices two cached functions that differ only in it.
+        # so that `FunctionNames.add` notices two cached functions that differ only in it.
         if "<locals>" in value.__qualname__:
             parts.others.append((name, value))
     elif isinstance(value, FunctionType | MethodType | functools.partial):
@@ -228,7 +228,7 @@ def _named(function: Any, parts: _Parts) -> str:
     return f"{plain_name(function)}#{hashlib.blake2b(repr(parts.fixed).encode(), digest_size=8).hexdigest()}"
 
 
-class Names:
+class FunctionNames:
     """The functions of one node by name, to refuse a second one that would be given the results of the first."""
 
     def __init__(self) -> None:

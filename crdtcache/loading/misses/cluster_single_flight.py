@@ -33,7 +33,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.refresh.failure_backoff import Outages
 from crdtcache.loading.results import Load, Rule
-from crdtcache.loading.runs import Steps, Until
+from crdtcache.loading.runs import NamedWait, Steps
 from crdtcache.loading.single_flight import Flights
 from crdtcache.process.steps import Step
 from crdtcache.process.wait import now
@@ -158,7 +158,7 @@ def fetch(cache: LoaderApi, name: str, loads: list[Load], far_s: float, coming_s
     asked = [(key, coming_s) for key in cache.begin_fetches(coming, coming_s)]
     asked += [(key, far_s) for key in cache.begin_fetches((key for key in keys if key not in coming), far_s)]
     if asked:
-        yield Until(name, cache.waiters, lambda: not any(starmap(cache.is_fetching, asked)), TIMEOUTS.remote_load_s)
+        yield NamedWait(name, cache.waiters, lambda: not any(starmap(cache.is_fetching, asked)), TIMEOUTS.remote_load_s)
     return bool(asked)
 
 
@@ -183,7 +183,7 @@ def announce(cache: LoaderApi, rule: Rule, loads: list[Load], near_s: float, far
     have_answered, end_s = cache.ask_regions(far_s), now() + far_s
     yield from _await_acks(cache, rule.name, [*sent], near_s)
     if not have_answered():
-        yield Until(
+        yield NamedWait(
             rule.name, cache.waiters, lambda: have_answered() or all(map(cache.loads_elsewhere, sent)), end_s - now()
         )
 
@@ -200,7 +200,7 @@ def _await_acks(cache: LoaderApi, name: str, sent: list[Hashable], most_s: float
         return not sent
 
     if sent and most_s > 0:
-        yield Until(name, cache.waiters, is_settled, most_s)
+        yield NamedWait(name, cache.waiters, is_settled, most_s)
 
 
 def is_loaded_elsewhere(cache: LoaderApi, load: Load) -> bool:
@@ -269,7 +269,7 @@ def await_loads(cache: LoaderApi, name: str, loads: list[Load], took_s: float, u
     A load of another region is taken over if it gives no sign of life for about `took_s`.
     """
     keys = [load.announced for load in loads if load.announced is not None]
-    until = partial(Until, name, cache.waiters)
+    until = partial(NamedWait, name, cache.waiters)
 
     def is_awaited(load: Load) -> bool:
         return is_loaded_elsewhere(cache, load) and not are_waiters_released(cache, load)

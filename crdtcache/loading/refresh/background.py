@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any, Final, Protocol
 
 from crdtcache.loading.refresh import caller_state
-from crdtcache.loading.runs import NeedsCaller, Steps, Until
+from crdtcache.loading.runs import NamedWait, NeedsCaller, Steps
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import Waiters
@@ -28,7 +28,7 @@ log = logging.getLogger("crdtcache")
 MOST_RUNS: Final = 16
 
 
-class Source(Protocol):
+class RefreshedSource(Protocol):
     """The part of `run_and_store.Source`, a cached function, that its refreshes change."""
 
     needs_caller: str
@@ -37,7 +37,7 @@ class Source(Protocol):
 class Refresh:
     """One run of the function `source` in the background, for `keys`. `ended` is called once, however it ends."""
 
-    def __init__(self, source: Source, keys: list[Hashable], ended: Callable[[], None]) -> None:
+    def __init__(self, source: RefreshedSource, keys: list[Hashable], ended: Callable[[], None]) -> None:
         self.source = source
         self.keys = frozenset(keys)
         self.ended = ended
@@ -75,7 +75,7 @@ class Background:
                 with suppress(RuntimeError):
                     refresh.cancel()
         if not self.is_idle():
-            yield Until("close", self._waiters, self.is_idle, most_s)
+            yield NamedWait("close", self._waiters, self.is_idle, most_s)
 
     def is_refreshing(self, key: Hashable) -> bool:
         """Whether a refresh of `key` has been started, and has not ended."""

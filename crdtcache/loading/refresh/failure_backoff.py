@@ -19,7 +19,7 @@ _MOST_KEYS: Final = 10_000
 _MOST_CAUSES: Final = 10
 
 
-class _Pause(NamedTuple):
+class _BackOff(NamedTuple):
     until_ms: int = 0
     length_ms: int = 0
 
@@ -27,13 +27,13 @@ class _Pause(NamedTuple):
         # If more time is left than the pause is long, the clock was set back. The pause then counts as over.
         return 0 < self.until_ms - now_ms <= self.length_ms
 
-    def longer(self, now_ms: int) -> _Pause:
+    def longer(self, now_ms: int) -> _BackOff:
         # A failure during the pause comes from a run that began earlier, and is no new attempt. Restart the pause, but
         # do not double its length.
         if self.lasts(now_ms):
-            return _Pause(now_ms + self.length_ms, self.length_ms)
+            return _BackOff(now_ms + self.length_ms, self.length_ms)
         length = min(2 * self.length_ms, TIMEOUTS.longest_backoff_ms) or TIMEOUTS.first_backoff_ms
-        return _Pause(now_ms + length, length)
+        return _BackOff(now_ms + length, length)
 
 
 class Outages:
@@ -50,12 +50,12 @@ class Outages:
     def __init__(self, *, one_source: bool) -> None:
         self._one_source = one_source
         #: For each key whose refresh has failed, the version of its stale value and the pause until the next try.
-        self._by_key: dict[Hashable, tuple[object, _Pause]] = {}
+        self._by_key: dict[Hashable, tuple[object, _BackOff]] = {}
         # The keys whose values cannot be refreshed in the background, each with that value's version. A caller
         # refreshes such a value in its own thread or task.
         self._left: dict[Hashable, object] = {}
         self._in_a_row: set[Hashable] = set()
-        self._all = self._trial = _Pause()
+        self._all = self._trial = _BackOff()
         self._trial_key: Hashable = None
 
     def may_try(self, key: Hashable, version: object, now_ms: int) -> bool:
@@ -66,7 +66,7 @@ class Outages:
             return True
         if self._all.lasts(now_ms) or self._trial.lasts(now_ms):
             return False
-        self._trial, self._trial_key = _Pause(now_ms + TIMEOUTS.longest_backoff_ms, TIMEOUTS.longest_backoff_ms), key
+        self._trial, self._trial_key = _BackOff(now_ms + TIMEOUTS.longest_backoff_ms, TIMEOUTS.longest_backoff_ms), key
         return True
 
     def tried(self, key: Hashable) -> None:
@@ -75,7 +75,7 @@ class Outages:
         While the source is down, only one caller at a time may try it. If this was that caller, the next one may go.
         """
         if key == self._trial_key:
-            self._trial, self._trial_key = _Pause(), None
+            self._trial, self._trial_key = _BackOff(), None
 
     def failed(self, key: Hashable, version: object, now_ms: int) -> None:
         """Note that the refresh of `key` has failed."""
@@ -92,7 +92,7 @@ class Outages:
         if self._by_key or self._in_a_row:
             self._by_key.pop(key, None)
             self._in_a_row.clear()
-            self._all = _Pause()
+            self._all = _BackOff()
 
     def leave_to_callers(self, key: Hashable, version: object) -> None:
         """Note that the value of `key` with this `version` cannot be refreshed in the background."""
@@ -104,10 +104,10 @@ class Outages:
         """Whether `leave_to_callers` was called for this value."""
         return self._left.get(key, self) == version
 
-    def _pause_of(self, key: Hashable, version: object) -> _Pause:
-        seen, pause = self._by_key.get(key, (version, _Pause()))
+    def _pause_of(self, key: Hashable, version: object) -> _BackOff:
+        seen, pause = self._by_key.get(key, (version, _BackOff()))
         # A pause applies only to the version whose refresh failed. Another node may have replaced that value since.
-        return pause if seen == version else _Pause()
+        return pause if seen == version else _BackOff()
 
 
 def is_outage(error: BaseException, errors: Errors) -> bool:

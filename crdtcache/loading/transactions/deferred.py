@@ -35,7 +35,7 @@ _CURE: Final = (
 _OF_A_DRIVER: Final = {"DatabaseError", "InterfaceError", "DBAPIError", "PostgresError", "CancelledError", "Cancelled"}
 
 
-class _Block(Transaction):
+class _BlockTransaction(Transaction):
     """The transaction of one `deferred` block. The cache cannot see its SQL, and so assumes that it has written."""
 
     def __init__(self) -> None:
@@ -80,11 +80,11 @@ class Deferred:
     def __init__(self) -> None:
         #: A stack with one item for each open `with`: the enclosing blocks, and the block that it began. The latter is
         #: None if it has joined an enclosing block of the same task.
-        self._entries: list[tuple[list[_Block], _Block | None]] = []
+        self._entries: list[tuple[list[_BlockTransaction], _BlockTransaction | None]] = []
 
     def __enter__(self) -> None:
-        around = [each for each in current() if isinstance(each, _Block)]
-        block = None if any(each.owner is owner() for each in around) else _Block()
+        around = [each for each in current() if isinstance(each, _BlockTransaction)]
+        block = None if any(each.owner is owner() for each in around) else _BlockTransaction()
         if block is not None:
             block.enter()
             unseen.watch(block)

@@ -120,7 +120,7 @@ class Requests:
         self.paused = False
         try:
             at = self._parse(data, commands)
-        except _Fault as fault:
+        except _ProtocolError as fault:
             self.fault = str(fault)
             at = len(data)
         self._rest = [data[at:]] if at < len(data) else []
@@ -198,29 +198,29 @@ class Requests:
         """Begin a command whose number of parts is given in `digits`."""
         count = whole_number(digits)
         if count is None or count > _MOST_PARTS:
-            raise _Fault("invalid multibulk length")
+            raise _ProtocolError("invalid multibulk length")
         if self.stranger and count > _MOST_OF_A_STRANGER:
-            raise _Fault("unauthenticated multibulk length")
+            raise _ProtocolError("unauthenticated multibulk length")
         self._missing, self._size = max(0, count), 0
 
     def _length(self, line: bytes) -> int:
         """The length of the part that begins with `line`, such as $7."""
         if line[:1] != b"$":
-            raise _Fault(f"expected '$', got '{line[:1].decode('latin-1') or ' '}'")
+            raise _ProtocolError(f"expected '$', got '{line[:1].decode('latin-1') or ' '}'")
         size = whole_number(line[1:])
         if size is None or size < 0 or self._size + size > _LARGEST:
-            raise _Fault("invalid bulk length")
+            raise _ProtocolError("invalid bulk length")
         if self.stranger and self._size + size > _LARGEST_OF_A_STRANGER:
-            raise _Fault("unauthenticated bulk length")
+            raise _ProtocolError("unauthenticated bulk length")
         return size
 
     def _wait(self, least: int, what: str) -> None:
         if least > (_LARGEST_OF_A_STRANGER if self.stranger else _LONGEST_LINE):
-            raise _Fault(f"too big {what}")
+            raise _ProtocolError(f"too big {what}")
         self._least = least
 
 
-class _Fault(Exception):
+class _ProtocolError(Exception):
     """Raised when a client's bytes are not valid commands.
 
     Earlier commands are complete. The client is sent the reason, and its connection is closed.
@@ -286,7 +286,7 @@ def _quoted(line: bytes, at: int, part: bytearray) -> int:
                 at += 2
         part.append(byte)
     if at == len(line) or (at + 1 < len(line) and line[at + 1] not in _SPACE):
-        raise _Fault("unbalanced quotes in request")
+        raise _ProtocolError("unbalanced quotes in request")
     return at + 1
 
 

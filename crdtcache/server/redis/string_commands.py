@@ -39,7 +39,7 @@ def moment_of(text: bytes, unit: bytes, now_ms: int, name: str) -> int:
     return moment
 
 
-class _Options(NamedTuple):
+class _SetFlags(NamedTuple):
     """The options of SET and GETEX, in small letters. `unit` and `time`: when the entry expires."""
 
     flags: tuple[bytes, ...]
@@ -57,7 +57,7 @@ _CONFLICTS: Final = {
 _UNITS: Final = (b"ex", b"px", b"exat", b"pxat")
 
 
-def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _Options:
+def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _SetFlags:
     flags: list[bytes] = []
     unit = time = b""
     at = 0
@@ -76,7 +76,7 @@ def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _Options:
         else:
             raise CommandError(_SYNTAX)
         at += 1
-    return _Options(tuple(flags), unit, time)
+    return _SetFlags(tuple(flags), unit, time)
 
 
 @command("get", 2, "readonly fast", ONE_KEY)

@@ -48,7 +48,7 @@ class Place(StrEnum):
     UNKNOWN = "not in this folder"
 
 
-class Contents:
+class BackupKeys:
     """The keys of one copy. `scratch` is a file that exists until `close`."""
 
     def __init__(self, scratch: Path) -> None:

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.files import BadCopy, Progress
-from crdtcache.storage.backup.one_cluster import Copied, Source, copy_cluster
+from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
 from crdtcache.storage.change_log.change_log_file import ENTRIES
 
@@ -31,7 +31,7 @@ Copies: TypeAlias = dict[Path, Copied]
 
 
 def back_up(
-    folder: Path, backup: Path, sources: Mapping[Path, Source], accept: Callable[[Copies], None], progress: Progress
+    folder: Path, backup: Path, sources: Mapping[Path, FolderUser], accept: Callable[[Copies], None], progress: Progress
 ) -> Copies:
     """Copy the clusters of `sources`, which are below `folder`, into the empty or missing folder `backup`.
 

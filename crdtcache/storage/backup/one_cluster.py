@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Protocol
 
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.wire.regional import key_region
-from crdtcache.storage.backup.contents import Contents, Place
+from crdtcache.storage.backup.contents import BackupKeys, Place
 from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, has_values
@@ -26,7 +26,7 @@ _BATCH_KEYS: Final = 256
 _BATCH_BYTES: Final = 2_000_000  # of large values, whose ghosts know their size
 
 
-class Source(Protocol):
+class FolderUser(Protocol):
     """The node that may be using a folder."""
 
     def save(self) -> None:
@@ -45,12 +45,12 @@ class Copied(NamedTuple):
     context: bytes  # for `decode_accounted`; empty if nothing was saved
 
 
-def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Progress) -> Copied:
+def copy_cluster(folder: Path, target: Path, source: FolderUser | None, progress: Progress) -> Copied:
     """Copy the files of `folder` into `target`. Raises OSError."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         with ExitStack() as files:
-            contents = files.enter_context(closing(Contents(target / "contents.db")))
+            contents = files.enter_context(closing(BackupKeys(target / "contents.db")))
             values = files.enter_context(closing(ValueLog(target, _LOG_BYTES)))
             old = files.enter_context(OldValues(target, nullcontext())) if has_values(folder) else None
             for _ in range(_PASSES):
@@ -76,11 +76,11 @@ def copy_cluster(folder: Path, target: Path, source: Source | None, progress: Pr
 
 
 def _complete(
-    contents: Contents,
+    contents: BackupKeys,
     context: bytes,
     values: ValueLog,
     old: OldValues | None,
-    source: Source | None,
+    source: FolderUser | None,
     progress: Progress,
 ) -> Counter[Place]:
     """Add the values that the copy lacks to `values`, and count all keys."""

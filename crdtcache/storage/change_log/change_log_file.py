@@ -54,7 +54,7 @@ class Removed(Exception):
     """Raised if the file or its folder was removed while it was open. The caller begins a new file."""
 
 
-class Contents(NamedTuple):
+class SavedContext(NamedTuple):
     """The replica's encoded context, as read from the file. It is valid only if `whole`: no row is lost or damaged."""
 
     context: bytes
@@ -105,13 +105,13 @@ class ChangeLogFile(SqliteFile):
 
     # ---- reading --------------------------------------------------------------------------------------------------
 
-    def load(self, take: Callable[[int, bytes], bool], *, latest_first: bool = False) -> Contents:
+    def load(self, take: Callable[[int, bytes], bool], *, latest_first: bool = False) -> SavedContext:
         """Call `take` with the number and data of each undamaged row. It returns whether it could read the row."""
         context, expected, whole = b"", 0, True
         try:
             numbers = [number for (number,) in self._run("SELECT id FROM log ORDER BY id")]
         except sqlite3.DatabaseError:
-            return Contents(b"", whole=False)
+            return SavedContext(b"", whole=False)
         with suppress(sqlite3.DatabaseError, ValueError):  # the files of releases up to 0.3.0 lack this table
             [[self._compacted_s]] = self._run("SELECT CAST(unix_s AS REAL) FROM compacted")
         if latest_first:
@@ -126,7 +126,7 @@ class ChangeLogFile(SqliteFile):
             else:
                 self._count(number, data)
                 whole = take(number, data) and whole
-        return Contents(context, whole and self._sum == expected)
+        return SavedContext(context, whole and self._sum == expected)
 
     def row(self, number: int) -> bytes | None:
         """The data of a row; None if it is damaged."""

@@ -32,7 +32,7 @@ _CHUNK_BYTES: Final = 1_000_000
 _MOST_REDIRECTS: Final = 3
 
 
-class _Outage(NamedTuple):
+class _ShardOutage(NamedTuple):
     """Why a shard is silent and since when, and the name of a record that it has failed to read."""
 
     error: Exception
@@ -50,7 +50,7 @@ class Shards:
         self._known: list[Address] = []  # all servers of a cluster, with its replicas
         #: The primary of each slot. It is empty for a single server, and None until the first server has answered.
         self._owners: list[Address] | None = None
-        self._outages: dict[Address, _Outage] = {}
+        self._outages: dict[Address, _ShardOutage] = {}
 
     def is_single(self) -> bool:
         """Whether the store is known to be one server, which takes many keys in one command."""
@@ -92,7 +92,7 @@ class Shards:
                 replies[index] = reply
                 if reads and not outage and isinstance(reply, Exception):
                     name = commands[index][1]
-                    self._outages.setdefault(self.owner(name), _Outage(reply, began_s, name))
+                    self._outages.setdefault(self.owner(name), _ShardOutage(reply, began_s, name))
         return replies
 
     def probe(self) -> None:
@@ -127,7 +127,7 @@ class Shards:
             else:
                 return
         if self._owners is None:
-            first = self._outages.get(self._first, _Outage(errors[0], began_s, b"crdtcache:"))
+            first = self._outages.get(self._first, _ShardOutage(errors[0], began_s, b"crdtcache:"))
             self._outages[self._first] = first._replace(error=errors[0])
 
     def _read_slots(self, address: Address) -> None:

@@ -10,7 +10,7 @@ from crdtcache.storage.change_log.change_log_file import ENTRIES
 _SLACK_BYTES = 256_000  # disk space kept free for the context and the first pages of a journal
 
 
-class Room:
+class DiskRoom:
     """Computes how much disk space the change log in `folder` needs. It has priority over evicted values.
 
     Space for a second copy of the log is reserved too, because a rewrite passes the new rows, and the zeroes that erase

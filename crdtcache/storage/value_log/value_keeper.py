@@ -16,7 +16,7 @@ from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.disk_format import portions
 from crdtcache.storage.sqlite_file import is_damage
-from crdtcache.storage.value_log.disk_room import Room
+from crdtcache.storage.value_log.disk_room import DiskRoom
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.old_values import OldValues
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -47,7 +47,7 @@ class ValueKeeper:
         self._sweep_s = 0.0
         self.values = values
         self.takes_values = disk_values.keeps_evicted
-        self.room = Room(disk_values.folder)
+        self.room = DiskRoom(disk_values.folder)
         #: The changes that were taken from the replica and are not saved yet, the oldest first.
         self.unsaved: list[dict[Key, Entry | None]] = []
         self.cleaner = Cleaner(values, replica, lock, clock, disk_values.most_bytes, self._is_unsaved)

@@ -22,7 +22,7 @@ from crdtcache.telemetry.usage.key_groups import Group, group_of
 _SAMPLES: Final = 4_000
 
 
-class Contents:
+class GroupSize:
     """The estimated number and bytes of the entries in one group of keys, such as all with one prefix."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Contents:
         self.largest: tuple[int, Any] = (0, None)
 
 
-def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, Contents]:
+def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, GroupSize]:
     """The contents of `table` by group. It takes `lock` for one short step at a time."""
     with lock:
         count, size = len(table.entries), table.budget.bytes
@@ -45,7 +45,7 @@ def census(table: Table, lock: AbstractContextManager[object]) -> dict[Group, Co
         base = size // max(1, count)
         certain = (size + base * count) // _SAMPLES if count > _SAMPLES else 0
         steps = table.sample(base, certain)
-    found: defaultdict[Group, Contents] = defaultdict(Contents)
+    found: defaultdict[Group, GroupSize] = defaultdict(GroupSize)
     seen: set[Key] = set()
     while True:
         with lock:

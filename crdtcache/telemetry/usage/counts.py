@@ -21,7 +21,7 @@ Figures: TypeAlias = defaultdict[str, float]
 # The sampling rate halves after this many samples, so that a burst of events stays cheap. For steady traffic, `adapt`
 # aims at half this many samples a second.
 _PER_GAP: Final = 64
-# When a `Tally` has samples of more keys than this, `tick` adds them to their groups, to bound the memory.
+# When a `EventSampler` has samples of more keys than this, `tick` adds them to their groups, to bound the memory.
 _MOST_PENDING: Final = 1_024
 _MOST_GROUPS: Final = 1_024
 # Write counts are kept for this many of the most written keys, so that a report can name them.
@@ -34,7 +34,7 @@ _PERIOD_S: Final = 60.0
 _SLOW_S: Final = 0.001
 
 
-class Tally:
+class EventSampler:
     """Samples one kind of event, such as hits. `pending` has the estimated sum for each key until it is grouped."""
 
     __slots__ = ("_gap", "_seen", "_skip", "_taken", "pending", "times")
@@ -101,7 +101,9 @@ class Counts:
     """Counts a node's hits, misses and writes: `total` since its start, `recent` in this minute and the one before."""
 
     def __init__(self) -> None:
-        self.hits, self.misses, self.fetched, self.writes, self.evictions, self._loads = (Tally() for _ in range(6))
+        self.hits, self.misses, self.fetched, self.writes, self.evictions, self._loads = (
+            EventSampler() for _ in range(6)
+        )
         self._tallies = {
             "hits": self.hits,
             "misses": self.misses,

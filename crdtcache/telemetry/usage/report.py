@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, Final
 
 from crdtcache.core.replica import Replica
-from crdtcache.telemetry.usage.census import Contents, census
+from crdtcache.telemetry.usage.census import GroupSize, census
 from crdtcache.telemetry.usage.counts import Counts
 from crdtcache.telemetry.usage.key_groups import Group, group_of
 
@@ -27,7 +27,7 @@ class Usage(Counts):
         super().__init__()
         self._lock = lock
         self._replica: Replica | None = None
-        self._contents: dict[Group, Contents] = {}
+        self._contents: dict[Group, GroupSize] = {}
         self._valid_until_s = -inf
 
     def watch(self, replica: Replica | None) -> None:
@@ -58,7 +58,7 @@ class Usage(Counts):
                 rows[group]["largest"] = [contents.largest[0], shown(contents.largest[1])]
         return [{**group._asdict(), **row} for group, row in rows.items()]
 
-    def _census(self) -> dict[Group, Contents]:
+    def _census(self) -> dict[Group, GroupSize]:
         if (replica := self._replica) is not None and time.monotonic() >= self._valid_until_s:
             began_s = time.thread_time()
             self._contents = census(replica.table, self._lock)

@@ -22,7 +22,7 @@ from typing import Any
 
 from crdtcache.testing.copies import stand_ins
 from crdtcache.testing.copies.replacements import FirstValues, Replacements
-from crdtcache.testing.copies.sources import Statement, source_of
+from crdtcache.testing.copies.sources import TopStatement, source_of
 from crdtcache.testing.copies.variables import Variables
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import Process, current, outside
@@ -208,7 +208,7 @@ class OwnModules:
                 stand_ins.put_into(defined_in)
         return module
 
-    def _share(self, statement: Statement) -> None:
+    def _share(self, statement: TopStatement) -> None:
         """Let all processes read the stored objects of a class that they share."""
         kinds = {each for each in statement.results.values() if issubclass(type(each), type)} - self._shared_classes
         self._shared_classes |= kinds

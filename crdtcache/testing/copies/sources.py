@@ -29,7 +29,7 @@ from crdtcache.testing.virtual.system import collect_garbage
 
 
 @dataclass
-class Statement:
+class TopStatement:
     """A top-level statement. `results` has the names that its first run has bound, in the module `defined_in`."""
 
     code: CodeType
@@ -70,7 +70,7 @@ def _counts_by_identity(result: Any) -> bool:
     return issubclass(type(result), type) and issubclass(result, Enum | BaseException)
 
 
-class Source(Loader):
+class ModuleSource(Loader):
     """The statements of one file. `is_own` says which modules belong to the service."""
 
     def __init__(self, path: str, text: bytes, is_own: Callable[[str], bool]) -> None:
@@ -78,7 +78,7 @@ class Source(Loader):
         self.statements = list(_compiled(path, text))
         self._is_own = is_own
 
-    def run(self, module: ModuleType, on_shared: Callable[[Statement], object] = lambda _: None) -> None:
+    def run(self, module: ModuleType, on_shared: Callable[[TopStatement], object] = lambda _: None) -> None:
         """Fill `module`."""
         for statement in self.statements:
             if isinstance(statement.syntax, ast.Import | ast.ImportFrom):
@@ -90,7 +90,7 @@ class Source(Loader):
                 vars(module).update(statement.results)
                 on_shared(statement)
 
-    def _run_again(self, statement: Statement, module: ModuleType) -> bool:
+    def _run_again(self, statement: TopStatement, module: ModuleType) -> bool:
         """False if a library rejects it. After a wait, other processes or faults may be the cause of an error."""
         waits = _waits()
         # A library may warn of a second class before it rejects it.
@@ -141,7 +141,7 @@ def define_again(module: ModuleType, name: str) -> object:
     return results.get(name)
 
 
-def _compiled(path: str, text: bytes) -> Iterator[Statement]:
+def _compiled(path: str, text: bytes) -> Iterator[TopStatement]:
     flags = 0
     for index, node in enumerate(ast.parse(text, path).body):
         if index and isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
@@ -149,7 +149,7 @@ def _compiled(path: str, text: bytes) -> Iterator[Statement]:
         code = compile(ast.Module([node], []), path, "exec", flags, dont_inherit=True)
         flags |= code.co_flags & __future__.annotations.compiler_flag
         names = [each.argval for each in dis.get_instructions(code) if each.opname in ("STORE_NAME", "STORE_GLOBAL")]
-        yield Statement(code, names, node)
+        yield TopStatement(code, names, node)
 
 
 class _LaterImports(MetaPathFinder):
@@ -169,23 +169,23 @@ class _LaterImports(MetaPathFinder):
         return spec
 
 
-_sources: Final[dict[tuple[str, str | None], Source]] = {}  # they last as long as the registries of libraries
+_sources: Final[dict[tuple[str, str | None], ModuleSource]] = {}  # they last as long as the registries of libraries
 _later_imports: Final = _LaterImports()
 
 
-def _known(spec: ModuleSpec) -> Source | None:
+def _known(spec: ModuleSpec) -> ModuleSource | None:
     source = _sources.get((spec.name, spec.origin))
     if source is None or source.text != Path(str(spec.origin)).read_bytes():
         return None
     return source
 
 
-def source_of(spec: ModuleSpec, original: ModuleType | None, is_own: Callable[[str], bool]) -> Source | None:
+def source_of(spec: ModuleSpec, original: ModuleType | None, is_own: Callable[[str], bool]) -> ModuleSource | None:
     """None if the module is no plain Python file. `original` is the copy of the test, if it has one."""
-    if spec.origin is None or type(spec.loader) not in (SourceFileLoader, Source):
+    if spec.origin is None or type(spec.loader) not in (SourceFileLoader, ModuleSource):
         return None
     spec.loader = SourceFileLoader(spec.name, spec.origin)
-    source = _known(spec) or Source(spec.origin, Path(spec.origin).read_bytes(), is_own)
+    source = _known(spec) or ModuleSource(spec.origin, Path(spec.origin).read_bytes(), is_own)
     _sources[spec.name, spec.origin] = source
     if original is not None:
         for statement in source.statements:

@@ -12,7 +12,7 @@ from typing import Final
 
 from crdtcache.testing.copies.likeness import texts_in
 from crdtcache.testing.copies.sightings import FOLDER, environment, sightings
-from crdtcache.testing.copies.sources import Statement
+from crdtcache.testing.copies.sources import TopStatement
 from crdtcache.testing.virtual.scheduler import refuse
 
 _SHORTEST: Final = 4  # a shorter text may be a part of another by chance
@@ -31,7 +31,7 @@ class Variables:
         self._assigned: set[str] = set()  # the globals whose statements name a changed variable
         self._kept: set[str] = set()  # the texts that have come from those
 
-    def add(self, original: ModuleType, statements: Iterable[Statement]) -> None:
+    def add(self, original: ModuleType, statements: Iterable[TopStatement]) -> None:
         """Note a module that the test has imported too."""
         before, after = sightings.get(original, (self._now, self._now))
         self._changed |= {name for name, value in self._now.items() if after.get(name) != value}

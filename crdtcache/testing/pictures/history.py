@@ -9,7 +9,7 @@ from typing import NamedTuple
 from crdtcache.testing.pictures.chart import TOP, VALUE_COLOURS, Axis, heals, seconds, shade, width_of
 from crdtcache.testing.pictures.svg import LEFT, Drawing
 
-__all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "Row", "history"]
+__all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "NodeLane", "history"]
 
 _BAR_ROW = 34
 _FAULT_ROW = 22
@@ -27,7 +27,7 @@ NOTHING = Held("nothing")
 DOWN = Held("down")
 
 
-class Row(NamedTuple):
+class NodeLane(NamedTuple):
     """One node."""
 
     name: str
@@ -36,7 +36,7 @@ class Row(NamedTuple):
     faults: Sequence[tuple[int, int, str]] = ()  # start, end and label
 
 
-def history(title: str, rows: Sequence[Row], end: int, cuts: Sequence[tuple[int, int]] = ()) -> Drawing:
+def history(title: str, rows: Sequence[NodeLane], end: int, cuts: Sequence[tuple[int, int]] = ()) -> Drawing:
     """A bar for each node, below its faults. Equal values have equal colours."""
     bottom = TOP + _BAR_ROW * max(len(rows), 3) + _FAULT_ROW * sum(len(row.faults) for row in rows)
     drawing = Drawing(bottom + 24, title)
@@ -63,14 +63,14 @@ def history(title: str, rows: Sequence[Row], end: int, cuts: Sequence[tuple[int,
     return drawing
 
 
-def _colours(rows: Sequence[Row]) -> dict[Held, str]:
+def _colours(rows: Sequence[NodeLane]) -> dict[Held, str]:
     seen = dict.fromkeys(held for _, held in sorted(step for row in rows for step in row.steps))
     values = [held for held in seen if held.kind == "value"]
     colours = {held: VALUE_COLOURS[number % len(VALUE_COLOURS)] for number, held in enumerate(values)}
     return colours | {held: css for held, css in ((TOMBSTONE, "c1"), (DOWN, "down")) if held in seen}
 
 
-def _draw_row(drawing: Drawing, axis: Axis, row: Row, colours: dict[Held, str], top: float) -> None:
+def _draw_row(drawing: Drawing, axis: Axis, row: NodeLane, colours: dict[Held, str], top: float) -> None:
     baseline = top + _BAR_ROW / 2 + 4
     drawing.text(LEFT - 8, baseline, row.name, "end")
     changes = [next(equal) for _, equal in groupby(row.steps, lambda step: step[1])]

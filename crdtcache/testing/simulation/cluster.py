@@ -147,7 +147,7 @@ class Simulation:
         connections.install(patches)
         OwnModules(self._modules, scheduler.test.process).install(patches)
         system.enter(self._settings, shares_memory=self._shared_memory)
-        start = partial(services.Running, self._service, CookieJar(), self._backend)
+        start = partial(services.RunningService, self._service, CookieJar(), self._backend)
         self._hosts = [Host(scheduler, machine, self._workers, start, self._observers) for machine in system.machines]
         self._faults = Faults(system, self._hosts, self.steps, self._without, self._observers)
         for host in self._hosts:

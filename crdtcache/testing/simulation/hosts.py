@@ -13,7 +13,7 @@ from crdtcache.assembly import Assembly
 from crdtcache.context_variables import assign
 from crdtcache.core.replica import Replica
 from crdtcache.errors import CrdtCacheError, WouldBlock
-from crdtcache.testing.simulation.services import READY_S, Handler, Running
+from crdtcache.testing.simulation.services import READY_S, Handler, RunningService
 from crdtcache.testing.simulation.steps import Request
 from crdtcache.testing.virtual.placement import nodes_of
 from crdtcache.testing.virtual.processes import exit_gracefully
@@ -29,17 +29,17 @@ served: Final[ContextVar[Request | None]] = ContextVar("served", default=None)
 class Worker:
     """One process of the service. It wakes `observers` when it is ready, has answered, or ends."""
 
-    def __init__(self, supervisor: Process, start: Callable[[], Running], observers: list[Task]) -> None:
+    def __init__(self, supervisor: Process, start: Callable[[], RunningService], observers: list[Task]) -> None:
         self.process = Process(supervisor.scheduler, supervisor.machine, "worker", supervisor)
         self.is_serving = False
         self._scheduler = supervisor.scheduler
         self._observers = observers
-        self._service: Running | None = None
+        self._service: RunningService | None = None
         self.open: dict[int, Request] = {}
         self.process.at_death.append(self._drop_requests)
         self._scheduler.spawn(self.process, "the start", partial(self._start, start))
 
-    def _start(self, start: Callable[[], Running]) -> None:
+    def _start(self, start: Callable[[], RunningService]) -> None:
         service = start()
         for assembly in nodes_of(self.process):  # as the readiness probe does
             if assembly.lifecycle.running:
@@ -112,7 +112,12 @@ class Host:
     """Keeps `size` workers running on `machine`, from the first `resume` on."""
 
     def __init__(
-        self, scheduler: Scheduler, machine: Machine, size: int, start: Callable[[], Running], observers: list[Task]
+        self,
+        scheduler: Scheduler,
+        machine: Machine,
+        size: int,
+        start: Callable[[], RunningService],
+        observers: list[Task],
     ) -> None:
         self.machine = machine
         self.name = machine.name

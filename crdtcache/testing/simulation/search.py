@@ -78,7 +78,7 @@ def chaos(
                 else:
                     test(*args[:position], sim, *args[position:], **fixtures)
 
-            _Search(run, arguments).try_all(test.__name__, chosen)
+            _SeedSearch(run, arguments).try_all(test.__name__, chosen)
 
         vars(run_all)["__signature__"] = signature.replace(parameters=parameters)
         return run_all
@@ -86,7 +86,7 @@ def chaos(
     return decorate
 
 
-class _Search:
+class _SeedSearch:
     """The runs of `test`, in simulations with these `arguments`."""
 
     def __init__(self, test: Callable[[Simulation], None], arguments: dict[str, Any]) -> None:

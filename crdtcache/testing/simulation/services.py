@@ -61,7 +61,7 @@ def own_modules(service: Service, modules: Sequence[str] | None) -> Sequence[str
     return [module.partition(".")[0]] if modules is None else [module, *modules]
 
 
-class Running:
+class RunningService:
     """The service in the calling process. All clients of a web app keep their cookies in `cookies`."""
 
     def __init__(self, service: Service, cookies: CookieJar, backend: str) -> None:

@@ -36,7 +36,7 @@ def install(patches: Patches) -> None:
         if real := getattr(select, name, None):
             patches.function(real, partial(virtual, real))
             patches.method(getattr(selectors, selector), "select", _select_by_queue)
-    patches.function(select.poll, _Poll)
+    patches.function(select.poll, _VirtualPoll)
     patches.function(select.select, partial(_select, select.select))
     patches.method(selectors.PollSelector, "select", _select_by_map)
     patches.method(selectors.SelectSelector, "select", _select_by_map)
@@ -142,7 +142,7 @@ class _Kqueue(_EventQueue):
         return self._await_events(partial(self._real.control, None, most, 0), timeout)
 
 
-class _Poll:
+class _VirtualPoll:
     def __init__(self) -> None:
         with outside():
             self._real = select.poll()

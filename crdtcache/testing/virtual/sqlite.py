@@ -25,11 +25,11 @@ _POLL_S: Final = 0.05  # nothing reports the end of a cursor, or of a connection
 _FACTORY: Final = 5  # its position among the arguments of `connect`
 
 
-class _Connection(sqlite3.Connection):
+class _SqliteConnection(sqlite3.Connection):
     """Unlike its base, it can have weak references."""
 
 
-class _Turn(NamedTuple):
+class _WriteTurn(NamedTuple):
     connection: Callable[[], sqlite3.Connection | None]
     task: Task
 
@@ -38,7 +38,7 @@ class Sqlite:
     """The locks of all databases."""
 
     def __init__(self) -> None:
-        self._turns: dict[str | None, _Turn] = {}  # by file
+        self._turns: dict[str | None, _WriteTurn] = {}  # by file
         self._waiting: list[Task] = []
 
     def install(self, patches: Patches) -> None:
@@ -90,11 +90,11 @@ class Sqlite:
 
     def _take_turn(self, file: str | None, connection: sqlite3.Connection) -> None:
         task = current()
-        turn = _Turn(_reference_to(connection), task)
+        turn = _WriteTurn(_reference_to(connection), task)
         self._turns[file] = turn
         task.process.at_death.append(partial(self._roll_back, file, turn))
 
-    def _roll_back(self, file: str | None, turn: _Turn) -> None:
+    def _roll_back(self, file: str | None, turn: _WriteTurn) -> None:
         connection = turn.connection()
         if self._turns[file] is turn and connection is not None and turn.task.process.kind != "test":
             with outside(), suppress(sqlite3.ProgrammingError):  # it is closed
@@ -153,7 +153,7 @@ def _connect(real: Callable[..., sqlite3.Connection], *args: Any, **options: Any
     if len(args) < _FACTORY:
         options["check_same_thread"] = False
         if current().process.kind != "test":
-            options.setdefault("factory", _Connection)
+            options.setdefault("factory", _SqliteConnection)
     return real(*args, **options)
 
 

@@ -18,10 +18,10 @@ _new_real_lock: Final = partial(_thread.allocate_lock)  # wrapped, or this name 
 
 def install(patches: Patches) -> None:
     """Replace them."""
-    patches.function(_thread.allocate_lock, _Lock)
+    patches.function(_thread.allocate_lock, _VirtualLock)
     patches.function(threading.RLock, _RLock)
     if threading.Lock is not _thread.allocate_lock:  # a class from Python 3.13 on
-        patches.everywhere(threading.Lock, _either_class(threading.Lock, _Lock))
+        patches.everywhere(threading.Lock, _either_class(threading.Lock, _VirtualLock))
     patches.everywhere(queue.SimpleQueue, _either_class(queue.SimpleQueue, queue.Queue))
     patches.function(_thread.start_new_thread, _start_new_thread)
     patches.method(threading.Thread, "start", _start)
@@ -34,7 +34,7 @@ def _either_class(real: type, virtual: type) -> type:
     return type(real.__name__, (), {"__new__": lambda _: make(), "__class_getitem__": classmethod(GenericAlias)})
 
 
-class _Lock:
+class _VirtualLock:
     """A lock for which tasks wait in virtual time. It is a real one too, as it may outlive the simulation."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class _RLock:
     """The same for `threading.RLock`, with the methods that `threading.Condition` and `multiprocessing` call."""
 
     def __init__(self) -> None:
-        self._lock = _Lock()
+        self._lock = _VirtualLock()
         self._owner = 0
         self._depth = 0
 

@@ -89,7 +89,7 @@ ENCODINGS: Final = {
 }
 
 
-class _Table:
+class _FlatBuffersTable:
     """Reads one FlatBuffers table, the kind of record in which Arrow stores the header of a message.
 
     At `place`, `data` holds the offset of the table. Fields are identified by their numbers in Arrow's schema.
@@ -114,9 +114,9 @@ class _Table:
     def number(self, field: int, form: str = "<q") -> int:
         return self._read(form, place) if (place := self.place(field)) else 0
 
-    def table(self, field: int) -> _Table:
+    def table(self, field: int) -> _FlatBuffersTable:
         _require(self.place(field) > 0)
-        return _Table(self._data, self.place(field))
+        return _FlatBuffersTable(self._data, self.place(field))
 
     def numbers(self, field: int, width: int) -> tuple[int, ...]:
         """All numbers of a vector whose items have `width` numbers of 64 bits each."""
@@ -144,7 +144,7 @@ def check_stream(stream: bytes) -> None:
             if not size:
                 return
             _require(0 < size <= len(rest) - 8)
-            message, rest = _Table(rest[8 : 8 + size], 0), rest[8 + size :]
+            message, rest = _FlatBuffersTable(rest[8 : 8 + size], 0), rest[8 + size :]
             kind, body_bytes = message.number(1, "<B"), message.number(3)
             _require(0 <= body_bytes <= len(rest) and kind in (_SCHEMA, _DICTIONARY, _BATCH))
             if kind != _SCHEMA:
@@ -154,7 +154,7 @@ def check_stream(stream: bytes) -> None:
         _require(False)
 
 
-def _check_batch(batch: _Table, body_bytes: int) -> None:
+def _check_batch(batch: _FlatBuffersTable, body_bytes: int) -> None:
     buffers = batch.numbers(2, 2)
     # Refuse a compressed batch (field 3). crdtcache writes none, and its unpacked size could not be checked.
     _require(not batch.place(3))

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
-from crdtcache.values.object_graphs import Table, position_of, resolve
+from crdtcache.values.object_graphs import ObjectNumbers, position_of, resolve
 
 IS_COPY: Final = "crdtcache.is_copy"
 """The key in `InstanceState.info` that marks an object from the cache."""
@@ -65,7 +65,7 @@ def _write_object(obj: object) -> object:
 
 
 def _write_objects(roots: list[Any]) -> object:
-    table = Table()
+    table = ObjectNumbers()
     for root in roots:
         table.position(root)
     # `position` appends each related object to the list, so this loop reaches those too.

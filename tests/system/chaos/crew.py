@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from crdtcache.demo.processes import Child, Crew
+from crdtcache.demo.processes import ChildProcess, Crew
 from tests.ports import free_port
 from tests.system.chaos.network import Network
 
@@ -61,7 +61,7 @@ async def eventually(check: Callable[[], Awaitable[None]], *, within: float) -> 
 class Worker:
     """One process with one node."""
 
-    def __init__(self, child: Child, settings: dict[str, Any]) -> None:
+    def __init__(self, child: ChildProcess, settings: dict[str, Any]) -> None:
         self.name = child.name
         self.child = child
         self.settings = settings
@@ -112,11 +112,11 @@ class Workers:
         self._logs = logs
         self._crew = Crew(nursery, logs, self._heard, self._died)
 
-    def _heard(self, child: Child, fields: dict[str, Any]) -> None:
+    def _heard(self, child: ChildProcess, fields: dict[str, Any]) -> None:
         if "id" not in fields:  # else the answer to an order that nobody waited for
             self.unexpected.append(f"{child.name} said unasked {fields}")
 
-    def _died(self, child: Child) -> None:
+    def _died(self, child: ChildProcess) -> None:
         self.unexpected.append(f"{child.name} ended with {child.process.returncode}:\n{child.last_words()}")
 
     async def launch(self, name: str, site: str = "", port: int = 2738, **settings: Any) -> Worker:

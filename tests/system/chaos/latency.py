@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import trio
 
-from crdtcache.demo.processes import Child, Crew
+from crdtcache.demo.processes import ChildProcess, Crew
 from tests.system.chaos.crew import Worker, Workers
 
 __all__ = ["Timed", "main", "measure"]
@@ -45,10 +45,10 @@ class _Echo:
 
     def __init__(self, nursery: trio.Nursery, logs: Path) -> None:
         self._crew = Crew(nursery, logs, lambda child, said: None, self._died)
-        self._client: Child | None = None
+        self._client: ChildProcess | None = None
 
     @staticmethod
-    def _died(child: Child) -> None:
+    def _died(child: ChildProcess) -> None:
         raise AssertionError(f"{child.name} ended:\n{child.last_words()}")
 
     async def start(self) -> None:

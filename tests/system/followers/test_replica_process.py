@@ -242,7 +242,7 @@ def test_a_worker_calls_the_function_in_peers_runs_handlers_and_logs_for_the_rep
 
 
 def test_a_worker_logs_a_traceback_of_the_replica_as_a_traceback(caplog):
-    records, error = replica._Records(), (ValueError, ValueError("why"), None)
+    records, error = replica._LogRelay(), (ValueError, ValueError("why"), None)
     records.handle(logging.LogRecord("crdtcache", logging.ERROR, "", 0, "a stranger\nsays", (), error))
     spawn_replica._log_for_replica(*records.waiting.pop())
     assert [(each.getMessage(), each.exc_text) for each in caplog.records] == [(r"a stranger\nsays", "ValueError: why")]

@@ -13,7 +13,7 @@ import pytest
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
-from crdtcache.storage.value_log.disk_room import Room
+from crdtcache.storage.value_log.disk_room import DiskRoom
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.segment_file import Segment, encode_record, id_of, segments_in
 from crdtcache.timeouts import TIMEOUTS
@@ -149,7 +149,7 @@ def small_disk(request, tmp_path, monkeypatch):
     """The settings of a node with room for about 400 values of `store`."""
     if request.param == "limit":
         return {"maxsize": 10, "max_disk_bytes": 800_000}
-    monkeypatch.setattr(Room, "left", lambda _: 900_000 - bytes_in(tmp_path))
+    monkeypatch.setattr(DiskRoom, "left", lambda _: 900_000 - bytes_in(tmp_path))
     return {"maxsize": 10}
 
 

@@ -31,7 +31,7 @@ _ORPHAN_S: Final = 4 * TIME_S  # CPU time after which a script ends itself, in c
 _NO_MEMORY: Final = b"-ERR the script needs more than %d MiB of memory\r\n" % (MEMORY_BYTES >> 20)
 
 
-class _Child:
+class _LuaSandbox:
     """One Lua state, and the three functions of Python that its sandbox uses."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ def _no_attribute(*_: object) -> NoReturn:
 
 def main() -> NoReturn:
     """Give up the right to open files and sockets, in case Lua has a flaw, and serve the node."""
-    child = _Child()
+    child = _LuaSandbox()
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     # Limit the process to eight times Lua's memory, which leaves room for Python's copies of values and for
     # `cjson.decode`.

@@ -9,7 +9,7 @@ import pytest
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import COUNT, EXPIRES, VALUE, Entry, Key, dead_entry, expired_entry, live_entry
 from crdtcache.core.map import expiry, forgetting
-from crdtcache.core.map.counter_value import Tally, sum_of
+from crdtcache.core.map.counter_value import CounterInputs, sum_of
 from crdtcache.core.map.internal_keys import FOLDED, register_key
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.tuning import Tuning
@@ -33,7 +33,7 @@ def touched(entry: Entry, ms: int, expires: int) -> Entry:
 def total(
     number: Entry | None, registers: dict[Key, Entry], now_ms: int, clear_version: tuple[int, int] = NEVER_CLEARED
 ):
-    whole = Tally("hits", number, registers, clear_version).value(now_ms)
+    whole = CounterInputs("hits", number, registers, clear_version).value(now_ms)
     return whole and whole[VALUE]
 
 

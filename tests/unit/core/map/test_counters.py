@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, STATE
-from crdtcache.core.map.counter_value import Tally
+from crdtcache.core.map.counter_value import CounterInputs
 from crdtcache.core.map.internal_keys import counter_of, register_key
 from crdtcache.errors import CounterError, KeyTypeError
 from sim.engine.manual import FAST, World
@@ -53,8 +53,8 @@ def test_increments_of_all_nodes_add_up_also_those_during_a_split() -> None:
 
 def test_a_new_node_adds_up_many_registers_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each one that came was added up with all before it: 1,000 took 3 s under the lock."""
-    world, plain, sums = World("a"), Tally.parts, []
-    monkeypatch.setattr(Tally, "parts", lambda *given: sums.append(1) or plain(*given))
+    world, plain, sums = World("a"), CounterInputs.parts, []
+    monkeypatch.setattr(CounterInputs, "parts", lambda *given: sums.append(1) or plain(*given))
     stamp = (world.wall_ms("a") - 1_000) << 16
     found = [(register_key("hits", n), (stamp + n, n, stamp + n, n, 0, stamp + n, COUNT, 1)) for n in range(1, 301)]
     random.Random(1).shuffle(found)

@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from crdtcache.core.entry import DEAD, EXPIRES, GHOST, STATE, VALUE, Entry, dead_entry, live_entry
-from crdtcache.core.repair.exchange import EXPECTED, Comparison, Phase
+from crdtcache.core.repair.exchange import EXPECTED, Comparison, RepairPhase
 from crdtcache.core.table.merkle_digest import ROOT
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import (
@@ -399,7 +399,7 @@ def test_only_what_the_peer_lacks_of_an_adopted_origin_is_offered_of_the_dead() 
 def test_the_phases_expect_each_message_of_a_repair_and_no_other() -> None:
     expected = {kind for kinds in EXPECTED.values() for kind in kinds}
     assert expected == set(RepairMessage.__args__)
-    assert set(EXPECTED) == set(Phase)
+    assert set(EXPECTED) == set(RepairPhase)
 
 
 # ---- when -----------------------------------------------------------------------------------------------------------

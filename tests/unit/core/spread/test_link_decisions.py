@@ -11,7 +11,7 @@ from crdtcache.core.entry import live_entry
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.spread import versions_ahead
 from crdtcache.core.spread.flow_control import Window
-from crdtcache.core.spread.topology import Delivery, Role
+from crdtcache.core.spread.topology import Delivery, ReceivedAs
 from crdtcache.core.wire.messages import Ahead, MemberRecord, Routes
 from sim.engine.manual import FAST, MS, World
 from tests.protocol.test_large_values import LARGE, linked
@@ -188,7 +188,7 @@ def test_versions_are_passed_on_at_once_unless_the_neighbour_reads_nothing(waiti
     link = replica._state.link_to(world["b"].origin)
     link.waiting = waiting
     replica.ready()
-    replica._components.forwarding.pass_ahead(Ahead(5, 100, []), Role.GATEWAY, news=True)
+    replica._components.forwarding.pass_ahead(Ahead(5, 100, []), ReceivedAs.GATEWAY, news=True)
     assert (link.waiting > waiting, link.number in replica.ready()) == (is_sent, is_sent)
 
 
@@ -224,7 +224,7 @@ def test_a_pull_of_all_writes_that_is_repeated_half_way_still_counts_as_a_join()
     for frontier in (0, 50):
         assert gaps.pulls(world.reading("a"), {5: frontier}.get, [link])
         gaps.answered(5, link.number, 0)
-    assert gaps.role(5, link.number) is Role.JOINED
+    assert gaps.role(5, link.number) is ReceivedAs.JOINED
 
 
 @pytest.mark.parametrize("frontier", [0, 50])
