@@ -28,6 +28,7 @@ from crdtcache.loading.results import Rule
 from crdtcache.loading.routes import find_view
 from crdtcache.loading.routes.inputs import RouteInputs, known_by_url
 from crdtcache.native import compiled
+from crdtcache.process import request_scope
 
 _READING: Final = ("GET", "HEAD")
 _FIELD: Final = re.compile(r"\{.*?}")
@@ -232,6 +233,7 @@ def _lacks_signals() -> bool:
 
 def _follow_flask(request_started: Any) -> None:
     if not _lacks_signals():
+        request_scope.follow_flask()
         request_started.connect(_note_flask_view)
 
 
@@ -247,12 +249,16 @@ def _follow_routes(kind: Any) -> None:
     @functools.wraps(handle)
     async def reporting(route: Any, scope: dict[str, Any], receive: object, send: object) -> Any:
         bound = handle.__get__(route, type(route))  # a tracer's wrapper learns its instance only by binding
-        if not (gates := _gates_in(find_view.layers_of(route.endpoint))):
-            return await bound(scope, receive, send)
-        for gate in gates:
-            gate.note_route()
-        with assigned(_routed, _Routed(gates, route, scope)):
-            return await bound(scope, receive, send)
+        of_request = request_scope.begin(scope, reporting)
+        try:
+            if not (gates := _gates_in(find_view.layers_of(route.endpoint))):
+                return await bound(scope, receive, send)
+            for gate in gates:
+                gate.note_route()
+            with assigned(_routed, _Routed(gates, route, scope)):
+                return await bound(scope, receive, send)
+        finally:
+            request_scope.end(of_request, reporting)
 
     kind.handle = reporting
 

@@ -1,0 +1,105 @@
+"""Lets the cache do some work once for each web request, and not once for each call in it.
+
+A request has one `RequestScope`. Several parties may see it begin: our middleware, the signals of Django and Flask, and
+the hook on Starlette's routes. The first of them opens the scope, and only that one ends it.
+
+Decision: the scope is noted in the request's WSGI environ or ASGI scope, so a later party can tell whether the scope in
+its context belongs to this request. The context alone cannot tell, because a server may start a request in a copy of
+the context of the one before, whose background tasks still run.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import MutableMapping
+from contextvars import ContextVar
+from typing import Any, Final, TypeAlias
+
+from crdtcache.context_variables import assign
+
+Request: TypeAlias = MutableMapping[str, Any]
+"""The WSGI environ or the ASGI scope of a request."""
+
+_KEY: Final = "crdtcache.request"
+
+
+class RequestScope:
+    """What the cache remembers for the length of one request. The tasks and threads of that request share it."""
+
+    __slots__ = ("caught_up_s", "is_over", "opener", "outer", "writes")
+
+    def __init__(self, opener: object, outer: RequestScope | None) -> None:
+        #: The party that has opened the scope, and will end it.
+        self.opener = opener
+        #: The request in which this one is nested, as when a view calls a test client.
+        self.outer = outer
+        #: A task that the request has started may outlive it, and still have the scope in its context.
+        self.is_over = False
+        #: For each node on a slow host, when it last caught up with its region (`cache.waiting_reads`).
+        self.caught_up_s: dict[object, float] = {}
+        #: The middleware's wait for the writes of this request (`contrib._shared.request_writes`), if it has one.
+        self.writes: Any = None
+
+
+_current: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
+
+
+def current() -> RequestScope | None:
+    """The scope of the caller's request; None outside a request."""
+    scope = _current.get()
+    return None if scope is None or scope.is_over else scope
+
+
+def begin(request: Request, opener: object) -> RequestScope:
+    """Make the scope of `request` the current one. Open it for `opener`, unless another party has."""
+    inherited = _current.get()
+    scope: RequestScope | None = request.get(_KEY)
+    if scope is None or scope.is_over:
+        outer = None if inherited is None or inherited.is_over else inherited
+        request[_KEY] = scope = RequestScope(opener, outer)
+    if scope is not inherited:
+        assign(_current, scope)
+    return scope
+
+
+def end(scope: RequestScope | None, opener: object) -> None:
+    """End `scope`, if `opener` has opened it."""
+    if scope is None or scope.opener is not opener:
+        return
+    outer = scope.outer
+    scope.is_over = True
+    scope.opener = scope.outer = None
+    if outer is not None and _current.get() is scope:
+        assign(_current, outer)
+
+
+def follow_flask() -> None:
+    """Open a scope for each request of Flask, which must be imported. Before 2.3, its signals need blinker."""
+    if "blinker" in sys.modules:
+        signals = sys.modules["flask.signals"]
+        signals.request_started.connect(_begin_in_flask)
+        signals.request_finished.connect(_end_in_flask)
+        signals.got_request_exception.connect(_end_in_flask)
+
+
+def _begin_in_flask(app: object, **_: object) -> None:
+    begin(sys.modules["flask"].request.environ, app)
+
+
+def _end_in_flask(app: object, **_: object) -> None:
+    end(current(), app)
+
+
+def begin_in_django(environ: Request | None = None, scope: Request | None = None, **_: object) -> None:
+    """The receiver of Django's `request_started`.
+
+    Under ASGI, some releases of Django send it in a copy of the context. Only the middleware gives a scope there.
+    """
+    request = environ if environ is not None else scope
+    if request is not None:
+        begin(request, begin_in_django)
+
+
+def end_in_django(**_: object) -> None:
+    """The receiver of Django's `request_finished`."""
+    end(current(), begin_in_django)
