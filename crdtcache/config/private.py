@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
 
-from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.settings import ARGUMENTS, Settings
 from crdtcache.errors import ConfigError
 
 VARIABLE: Final = "CRDTCACHE_PRIVATE"
@@ -29,14 +29,23 @@ PRIVATE: Final[Mapping[str, Any]] = {
 """The arguments that keep a cache inside its process."""
 
 
-def with_privacy(overrides: dict[str, Any]) -> dict[str, Any]:
-    """`overrides`, and `PRIVATE` over them if the variable asks for that. Raises `ConfigError` for an unclear value."""
+def wants_privacy() -> bool:
+    """Whether the variable asks for private caches. Raises `ConfigError` for an unclear value."""
     text = os.environ.get(VARIABLE, "").strip()
     try:
-        is_private = bool(text) and ARGUMENTS["follow"].from_text(text)  # it is read like any other switch
+        return bool(text and ARGUMENTS["follow"].from_text(text))  # it is read like any other switch
     except ValueError as error:
         raise ConfigError(f"{VARIABLE}={text!r}: {error}") from None
-    if not is_private:
+
+
+def is_private(settings: Settings) -> bool:
+    """Whether the entries of a node with these settings stay inside its process."""
+    return not any(getattr(settings, name) for name, value in PRIVATE.items() if not value)
+
+
+def with_privacy(overrides: dict[str, Any]) -> dict[str, Any]:
+    """`overrides`, and `PRIVATE` over them if the variable asks for that. Raises `ConfigError` for an unclear value."""
+    if not wants_privacy():
         return overrides
     _say_once()
     return {**overrides, **PRIVATE}

@@ -24,11 +24,8 @@ except ImportError as error:
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import StateError
-from crdtcache.loading.functions.cached import Cached
-from crdtcache.loading.routes.find_view import included_routes
-from crdtcache.loading.routes.gate import follow_frameworks
+from crdtcache.loading.routes.app_start import prepare_routes
 from crdtcache.timeouts import READY_S
-from crdtcache.values.registry import expect_results
 
 __all__ = ["Cache", "current", "lifespan"]
 
@@ -45,8 +42,7 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
 
     @asynccontextmanager
     async def lifecycle(app: Any) -> AsyncIterator[Mapping[str, Any]]:
-        follow_frameworks()  # all cached functions may have been defined before FastAPI was imported
-        _expect_response_models(app)
+        prepare_routes(app)
         async with node:
             await node.aready(ready_timeout)  # else the first requests would find no session
             if inner is None:
@@ -56,13 +52,6 @@ def lifespan(node: Node[Any, Any], inner: Lifespan | None = None, *, ready_timeo
                     yield {"crdtcache": node, **(state or {})}
 
     return lifecycle
-
-
-def _expect_response_models(app: Any) -> None:
-    """Let this process read what the cached routes of `app` have returned in other processes."""
-    for route in included_routes(app):
-        if isinstance(getattr(route, "endpoint", None), Cached):
-            expect_results(getattr(route, "response_model", None))
 
 
 async def current(connection: HTTPConnection) -> Node[Any, Any]:

@@ -1,10 +1,10 @@
-"""Read your writes: a response is sent when all processes of the region show what its request has written.
+"""The one line for web apps. It answers the readiness probe, and lets each user read their own writes on any host.
 
-    app = ReadYourWritesASGI(app, cache)                 # FastAPI, Starlette, Quart, Litestar
-    app.wsgi_app = ReadYourWritesWSGI(app.wsgi_app)      # Flask, with Flask-Caching
+    app.add_middleware(CrdtCacheASGI)                    # FastAPI, Starlette
+    app.wsgi_app = CrdtCacheWSGI(app.wsgi_app)           # Flask
 
-`cache` is a `Node`. Without it, the middleware waits for the nodes of all adapters of this process, and for that of
-`crdtcache.contrib.fastapi.lifespan`. Django has `crdtcache.contrib.django.ReadYourWritesMiddleware`.
+Django has `crdtcache.contrib.django.CrdtCacheMiddleware`. `ReadYourWritesASGI` and `ReadYourWritesWSGI` lack the probe,
+for an app that has its own, and `crdtcache.contrib.probe` has the probe alone.
 
 Decision: a request counts as a writer if the node has written while it ran. To tell the writes of concurrent requests
 apart, each `set` would have to look up its request. So a request that only reads may wait for a neighbour's write.
@@ -13,23 +13,30 @@ apart, each `set` would have to look up its request. So a request that only read
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
+from functools import partial
 from typing import Any, TypeAlias
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
-from crdtcache.contrib._shared.request_writes import Writes
+from crdtcache.contrib._shared.probe_answer import PATH, answer, asks_for, checked_path
+from crdtcache.contrib._shared.request_writes import Nodes, Writes
+from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
+from crdtcache.loading.routes.app_start import prepare_routes
 from crdtcache.timeouts import WAIT_S
 
-__all__ = ["ReadYourWritesASGI", "ReadYourWritesWSGI"]
+__all__ = ["CrdtCacheASGI", "CrdtCacheWSGI", "ReadYourWritesASGI", "ReadYourWritesWSGI"]
 
 _Message: TypeAlias = MutableMapping[str, Any]
+_Receive: TypeAlias = Callable[[], Awaitable[_Message]]
 _Send: TypeAlias = Callable[[_Message], Awaitable[None]]
 
 
 class ReadYourWritesASGI:
     """ASGI middleware that delays a response until the region has the request's writes.
 
-    It waits before the headers and before the end of a stream, each time for at most `timeout`.
+    It waits before the headers and before the end of a stream, each time for at most `timeout`. Without
+    `node`, it waits for the nodes of the adapters and of `crdtcache.contrib.fastapi.lifespan`. In a process without
+    these, it waits for each node that was started.
     """
 
     def __init__(
@@ -39,12 +46,16 @@ class ReadYourWritesASGI:
         self._node = node
         self._wait_s = seconds(timeout)
 
-    async def __call__(self, scope: _Message, receive: Callable[[], Awaitable[_Message]], send: _Send) -> None:
+    async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
         """Serve one connection."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        writes = Writes(self._node, self._wait_s, scope.get("state", {}).get("crdtcache"))
+        others = partial(nodes_of_framework, scope.get("state", {}).get("crdtcache"))
+        await self._serve(scope, receive, send, _given_or(self._node, others))
+
+    async def _serve(self, scope: _Message, receive: _Receive, send: _Send, nodes: Nodes) -> None:
+        writes = Writes(scope, nodes, self._wait_s)
         streams = False
 
         async def send_later(message: _Message) -> None:
@@ -68,19 +79,20 @@ class ReadYourWritesASGI:
 class ReadYourWritesWSGI:
     """WSGI middleware that delays a response until the region has the request's writes.
 
-    It waits before the headers and before the end of a stream, each time for at most `timeout`.
+    It waits before the headers and before the end of a stream, each time for at most `timeout`. Without
+    `node`, it waits for the nodes of the adapters. In a process without adapters, it waits for each started node.
     """
 
     def __init__(
         self, app: Callable[..., Iterable[bytes]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S
     ) -> None:
         self._app = app
-        self._node = node
+        self._nodes = _given_or(node, nodes_of_framework)
         self._wait_s = seconds(timeout)
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
-        with Writes(self._node, self._wait_s) as writes:
+        with Writes(environ, self._nodes, self._wait_s) as writes:
             writes.catch_up()
             try:
                 body = self._app(environ, start_response)
@@ -90,6 +102,68 @@ class ReadYourWritesWSGI:
         whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
         # Lists and file wrappers are not wrapped, because the server recognizes them and sends them faster.
         return body if whole else _Stream(body, writes)
+
+
+class CrdtCacheASGI(ReadYourWritesASGI):
+    """All that an ASGI app needs beside its cache: `app.add_middleware(CrdtCacheASGI)`.
+
+    A request for `path` gets 200 once the caches are ready, and 503 before. Any other response is delayed until the
+    region has the writes of its request, for at most `timeout`. Without `node`, this covers all nodes of the process.
+    """
+
+    def __init__(
+        self,
+        app: Callable[..., Awaitable[None]],
+        node: Node[Any, Any] | None = None,
+        timeout: Seconds = WAIT_S,
+        path: str = PATH,
+    ) -> None:
+        super().__init__(app, node, timeout)
+        self._nodes = _given_or(node, all_nodes)
+        self._path = checked_path(path)
+        self._is_prepared = False
+
+    async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
+        """Serve one connection."""
+        if not self._is_prepared:
+            self._is_prepared = True
+            prepare_routes(scope.get("app", self._app))
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+        elif asks_for(self._path, scope):
+            await answer(self._node, all_nodes).to_asgi(send)
+        else:
+            await self._serve(scope, receive, send, self._nodes)
+
+
+class CrdtCacheWSGI(ReadYourWritesWSGI):
+    """All that a WSGI app needs beside its cache: `app.wsgi_app = CrdtCacheWSGI(app.wsgi_app)`.
+
+    A request for `path` gets 200 once the caches are ready, and 503 before. Any other response is delayed until the
+    region has the writes of its request, for at most `timeout`. Without `node`, this covers all nodes of the process.
+    """
+
+    def __init__(
+        self,
+        app: Callable[..., Iterable[bytes]],
+        node: Node[Any, Any] | None = None,
+        timeout: Seconds = WAIT_S,
+        path: str = PATH,
+    ) -> None:
+        super().__init__(app, node, timeout)
+        self._node = node
+        self._nodes = _given_or(node, all_nodes)
+        self._path = checked_path(path)
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Serve one request."""
+        if environ.get("PATH_INFO") == self._path:
+            return answer(self._node, all_nodes).to_wsgi(environ, start_response)
+        return super().__call__(environ, start_response)
+
+
+def _given_or(node: Node[Any, Any] | None, others: Nodes) -> Nodes:
+    return others if node is None else lambda: [node]
 
 
 class _Stream:

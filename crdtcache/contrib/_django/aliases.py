@@ -45,8 +45,12 @@ def site_namespaces() -> set[str]:
 
 def join_once(**_: object) -> None:
     """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
-    if not is_first_request():
-        return
+    if is_first_request():
+        join_all()
+
+
+def join_all() -> None:
+    """Start the nodes of all aliases. Outside an event loop, also wait for their entries."""
     for alias in own_aliases():
         with failed_start_logged(ImproperlyConfigured, ImportError):
             caches[alias]._first_use.join()  # noqa: SLF001 - of a backend of ours, or of a bridge

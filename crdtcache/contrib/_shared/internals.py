@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
+from crdtcache.assembly import assemblies
 from crdtcache.cache.interfaces.cluster_view import Trace
 from crdtcache.cache.locks.lock_entry import LockEntry
 from crdtcache.cache.partition_ttl import PartitionTtl
@@ -12,6 +13,7 @@ from crdtcache.cache.prefetch import Prefetch, must_ask
 from crdtcache.cache.scans import Scans
 from crdtcache.cache.waiting_reads import Lookups, WaitPolicy
 from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.config.private import is_private
 from crdtcache.config.settings import Settings
 from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Value, Version, may_flag
@@ -170,10 +172,6 @@ class Internals:
         """Say which namespaces `clear_outside` leaves alone in this application. It stops the loads of other keys."""
         self._loads.excluded = tuple(f"{name}:" for name in sorted(namespaces))
 
-    def last_write(self) -> int:
-        """The stamp of the node's last write, not counting the touches that extend sliding entries."""
-        return self._loads.sliding.last_other_write()
-
     def last_version(self) -> Version:
         """The version of this process's last write for which other nodes can `wait_seen`."""
         state = self._parts.state
@@ -247,6 +245,35 @@ class Internals:
     def lock_entry(self, key: Any, wait_s: float | None, wait_policy: WaitPolicy) -> LockEntry:
         """The entry of a lock, whose elections wait up to `wait_s` for the region."""
         return LockEntry(self._loads, self.waiting, key, wait_s, wait_policy)
+
+
+# A middleware calls the next three functions in each request, so they make no `Internals`.
+
+
+def started_nodes() -> list[Node[Any, Any]]:
+    """The nodes of this process that were started and not closed."""
+    nodes: list[Any] = []
+    for reference in assemblies.valuerefs():  # a copy, since other threads may add a node meanwhile
+        parts = reference()
+        if parts is not None and parts.lifecycle.is_started:
+            nodes.append(parts.node)
+    return nodes
+
+
+def last_write(node: Node[Any, Any]) -> int:
+    """The stamp of the node's last write, not counting the touches that extend sliding entries."""
+    return assembly_of(node).loads.sliding.last_other_write()
+
+
+def is_on_slow_host(node: Node[Any, Any]) -> bool:
+    """Whether the region's waits skip this node, so that it has to catch up before it reads."""
+    return assembly_of(node).state.cluster.in_sync.is_out
+
+
+def private_nodes() -> list[Node[Any, Any]]:
+    """The nodes whose entries stay inside this process, as those of a test run do."""
+    existing = filter(None, (reference() for reference in assemblies.valuerefs()))
+    return [cast("Node[Any, Any]", parts.node) for parts in existing if is_private(parts.settings)]
 
 
 def _is_same(one: object, other: object) -> bool:

@@ -1,63 +1,68 @@
-"""The one wait for the region at the end of a request, which the middleware makes.
+"""Lets a request wait once, at its end, until the region has its writes. The middleware makes that wait.
 
 Until then the adapters leave their waits after deletes and saves to it, so 25 invalidations cost one round trip.
 """
 
 from __future__ import annotations
 
-from contextvars import ContextVar
-from typing import Any, Final, Self
+from collections.abc import Callable
+from typing import Any, Self, TypeAlias
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Reach
-from crdtcache.context_variables import assign
-from crdtcache.contrib._shared.first_use import adapted_nodes
-from crdtcache.contrib._shared.internals import Internals
+from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_write
 from crdtcache.contrib._shared.outages import USUAL
+from crdtcache.process import request_scope
 from crdtcache.process.steps import await_
 
-_current: Final[ContextVar[Writes | None]] = ContextVar("writes of the request", default=None)
+Nodes: TypeAlias = Callable[[], list[Node[Any, Any]]]
+"""Returns the nodes that a middleware looks after. A request may add one, by the first use of an adapter."""
 
 
 class Writes:
-    """Lets a request wait once for the region to confirm all its writes, on `node` or else on all adapters' nodes.
+    """The writes of one `request` on `nodes`. Its `with` opens the scope of that request, if nobody has yet.
 
-    Inside its `with`, adapters skip their own waits until `wait` is first called. After that they wait by themselves
+    Inside the `with`, adapters skip their own waits until `wait` is first called. After that they wait by themselves
     again, as for the writes of a streamed response or a background task.
     """
 
-    def __init__(self, node: Node[Any, Any] | None, wait_s: float, also: Node[Any, Any] | None = None) -> None:
-        self._nodes = (lambda: [node]) if node is not None else lambda: [*adapted_nodes(), also]
+    __slots__ = ("_nodes", "_outer", "_request", "_scope", "_stamps", "_to", "_wait_s", "takes_waits")
+
+    def __init__(self, request: request_scope.Request, nodes: Nodes, wait_s: float) -> None:
+        self._request = request
+        self._nodes = nodes
         self._wait_s = wait_s
-        self._seen: dict[Node[Any, Any], int] = {}
         self._to: Reach = "region"
-        self._writers()
+        # For each node, the stamp of its last write that needs no wait.
+        self._stamps = {node: last_write(node) for node in nodes()}
         self.takes_waits = True
 
     def __enter__(self) -> Self:
-        self._outer = _current.get()
-        assign(_current, self)
+        self._scope = scope = request_scope.begin(self._request, self)
+        self._outer = scope.writes
+        scope.writes = self
         return self
 
     def __exit__(self, *_: object) -> None:
         self.takes_waits = False
-        assign(_current, self._outer)
+        self._scope.writes = self._outer
+        request_scope.end(self._scope, self)
 
     def catch_up(self) -> None:
         """On a slow host, wait for the writes of earlier requests, so that even a plain `get` shows them."""
-        for node in self._seen:
-            Internals(node).lookups.catch_up_here(USUAL)
+        for node in self._stamps:
+            if is_on_slow_host(node):
+                Internals(node).lookups.catch_up_here(USUAL)
 
     async def acatch_up(self) -> None:
         """As `catch_up`, in an event loop."""
-        for node in self._seen:
-            lookups = Internals(node).lookups
-            if lookups.is_out():
-                await await_(lookups.catch_up(USUAL))
+        for node in self._stamps:
+            if is_on_slow_host(node):
+                await await_(Internals(node).lookups.catch_up(USUAL))
 
     def take_over(self, node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
         """Whether the end of the request will wait for `node`. If so, at least for `wait_s`, and for `to`."""
-        if not (self.takes_waits and any(each is node for each in self._nodes())):
+        if not (self.takes_waits and node in self._nodes()):
             return False
         self._wait_s = max(self._wait_s, wait_s)
         if to == "all":
@@ -66,25 +71,34 @@ class Writes:
 
     def wait(self) -> None:
         """Wait for the region, if there are writes that were not waited for."""
-        self.takes_waits = False
-        for node in self._writers():
+        for node in self._take_writers():
             Internals(node).waiting.wait_region(self._wait_s, self._to)
 
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
-        self.takes_waits = False
-        for node in self._writers():
+        for node in self._take_writers():
             await Internals(node).waiting.await_region(self._wait_s, self._to)
 
-    def _writers(self) -> list[Node[Any, Any]]:
-        before, nodes = self._seen, [node for node in self._nodes() if node is not None]
-        self._seen = {node: Internals(node).last_write() for node in nodes}
-        return [node for node, stamp in self._seen.items() if stamp != before.get(node, 0)]
+    def _take_writers(self) -> list[Node[Any, Any]]:
+        """The nodes that have written since the last call."""
+        self.takes_waits = False
+        writers = []
+        for node in self._nodes():
+            stamp = last_write(node)
+            if stamp != self._stamps.get(node, 0):
+                self._stamps[node] = stamp
+                writers.append(node)
+        return writers
+
+
+def _of_request() -> Writes | None:
+    scope = request_scope.current()
+    return None if scope is None else scope.writes
 
 
 def leave_to_request(node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
     """Leave a wait for the region to the end of the caller's request. False if the caller must wait by itself."""
-    return (writes := _current.get()) is not None and writes.take_over(node, wait_s, to)
+    return (writes := _of_request()) is not None and writes.take_over(node, wait_s, to)
 
 
 def wait_at_once() -> None:
@@ -92,5 +106,5 @@ def wait_at_once() -> None:
 
     A log-out needs that, because it checks after each confirmation whether another request has saved the session again.
     """
-    if (writes := _current.get()) is not None:
+    if (writes := _of_request()) is not None:
         writes.takes_waits = False

@@ -218,6 +218,11 @@ def _gates_in(layers: list[Any]) -> list[RouteGate]:
     return [gate for gate in gates if isinstance(gate, RouteGate)]
 
 
+def is_cached(endpoint: object) -> bool:
+    """Whether `endpoint` is a function under `cached`."""
+    return bool(_gates_in([endpoint]))
+
+
 def follow_frameworks() -> None:
     """Have the frameworks that are imported by now report their requests."""
     for module, name, follow in _HOOKS:

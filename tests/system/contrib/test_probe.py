@@ -14,7 +14,8 @@ import pytest
 import trio
 
 from crdtcache import ConfigError, Node
-from crdtcache.contrib import probe
+from crdtcache.contrib._shared import served_nodes
+from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.contrib.probe import ProbeASGI, ProbeWSGI
 from tests.extras import needed
 from tests.pages import PAGES
@@ -47,7 +48,9 @@ def asgi(path, /, state=None, root="", **options):
 def adapted(monkeypatch):
     nodes = []
     monkeypatch.delitem(sys.modules, "crdtcache.contrib._django.aliases", raising=False)  # of other tests
-    monkeypatch.setattr(probe, "adapted_nodes", lambda: nodes)
+    monkeypatch.setattr(served_nodes, "adapted_nodes", lambda: [*nodes])
+    earlier = started_nodes()
+    monkeypatch.setattr(served_nodes, "started_nodes", lambda: [n for n in started_nodes() if n not in earlier])
     yield nodes
     for node in nodes:
         node.close(1)
@@ -65,6 +68,13 @@ def test_it_waits_for_the_second_cluster_too(get, adapted):
         assert get("/readyz") == 503
         eventually(lambda: get("/readyz") == 200)  # the probe has started the node, which waited for its first use
         assert new["session"] == "Ada"
+
+
+@pytest.mark.parametrize("get", [wsgi, asgi])
+def test_it_finds_a_plain_node_while_that_runs(get):
+    with Node(listen=None, control=False):
+        assert get("/readyz") == 200
+    assert get("/readyz") == 503
 
 
 def test_it_finds_the_node_of_fastapis_lifespan_behind_a_proxy():

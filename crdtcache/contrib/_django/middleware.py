@@ -1,0 +1,86 @@
+"""Django's middleware: the readiness probe, and the wait by which a user reads their own writes on any host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from asgiref.sync import iscoroutinefunction, markcoroutinefunction
+from django.conf import settings
+from django.http import HttpResponse
+from django.urls import get_resolver
+from django.utils.log import log_response
+
+from crdtcache.contrib._django.aliases import join_all
+from crdtcache.contrib._shared.probe_answer import PATH, answer
+from crdtcache.contrib._shared.request_writes import Nodes, Writes
+from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
+from crdtcache.timeouts import WAIT_S
+
+
+class ReadYourWritesMiddleware:
+    """For the top of MIDDLEWARE: a response is sent when the region shows all that its request wrote to a cache."""
+
+    sync_capable = async_capable = True
+
+    def __init__(self, get_response: Callable[[Any], Any]) -> None:
+        self._get_response = get_response
+        self._nodes: Nodes = nodes_of_framework
+        self._is_async = iscoroutinefunction(get_response)
+        if self._is_async:
+            markcoroutinefunction(self)
+
+    def __call__(self, request: Any) -> Any:
+        """Get the response, and then wait up to `WAIT_S` until the region has the writes of the request."""
+        if self._is_async:
+            return self._serve(request)
+        with self._writes_of(request) as writes:
+            writes.catch_up()
+            response = self._get_response(request)
+        writes.wait()
+        return response
+
+    async def _serve(self, request: Any) -> Any:
+        with self._writes_of(request) as writes:
+            await writes.acatch_up()
+            response = await self._get_response(request)
+        await writes.await_()
+        return response
+
+    def _writes_of(self, request: Any) -> Writes:
+        environ_or_scope = getattr(request, "environ", None) or getattr(request, "scope", {})
+        return Writes(environ_or_scope, self._nodes, WAIT_S)
+
+
+class CrdtCacheMiddleware(ReadYourWritesMiddleware):
+    """All that a site needs beside its cache. It belongs at the top of MIDDLEWARE.
+
+    It starts the aliases of CACHES when the server loads the site. `/readyz` answers 200 once all caches of the process
+    are ready, and 503 before. Any other response is sent when the region has the writes of its request.
+    """
+
+    def __init__(self, get_response: Callable[[Any], Any]) -> None:
+        super().__init__(get_response)
+        self._nodes = all_nodes
+        join_all()
+
+    def __call__(self, request: Any) -> Any:
+        """Answer the probe, or serve a request as `ReadYourWritesMiddleware` does."""
+        if request.path_info != PATH:
+            return super().__call__(request)
+        return _aprobe(request) if self._is_async else _probe(request)
+
+
+def _probe(request: Any) -> Any:
+    # Django imports the views at its first request, and their modules may make a node. No request precedes the probe.
+    if getattr(settings, "ROOT_URLCONF", None):
+        _ = get_resolver().url_patterns
+    found = answer(None, all_nodes)
+    response = HttpResponse(found.body, status=found.status.value, headers=dict(found.headers))
+    # Django logs each response once. As an error, the 503 of a starting host would be mailed to the ADMINS.
+    log_response("%s: %s", response.reason_phrase, PATH, response=response, request=request, level="debug")
+    return response
+
+
+async def _aprobe(request: Any) -> Any:
+    return _probe(request)
