@@ -27,6 +27,7 @@ from crdtcache.core.entry import GHOST, STATE, Entry, Key
 from crdtcache.core.map.eviction import MOST_REFETCHES
 from crdtcache.core.waits import cancel
 from crdtcache.errors import ConfigError, NoAnswer
+from crdtcache.process import request_scope
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.steps import Poll, StepsTo, block
 from crdtcache.process.wait import now
@@ -39,6 +40,8 @@ _QUIET_S: Final = 5.0
 _PAUSE_S: Final = 0.02
 _LONGEST_PAUSE_S: Final = 0.4
 _RETRY_S: Final = 0.001  # the pause before any other attempt
+# The reads of a web request share one catch-up for this long. A longer request, such as a stream, repeats it.
+_SHARED_CATCH_UP_S: Final = 5.0
 
 _in_batch: Final[ContextVar[Lookups | None]] = ContextVar("lookups that have caught up", default=None)
 
@@ -109,6 +112,16 @@ class Lookups:
         """Whether this host is out of the in-sync set, so that a call that relies on waits has to `catch_up`."""
         return self._state.cluster.in_sync.is_out
 
+    def owes_catch_up(self) -> bool:
+        """Whether a read has to `catch_up` first. The reads of one web request share a catch-up.
+
+        A call that changes an entry does not ask this, because it must also beat what was confirmed during its request.
+        """
+        if not self.is_out():
+            return False
+        scope = request_scope.current()
+        return scope is None or now() - scope.caught_up_s.get(self, -inf) > _SHARED_CATCH_UP_S
+
     def is_local(self, key: Any) -> bool:
         """Whether `get` would answer at once, and with an entry that is current."""
         state = self._state
@@ -121,13 +134,14 @@ class Lookups:
         """
         cluster = self._state.cluster
         if not strict:
-            may_be_stale = cluster.readiness().is_behind or cluster.in_sync.is_out
+            may_be_stale = cluster.readiness().is_behind or (cluster.in_sync.is_out and self.owes_catch_up())
             return UNTRUSTED if may_be_stale else self._mapping.get(key, MISSING)
-        if not self.is_sure(strict=True) or cluster.in_sync.is_out:
+        if not self.is_sure(strict=True) or (cluster.in_sync.is_out and self.owes_catch_up()):
             return UNTRUSTED
         value = self._mapping.get(key, MISSING)
         # Meanwhile a new replica may have answered, with an old entry of its disk.
-        return UNTRUSTED if self.is_behind() or cluster.in_sync.is_out else value
+        may_be_stale = self.is_behind() or (cluster.in_sync.is_out and self.owes_catch_up())
+        return UNTRUSTED if may_be_stale else value
 
     def look_here(self, key: Any, *, strict: bool = False) -> Any:
         """As `look`, for an event loop: the result is also UNTRUSTED if a follower would have to ask its upstream."""
@@ -183,15 +197,19 @@ class Lookups:
         end_s = min(end_s, now() + wait_policy.outage_s)
         if self._gives_up(wait_policy, end_s):
             return False
+        began_s = now()
         wait = self._state.cluster.catch_up(election_key, max(0.0, end_s - now()))
         try:
             with span("wait_ready", nested=True):
                 yield self._until(lambda: wait.step() or self._gives_up(wait_policy, end_s), end_s - now())
-            return wait.step() and wait.result()
+            has_caught_up = wait.step() and wait.result()
         except ConfigError:  # the next upstream runs a release that lacks the call, and so is never out
             return True
         finally:
             cancel(wait)
+        if has_caught_up and (scope := request_scope.current()) is not None:
+            scope.caught_up_s[self] = began_s
+        return has_caught_up
 
     def catch_up_here(self, wait_policy: WaitPolicy) -> bool:
         """Block for a `catch_up`, if one is needed and this thread may wait. Returns whether one was made."""
@@ -251,7 +269,7 @@ class Lookups:
                         yield self._until(
                             lambda: not self.is_behind() or self._gives_up(wait_policy, end_s), end_s - now()
                         )
-                if not (yield from self.catch_up(wait_policy, end_s)):
+                if self.owes_catch_up() and not (yield from self.catch_up(wait_policy, end_s)):
                     return _unanswered(wait_policy, default, "this host is slow, and has not caught up with its region")
                 yield prefetch
                 if (value := self._mapping.get(key, MISSING)) is not MISSING and not self.is_behind():

@@ -10,7 +10,7 @@ from dogpile.cache import make_region
 from crdtcache import native
 from crdtcache.contrib import django, dogpile, flask  # noqa: F401 - dogpile registers its backend
 from crdtcache.contrib._shared.first_use import FirstUse
-from crdtcache.contrib.middleware import ReadYourWritesWSGI
+from crdtcache.contrib.middleware import CrdtCacheWSGI, ReadYourWritesWSGI
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.server.http.metrics import exposition
 from crdtcache.testing import Simulation, sleep
@@ -38,6 +38,17 @@ class Site:
 
     def behind_middleware(self, *call):
         return ReadYourWritesWSGI(lambda *_: [self.use(*call)], self.node)({}, None)[0]
+
+    def page(self, keys, pause_s=0):
+        """One request, which reads each key in three ways. Returns what it has found last."""
+
+        def app(*_):
+            for key in keys:
+                sleep(pause_s)
+                found = [self.django.get(key), self.django.get_many([key]).get(key), self.sessions.get(key)]
+            return found
+
+        return CrdtCacheWSGI(app, self.node)({}, None)[0]
 
     def save_session(self):
         if self.django.get(SESSION):
@@ -101,6 +112,18 @@ def check_plain_reads(sim):
     assert slowly(sim, "node", "get", "plain") == 2
 
 
+def check_one_catch_up_for_each_request(sim):
+    assert quickly(sim, "django", "add", "row", "old")
+    began = sim.now
+    assert sim.call(Site.page, ["row"] * 10, at=SLOW) == "old"
+    assert 0.3 <= sim.now - began < 0.4
+    quickly(sim, "django", "delete", "row")
+    assert sim.call(Site.page, ["row"], at=SLOW) is None
+    began = sim.now
+    sim.call(Site.page, ["row"] * 2, 3, at=SLOW)
+    assert 6.6 <= sim.now - began < 6.7, "a long request catches up again"
+
+
 def check_a_log_out_beats_a_save(sim):
     assert quickly(sim, "django", "add", SESSION, {"cart": 0})
     sim.call(Site.save_session, at=SLOW)
@@ -142,6 +165,7 @@ def test_a_late_host_pays_for_itself(sharing):
         check_sessions(sim)
         check_adapters(sim)
         check_plain_reads(sim)
+        check_one_catch_up_for_each_request(sim)
         check_a_log_out_beats_a_save(sim)
         check_one_winner(sim)
         check_a_timeout_bounds_the_catch_up(sim)

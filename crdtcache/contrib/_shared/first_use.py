@@ -208,14 +208,14 @@ class FirstUse:
     def request(self, keys: Iterable[str], wait_policy: WaitPolicy = USUAL) -> AbstractContextManager[None]:
         """Ask for the entries and the evicted values of `keys`. In the returned block, `fetch` needs no round trip."""
         internals = self.started()
-        has_caught_up = self._lookups.catch_up_here(wait_policy)
+        has_caught_up = self._lookups.owes_catch_up() and self._lookups.catch_up_here(wait_policy)
         internals.request(keys)
         return self._lookups.caught_up() if has_caught_up else nullcontext()
 
     async def arequest(self, keys: Sequence[str], wait_policy: WaitPolicy = USUAL) -> AbstractContextManager[None]:
         """As `request`, in an event loop."""
         await self.aready()
-        has_caught_up = self._lookups.is_out() and await await_(self._lookups.catch_up(wait_policy))
+        has_caught_up = self._lookups.owes_catch_up() and await await_(self._lookups.catch_up(wait_policy))
         with self.internals.prefetch(keys) as prefetch:
             await prefetch.await_()
             self.internals.request(keys)
