@@ -12,15 +12,16 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from math import inf
 from pathlib import Path
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, finalize
 
 from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.cache.waiting_reads import UNTRUSTED, WaitPolicy
@@ -34,7 +35,7 @@ from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import await_until
 
-__all__ = ["FirstUse", "adapted_nodes", "given", "shared"]
+__all__ = ["FirstUse", "adapted_nodes", "ending_with", "given", "shared"]
 
 _adapted: WeakValueDictionary[int, Node[str, Any]] = WeakValueDictionary()
 _served: set[int] = set()  # the pids of this process and its ancestors, if they have served a request
@@ -154,6 +155,10 @@ class FirstUse:
         if not self._node.running:
             self._end = None
             self._over = False
+
+    def close(self) -> None:
+        """Close the node, whose app has ended."""
+        self._node.close()
 
     def fetch(self, key: str, default: object, wait_policy: WaitPolicy = USUAL) -> Any:
         """The value, or `default`. It waits for the end of an outage, and for an evicted value."""
@@ -292,17 +297,38 @@ def given(node: Node[str, Any], url: str | None, options: Mapping[str, Any], tim
     return FirstUse(node, timeout)
 
 
-def shared(url: str | None, options: Mapping[str, Any], timeout: float, beside: Sequence[Location] = ()) -> FirstUse:
+def shared(
+    url: str | None,
+    options: Mapping[str, Any],
+    timeout: float,
+    beside: Sequence[Location] = (),
+    among: dict[str, FirstUse] | None = None,
+) -> FirstUse:
     """The node with these settings, one for the whole process. Without a URL, it has the CRDTCACHE_ variables.
 
     Django makes a backend for each thread, and test suites make an app for each test. `beside`: the locations of
-    all caches of the application, in their order.
+    all caches of the application, in their order. `among`: the nodes to share, if not those of the process.
     """
+    nodes = _shared if among is None else among
     name = repr((url, sorted(options.items())))
-    if name not in _shared:
+    if name not in nodes:
         arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}
         made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
         first_use = FirstUse(made, timeout)
         first_use.internals.mark_adapted(adapted=arguments.get("one_copy_per_host") is not False)
-        _shared.setdefault(name, first_use)
-    return _shared[name]
+        nodes.setdefault(name, first_use)
+    return nodes[name]
+
+
+def ending_with(app: object) -> dict[str, FirstUse]:
+    """An `among` for `shared`, whose nodes are closed when `app` is collected."""
+    nodes: dict[str, FirstUse] = {}
+    finalize(app, _close_aside, nodes).atexit = False  # type: ignore[misc]
+    return nodes
+
+
+def _close_aside(nodes: dict[str, FirstUse]) -> None:
+    """The collector may run in an event loop, or under any lock. So a thread does the closing."""
+    for first_use in nodes.values():
+        with suppress(RuntimeError):  # if no thread can start, the node is closed when the process ends
+            threading.Thread(target=first_use.close, name="crdtcache close", daemon=True).start()

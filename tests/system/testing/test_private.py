@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import pytest
 from crdtcache import ConfigError, Node
 from crdtcache.node import assembly_of
 from tests.extras import needed
+from tests.waiting import eventually
 
 TRAVEL = """
 def travel(cache):
@@ -49,6 +51,61 @@ def test_the_setting_of_pytest_holds_from_the_first_import(tmp_path, run):
     (tmp_path / "conftest.py").write_text("from crdtcache import Node\ncache = Node.from_env().start()")
     (tmp_path / "test_it.py").write_text(f"{TRAVEL}\nfrom conftest import cache\ndef test_it(): travel(cache)")
     assert "1 passed" in run("-m", "pytest", "-q")
+
+
+EACH_TEST = """
+import freezegun, pytest
+from crdtcache import Node
+
+cache = Node.from_env().start()
+with_port = Node(listen="127.0.0.1:0", control=False).start()
+with_port["kept"] = 1
+database = {}
+
+@cache.cached(ttl="1h")
+def name_of(user_id):
+    return database[user_id]
+
+@pytest.mark.parametrize(("name", "year"), [("Ada", "2031"), ("Bob", "2020"), ("Eve", "2020")])
+def test_it(name, year):
+    with freezegun.freeze_time(f"{year}-01-14"):
+        assert (len(cache), with_port.peek("kept"), cache.incr("visits")) == (0, 1, 1)
+        database[1] = name
+        assert name_of(1) == name
+        database[1] = "changed"
+        assert name_of(1) == name
+"""
+
+
+def test_one_more_line_empties_the_cache_before_each_test(tmp_path, run):
+    (tmp_path / "pytest.ini").write_text("[pytest]\ncrdtcache_private = true\nusefixtures = empty_cache")
+    (tmp_path / "test_it.py").write_text(EACH_TEST)
+    assert "3 passed" in run("-m", "pytest", "-q")
+
+
+def test_only_a_private_cache_is_emptied(request, monkeypatch):
+    monkeypatch.delenv("CRDTCACHE_PRIVATE", raising=False)
+    with pytest.raises(pytest.fail.Exception, match="crdtcache_private = true"):
+        request.getfixturevalue("empty_cache")
+
+
+def test_each_flask_app_has_a_private_node_that_ends_with_it(monkeypatch):
+    flask, caching = needed("flask"), needed("flask_caching")
+    monkeypatch.setenv("CRDTCACHE_PRIVATE", "1")
+
+    def run_test(name):
+        app = flask.Flask("shop")
+        config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache"}
+        one, other = (caching.Cache(app, config=config) for _ in range(2))
+        with app.app_context():
+            assert one.get("user") is None
+            one.set("user", name)
+            assert other.get("user") == name
+            return one.cache.node
+
+    nodes = [run_test("Ada"), run_test("Bob")]
+    gc.collect()
+    eventually(lambda: not any(node.running for node in nodes))
 
 
 def test_the_runner_of_django_ignores_variables_and_locations(tmp_path, run):
