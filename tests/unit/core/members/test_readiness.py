@@ -6,6 +6,7 @@ from itertools import combinations
 
 import pytest
 
+from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
 from crdtcache.runtime.views.replica_conditions import search_of
@@ -109,6 +110,7 @@ def test_only_an_answer_ends_the_wait_before_the_join_timeout(seed):
 
 
 DEAD = "10.0.0.9:2738"
+HOUR_MS = 3_600_000
 
 
 def boot(names, disk=None, seeds=(DEAD,)):
@@ -126,8 +128,19 @@ def boot(names, disk=None, seeds=(DEAD,)):
     return world
 
 
-def disk_of(replica):
-    return encode_accounted(replica.persistence.checkpoint().accounted)
+def disk_of(replica, age_ms=2 * HOUR_MS):
+    """The context that `replica` saves, as if that had happened `age_ms` ago."""
+    saved = replica.persistence.checkpoint().accounted
+    return encode_accounted(saved._replace(stamp=saved.stamp - (age_ms << COUNTER_BITS)))
+
+
+@pytest.mark.parametrize(("age_ms", "is_ready"), [(0, True), (HOUR_MS - 60_000, True), (HOUR_MS + 60_000, False)])
+def test_a_host_with_a_recent_disk_serves_although_it_is_cut_off(age_ms, is_ready):
+    world = boot("a", disk_of(boot("abc", seeds=())["a"], age_ms))
+    world.run(IN_VAIN_MS - 3_000, 500)
+    assert not world["a"].joining.ready
+    world.run(5_000, 500)
+    assert world["a"].joining.ready == is_ready
 
 
 @pytest.mark.parametrize(
@@ -145,7 +158,7 @@ def test_half_of_the_former_hosts_do_without_a_dead_seed(before, after, is_ready
 
 
 def test_newcomers_behind_a_firewall_also_wait_after_a_restart():
-    world = boot("ab", disk_of(boot("ab")["a"]))
+    world = boot("ab", disk_of(boot("ab")["a"], 0))
     world.run(3 * IN_VAIN_MS, 500)
     assert not world["a"].joining.ready
 
