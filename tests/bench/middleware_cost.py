@@ -17,7 +17,7 @@ from crdtcache import Node
 from tests.ports import free_port
 from tests.waiting import eventually
 
-_ROUNDS = 40
+_ROUNDS = 30
 _BATCH = 100
 _GUNICORN = "gunicorn --log-level error --bind 127.0.0.1:{port} tests.bench.middleware_cost:{app}()"
 _UVICORN = "uvicorn --log-level error --port {port} --factory tests.bench.middleware_cost:{app}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar, cast
 
-from crdtcache.assembly import assemblies
+from crdtcache.assembly import Assembly, assemblies
 from crdtcache.cache.interfaces.cluster_view import Trace
 from crdtcache.cache.locks.lock_entry import LockEntry
 from crdtcache.cache.partition_ttl import PartitionTtl
@@ -247,33 +247,35 @@ class Internals:
         return LockEntry(self._loads, self.waiting, key, wait_s, wait_policy)
 
 
-# A middleware calls the next three functions in each request, so they make no `Internals`.
+def _assemblies() -> list[Assembly]:
+    return [parts for reference in assemblies.valuerefs() if (parts := reference()) is not None]
 
 
 def started_nodes() -> list[Node[Any, Any]]:
     """The nodes of this process that were started and not closed."""
-    nodes: list[Any] = []
+    return [cast("Node[Any, Any]", parts.node) for parts in _assemblies() if parts.lifecycle.is_started]
+
+
+def private_nodes() -> list[Node[Any, Any]]:
+    """The nodes whose entries stay inside this process, as those of a test run do."""
+    return [cast("Node[Any, Any]", parts.node) for parts in _assemblies() if is_private(parts.settings)]
+
+
+# A middleware calls the next two functions in each request, so they make no `Internals`.
+
+
+def last_writes() -> dict[Any, int]:
+    """For each node of this process, the stamp of its last write. The touches of sliding entries do not count."""
+    stamps = {}
     for reference in assemblies.valuerefs():  # a copy, since other threads may add a node meanwhile
-        parts = reference()
-        if parts is not None and parts.lifecycle.is_started:
-            nodes.append(parts.node)
-    return nodes
-
-
-def last_write(node: Node[Any, Any]) -> int:
-    """The stamp of the node's last write, not counting the touches that extend sliding entries."""
-    return assembly_of(node).loads.sliding.last_other_write()
+        if (parts := reference()) is not None:
+            stamps[parts.node] = parts.loads.sliding.last_other_write()
+    return stamps
 
 
 def is_on_slow_host(node: Node[Any, Any]) -> bool:
     """Whether the region's waits skip this node, so that it has to catch up before it reads."""
     return assembly_of(node).state.cluster.in_sync.is_out
-
-
-def private_nodes() -> list[Node[Any, Any]]:
-    """The nodes whose entries stay inside this process, as those of a test run do."""
-    existing = filter(None, (reference() for reference in assemblies.valuerefs()))
-    return [cast("Node[Any, Any]", parts.node) for parts in existing if is_private(parts.settings)]
 
 
 def _is_same(one: object, other: object) -> bool:

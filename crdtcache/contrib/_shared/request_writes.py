@@ -10,7 +10,7 @@ from typing import Any, Self, TypeAlias
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Reach
-from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_write
+from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
 from crdtcache.process.steps import await_
@@ -33,8 +33,8 @@ class Writes:
         self._nodes = nodes
         self._wait_s = wait_s
         self._to: Reach = "region"
-        # For each node, the stamp of its last write that needs no wait.
-        self._stamps = {node: last_write(node) for node in nodes()}
+        # For each node of the process, its last write that needs no wait. Most requests never have to ask `nodes`.
+        self._stamps = last_writes()
         self.takes_waits = True
 
     def __enter__(self) -> Self:
@@ -51,13 +51,13 @@ class Writes:
     def catch_up(self) -> None:
         """On a slow host, wait for the writes of earlier requests, so that even a plain `get` shows them."""
         for node in self._stamps:
-            if is_on_slow_host(node):
+            if is_on_slow_host(node) and node in self._nodes():
                 Internals(node).lookups.catch_up_here(USUAL)
 
     async def acatch_up(self) -> None:
         """As `catch_up`, in an event loop."""
         for node in self._stamps:
-            if is_on_slow_host(node):
+            if is_on_slow_host(node) and node in self._nodes():
                 await await_(Internals(node).lookups.catch_up(USUAL))
 
     def take_over(self, node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
@@ -82,13 +82,10 @@ class Writes:
     def _take_writers(self) -> list[Node[Any, Any]]:
         """The nodes that have written since the last call."""
         self.takes_waits = False
-        writers = []
-        for node in self._nodes():
-            stamp = last_write(node)
-            if stamp != self._stamps.get(node, 0):
-                self._stamps[node] = stamp
-                writers.append(node)
-        return writers
+        before, self._stamps = self._stamps, last_writes()
+        if before == self._stamps:
+            return []
+        return [node for node in self._nodes() if self._stamps.get(node, 0) != before.get(node, 0)]
 
 
 def _of_request() -> Writes | None:

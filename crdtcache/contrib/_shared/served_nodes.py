@@ -11,11 +11,7 @@ from crdtcache.contrib._shared.internals import started_nodes
 
 def all_nodes() -> list[Node[Any, Any]]:
     """The nodes that were started and not closed, and those that an adapter starts at their first use."""
-    nodes = started_nodes()
-    for node in adapted_nodes():
-        if node not in nodes:
-            nodes.append(node)
-    return nodes
+    return list(dict.fromkeys([*started_nodes(), *adapted_nodes()]))
 
 
 def nodes_of_framework(of_lifespan: Node[Any, Any] | None = None) -> list[Node[Any, Any]]:
@@ -24,6 +20,6 @@ def nodes_of_framework(of_lifespan: Node[Any, Any] | None = None) -> list[Node[A
     The probe and read-your-writes use this when they stand alone, since a program may keep a further node out of them.
     """
     nodes: list[Node[Any, Any]] = adapted_nodes()
-    if of_lifespan is not None:
+    if of_lifespan is not None and of_lifespan not in nodes:
         nodes.append(of_lifespan)
     return nodes or started_nodes()
