@@ -1,4 +1,4 @@
-"""Plain own writes that go straight into the table, and are accounted for later, many at once.
+"""Makes `set` fast: the C code writes straight into the table, and replication learns of many writes at once, later.
 
 The fast path in C (`crdtcache.cache.fast_path`) knows no rule of the protocol. It gets a `Permit`, which says which
 writes and evictions need only a change of the table. The permit is valid until the replica is next called. Before that
@@ -66,7 +66,7 @@ class Permit(NamedTuple):
 
 
 class NativeWrites(NamedTuple):
-    """The writes and evictions that the native fast path has made, in order."""
+    """What the C fast path has written and evicted since the last flush, in order, so that Python can replicate it."""
 
     stamps: list[int]  # the stamp of each write
     keys: list[Key]  # the key of each write
@@ -80,7 +80,7 @@ class NativeWrites(NamedTuple):
 
 
 class Batches:
-    """Issues the permits of one replica, and accounts for the writes that were made under them."""
+    """Lets the C fast path write without the replica: issues its permits, and afterwards logs the writes in a batch."""
 
     def __init__(self, state: ReplicaState, components: Components) -> None:
         self._state, self._map, self._memory = state, state.map, components.memory

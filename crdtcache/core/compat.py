@@ -1,4 +1,4 @@
-"""Serves the partial members of release 0.2.0 during a rolling upgrade.
+"""Lets nodes of release 0.2.0 that store only some keys ("partial members") work on during a rolling upgrade.
 
 This file can be deleted when wire version 2 is no longer supported.
 
@@ -109,7 +109,7 @@ def reopen(links: Iterable[Link], origin: int) -> None:
 
 
 class PartialMembers:
-    """The answers of one replica to its partial members."""
+    """Answers the lookups of old nodes that store only some keys, and tells them of changes that they would miss."""
 
     def __init__(self, lwwmap: LWWMap, members: Members, links: dict[int, Link], ready: dict[int, None]) -> None:
         self._map = lwwmap

@@ -1,4 +1,6 @@
-"""M4, M5: decides which absent members have ended, and which of them may be the rest of the cluster.
+"""Tells a member whose process has ended from one that is only cut off, so that nobody waits for a dead process.
+
+The rules are ended (M4) and minority (M5): a replica that has lost most others may itself be the one that is cut off.
 
 A verdict from evidence is a claim, so it reaches all members and joiners, and a member that still runs refutes it.
 `Members.has_ended` gives the answer.
@@ -27,7 +29,10 @@ _LONGEST_MINORITY_MS: Final = 86_400_000  # after so long, the other side was mo
 
 
 class Endings:
-    """Weighs the evidence about absent members. It wakes no process: call `advance` with the other timers."""
+    """Declares an unreachable member ended when there is evidence, such as a closed port, that it no longer runs.
+
+    It wakes no process: call `advance` with the other timers.
+    """
 
     def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         self._state = state

@@ -1,4 +1,4 @@
-"""The events that a replica reports to its driver and its user.
+"""How the protocol tells the code around it what has happened, and which connections to open or close.
 
 Decision: events are collected in a list, which the caller drains after each call. So no code from outside runs in the
 middle of a decision, and a test reads the list. Refused: callbacks.
@@ -15,7 +15,9 @@ from crdtcache.core.wire.messages import Hello, MemberRecord
 
 
 class Change(NamedTuple):
-    """A visible value changed here. `kind` is "set", "deleted", "expired", "evicted" or "overwritten".
+    """Reports that the value which lookups find for a key has changed on this node.
+
+    `kind` is "set", "deleted", "expired", "evicted" or "overwritten".
 
     "overwritten": `previous` lost against `entry`, a concurrent write that had not seen it. Each conflict is reported
     once, by the replica that knows it for certain.
@@ -33,7 +35,10 @@ class Change(NamedTuple):
 
 
 class Anew(NamedTuple):
-    """The replica has a new origin, because its clock was set back (T5)."""
+    """Reports that the replica's clock was set back, so that it has a new writer id (`origin`) and new timestamps.
+
+    The rule is set back (T5).
+    """
 
     former: int  # the old origin
     origin: int  # the new origin
@@ -43,7 +48,7 @@ class Anew(NamedTuple):
 
 
 class Moved(NamedTuple):
-    """A write or a touch that was stamped again."""
+    """One entry that got an earlier timestamp after the clock was set back, with the version that it had before."""
 
     key: Key
     before: tuple[int, int]  # the version that the entry had until then
@@ -51,35 +56,35 @@ class Moved(NamedTuple):
 
 
 class PeerUp(NamedTuple):
-    """The first link to a member is up."""
+    """Reports that another replica is now connected: the first link to it is up."""
 
     link: int
     hello: Hello | MemberRecord
 
 
 class PeerDown(NamedTuple):
-    """The last link to a member is gone."""
+    """Reports that another replica is no longer connected: the last link to it is gone."""
 
     hello: Hello | MemberRecord
     reason: str
 
 
 class PeerGone(NamedTuple):
-    """A member is gone: no other member hears it, or it said that it was leaving."""
+    """Reports that a member is gone for the whole cluster: no other member hears it, or it said that it was leaving."""
 
     member: MemberRecord
     reason: str  # "down" or "left"
 
 
 class LinkBroken(NamedTuple):
-    """The driver must close this link."""
+    """Tells the code that owns the sockets to close this connection."""
 
     link: int
     reason: str
 
 
 class Dial(NamedTuple):
-    """The driver should try this address once, then call `connected` or `dial_failed`."""
+    """Tells the code that owns the sockets to try this address once, and then call `connected` or `dial_failed`."""
 
     address: str
 

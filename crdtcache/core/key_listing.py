@@ -1,4 +1,7 @@
-"""Selects a replica's keys for the Redis port: by database, and by cursor. `cache.listing` then checks their tags."""
+"""Lists a replica's keys for the Redis commands that scan: by database, and by cursor.
+
+`cache.listing` then checks their tags.
+"""
 
 from __future__ import annotations
 

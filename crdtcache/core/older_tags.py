@@ -1,4 +1,4 @@
-"""Recognizes the invalidations of tags by releases up to 0.8.0.
+"""Makes a tag's invalidation by a release up to 0.8.0 as complete as a new one, by recognizing it when it arrives.
 
 Later ones also delete the empty tag, which ends the values whose tags are unknown (`cache.tags.ANY`). A replica does
 that on behalf of an older peer, follower or data directory. Any entry of a tag counts as its invalidation, because a

@@ -1,4 +1,6 @@
-"""B1 to B4: whose invalidations this replica may be missing, and when it has missed some, for `partition_ttl`.
+"""Tells `partition_ttl` whose invalidations this replica may be missing now, and when it has missed some.
+
+`core/RULES.md` has the rules under "Bounded staleness".
 
 Decision: a member is unreachable as soon as its writes are `silent_ms` behind (`spread.arrivals`). The failure
 detector takes up to four times as long to suspect it, because its mistakes cost more than a few needless loads.
@@ -23,7 +25,7 @@ UNJOINED: Final = "the cluster that this node is joining"
 
 
 class Cuts(NamedTuple):
-    """The partitions that a node knows of."""
+    """What a node knows of network partitions: who is unreachable now, and when invalidations were missed before."""
 
     #: The names of the members, and the addresses of the seeds, that are unreachable now.
     unreachable: tuple[str, ...] = ()
@@ -32,7 +34,10 @@ class Cuts(NamedTuple):
 
 
 class Partitions:
-    """The partitions of one replica. It has no timer: call `review` about once a second while anyone relies on it."""
+    """Tracks which members are cut off from one replica, and when some were, so that stale values can be refused.
+
+    It has no timer: call `review` about once a second while anyone relies on it.
+    """
 
     def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         self._state = state

@@ -1,4 +1,6 @@
-"""How a full cache divides its limits among the kinds of entries. A kind may take more while the others need less.
+"""Divides the memory of a full cache among the kinds of entries, so that no kind crowds out the others.
+
+A kind may take more while the others need less.
 
 `native/budget.c` repeats the shares that the native table needs.
 """

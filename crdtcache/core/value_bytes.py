@@ -1,4 +1,4 @@
-"""The bytes of a value, for values that travel apart from their entry.
+"""Cuts a large value into chunks of bytes for the network, and puts it together again.
 
 A large value is announced by its size and hash. Other nodes then request its bytes in chunks, from any node that has it
 (`value_transfer.fetches`). The hash proves that all chunks belong to one value.

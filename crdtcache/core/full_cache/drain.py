@@ -1,4 +1,7 @@
-"""V5: both sides of a drain as one component. `drain_sender` shows the conversation."""
+"""Keeps hot values through a deploy: a replica that shuts down hands them to those that stay, in a drain (V5).
+
+This file joins both sides into one component. `drain_sender` shows the conversation.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from crdtcache.core.wire.messages import Drain, DrainReply
 
 
 class Drains:
-    """Takes the values of members that leave, and gives this replica's when it leaves. Call `advance` at `due_ns`."""
+    """Takes the hot values of members that shut down, and gives away this replica's when it shuts down.
+
+    Call `advance` at `due_ns`.
+    """
 
     def __init__(self, state: ReplicaState) -> None:
         self.uses = LastUse(state)

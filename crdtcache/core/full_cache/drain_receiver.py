@@ -1,4 +1,6 @@
-"""V5: takes the values of members that leave, while they were used later than the own values that they displace.
+"""Takes over the hot values of a member that shuts down, without losing hotter ones of its own.
+
+This is the receiving side of a drain (V5). A value is taken if it was used later than the own values that it displaces.
 
 The receiver notes when its own values were used, answers the batches of all senders, and then sorts its values by their
 last use, here or there. Each step handles one batch, and a value that is used between two steps is never demoted.
@@ -35,7 +37,10 @@ _USE_TIMES: Final = 512  # so many of the sorted values keep their time
 
 @dataclass(slots=True)
 class _FreeMemory:
-    """How much of one limit can be filled before a used value is evicted (V1)."""
+    """Predicts how much of one memory limit incoming values can fill before a value that was used here is evicted.
+
+    Unused values go first, by the rule of used values (V1).
+    """
 
     free: int  # the part of the limit that no value takes
     share: int  # what the used values lack to three quarters of the limit, up to which unused values make room
@@ -49,7 +54,7 @@ class _FreeMemory:
 
 
 class Selection:
-    """Decides which of the named values are worth their room.
+    """Decides which values of a leaving member to take: those used later than the own values that they would evict.
 
     `own` has the times of the values that are used here, the earliest first. `learn` fills it.
     """
@@ -173,7 +178,10 @@ class Selection:
 
 
 class DrainReceiver:
-    """The side of a drain that stays. Call `advance` at `due_ns`."""
+    """Takes over the hot values of members that shut down, and fits them into the own LRU order.
+
+    Call `advance` at `due_ns`.
+    """
 
     def __init__(self, state: ReplicaState, uses: LastUse) -> None:
         self._state, self._map, self._uses = state, state.map, uses

@@ -1,4 +1,6 @@
-"""V5: a replica that leaves drains its used values to its region, whose members rank them by their last use.
+"""Hands the hot values of a replica that shuts down to the others of its region, so that they stay hits.
+
+This is the sending side of a drain (V5). The receivers rank the values by their last use.
 
 In a full cache, a value soon lives only where it was used (V1). Without a drain it would end with that process.
 
@@ -46,7 +48,10 @@ _POLL_NS: Final = 20 * MS
 
 @dataclass(slots=True)
 class _Share:
-    """The keys for one receiver, the most recently used first, and how far it has come."""
+    """The part of a leaving replica's hot keys that goes to one receiver, and how far the transfer has come.
+
+    The most recently used keys come first.
+    """
 
     link: Link
     run: LastUses = field(default_factory=lambda: LastUses([], array("q")))
@@ -60,7 +65,10 @@ class _Share:
 
 
 class DrainSender:
-    """The side of a drain that leaves. After `begin`, call `advance` at `due_ns`."""
+    """Offers the hot values of a replica that shuts down to a few members of its region.
+
+    After `begin`, call `advance` at `due_ns`.
+    """
 
     def __init__(self, state: ReplicaState, uses: LastUse) -> None:
         self._state, self._map, self._uses = state, state.map, uses

@@ -1,4 +1,7 @@
-"""F11: when to start a key GC round although the ghosts have not filled their room.
+"""Frees the memory of useless keys sooner: decides when a full cache starts key GC before it has to.
+
+A ghost is a key whose value was evicted, and a round of key GC makes all replicas forget such keys. An early round
+(F11) starts although the ghosts have not filled their room.
 
 Without a disk or an overflow store, most ghosts of a full cache stand for values that no member has. They only displace
 values.
@@ -22,7 +25,7 @@ _PAUSE_NS_PER_LINK: Final = 250 * MS
 
 
 class EarlyRounds:
-    """Tells when an early round is worth its cost."""
+    """Tells when forgetting the keys of evicted values is worth a round of key GC, although they still fit."""
 
     def __init__(self, state: ReplicaState) -> None:
         self._state = state

@@ -1,4 +1,7 @@
-"""Key GC rounds: the replicas drop the keys of values that none of them has in memory (F1 to F4).
+"""Keeps the keys of evicted values from filling the memory: the replicas agree to forget those that nobody has.
+
+An evicted value leaves its key and version behind, as a "ghost". One such agreement is a round (F1) of key GC. Its
+other rules are names (F2), forgetting (F3) and absent members (F4).
 
     any replica     writes ROUND: a span of touch stamps that leaves the newer ghosts
     each replica    writes NAMES: hashes of the keys in the span whose values it has. The last batch says "done"
@@ -88,7 +91,10 @@ class _NumberSet:
 
 @dataclass(slots=True)
 class _Round:
-    """The progress of one key GC round on this replica. A "name" is the 32-bit hash of a key."""
+    """The progress of one key GC round here: which keys it may forget, and which ones the members want to keep.
+
+    A "name" is the 32-bit hash of a key.
+    """
 
     version: tuple[int, int]
     # The round may forget entries whose touch stamp is in (low, high]. `low` protects the older keys that absent
@@ -134,7 +140,10 @@ class _Round:
 
 
 class Rounds:
-    """Runs the key GC rounds of one replica, in short steps. Call `step` at `due_ns`."""
+    """Runs key GC on one replica: agrees with the others on the evicted keys to forget, in short steps.
+
+    Call `step` at `due_ns`.
+    """
 
     def __init__(self, state: ReplicaState) -> None:
         self._state = state

@@ -1,4 +1,4 @@
-"""The last task of a replica that leaves: another member must store everything that is here.
+"""Keeps a shutdown from losing data: the replica waits until another member stores everything that is here.
 
 A member has everything if it accounts for the last write of each process that is known here. This replica may store
 entries for which it does not account itself, such as those of a killed process. Then a repair must have left no

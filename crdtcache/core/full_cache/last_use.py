@@ -1,4 +1,6 @@
-"""When each value of a replica was last used, which a drain needs to rank the values of two replicas (V5).
+"""Estimates when each value was last used, so that the LRU orders of two replicas can be merged in a drain (V5).
+
+A drain hands the hot values of a replica that shuts down to those that stay.
 
 Decision: no entry stores the time of its last use, so a hit costs nothing more. The order of use is the clock: a value
 was used no earlier than any value behind it, and a few values have a recorded use time.

@@ -1,4 +1,7 @@
-"""Keeps a replica within its memory limits: it evicts values, and makes room in a full index (F1 to F8)."""
+"""Keeps a replica within its memory limits: it evicts values, and makes room when keys and tombstones take too much.
+
+`core/RULES.md` has the rules under "Memory limits" and "A full index".
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""F2: a value in memory keeps the keys of its evicted tags, without which it would be a miss.
+"""Keeps key GC from forgetting a tag that a value in memory still needs, which would turn that value into a miss.
+
+So the evicted tags of such values are among the names (F2) that a replica asks the others to keep.
 
 A lookup uses a value together with its tags. But an idle session (V6) stays in memory while its tags are evicted.
 

@@ -1,4 +1,6 @@
-"""Fetches values that are not here although there is room for them (E9), and reads evicted ones from disk for peers.
+"""Gets back values that are missing here although there is room, and reads evicted ones from disk for peers.
+
+The rule is refetch (E9).
 
 A write may arrive without its value. The member that passed it on had little memory, and has evicted it since. Or it
 comes from a disk, and the process before this one had less room. The own disk is asked first, then the members.

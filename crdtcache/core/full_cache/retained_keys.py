@@ -1,4 +1,7 @@
-"""F4: the share of the index that is kept for absent members, and which keys leave it.
+"""Chooses which evicted keys a full cache keeps for a member that is unreachable and may still have their values.
+
+They may take only a share of the index, by the rule of absent members (F4). A "round" is one run of key GC, in which
+all replicas forget the evicted keys of a span of time.
 
 An absent member cannot name the keys that it uses. They are most likely among the newest before its departure, or among
 the oldest, which have outlived earlier rounds because somebody named them. So the keys between these two ends go first.
@@ -21,7 +24,7 @@ _LEFT_BY_TRIM: Final = 7 / 8  # a trim frees no more than it takes to get down t
 
 
 class RetainedKeys:
-    """Chooses the spans of the rounds that trim the retained keys to their share."""
+    """Chooses the evicted keys to forget when those kept for an unreachable member outgrow their share of memory."""
 
     def __init__(self) -> None:
         self._trimmed = 0  # the ghosts up to this stamp have just survived a trim, so present members use them
@@ -48,7 +51,10 @@ class RetainedKeys:
 
 
 class RetainedSessions:
-    """The sessions from before a `departure` that one round keeps with their tags, in at most `room` bytes."""
+    """Keeps key GC from forgetting the evicted log-in sessions that an unreachable member may still have.
+
+    One round keeps those from before that member's `departure`, with their tags, in at most `room` bytes.
+    """
 
     def __init__(self, table: Table, departure: int, room: float) -> None:
         self._table = table

@@ -1,4 +1,6 @@
-"""V6: flags an entry as a session, so that every replica, joiner and disk keeps it (`table.sessions`).
+"""Keeps eviction from logging users out: flags an entry as a session, which every replica, joiner and disk keeps.
+
+The rule is sessions (V6), and `table.sessions` has their order of eviction.
 
 The flag is a bit in the stamp of the entry's last touch. It spreads by a record in the log that names the stored
 version, as that of a touch does. Earlier releases store the bit and pass it on.
@@ -29,7 +31,7 @@ _LATELY_MS: Final = 3_600_000
 
 
 class SessionFlags:
-    """Flags sessions, and applies the flags, reads and touches that other replicas have logged."""
+    """Flags log-in sessions so that eviction keeps them, and applies the flags, reads and touches of other replicas."""
 
     def __init__(self, lwwmap: LWWMap, fetches: Fetches) -> None:
         self._map = lwwmap

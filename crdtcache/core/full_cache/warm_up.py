@@ -1,4 +1,6 @@
-"""V7: a new replica with a disk copies the evicted values of its region, so that they survive a deploy onto new disks.
+"""Lets evicted values survive a deploy onto new disks: a new replica copies them from the disks of its region.
+
+The rule is warm-up (V7).
 
     new replica -> member   WARM(1)              asks whether the member has a disk
     new replica -> member   WARM(n, versions)    ghosts whose values its own disk lacks, the latest first
@@ -39,7 +41,10 @@ _END: Final = Warm(0, [], 0)
 
 @dataclass(slots=True)
 class Reply:
-    """The reply to one request, as far as it has come. A complete one without `data` says that there is no disk."""
+    """Collects the chunks of a member's reply to one request for values from its disk.
+
+    A complete one without `data` says that there is no disk.
+    """
 
     link: int
     number: int
@@ -49,7 +54,10 @@ class Reply:
 
 
 class WarmUp:
-    """Both sides of the copy, for one replica. Its disk calls `attach`, and then does the work."""
+    """Fills a new replica's disk with the evicted values of older members, and answers such requests of others.
+
+    Its disk calls `attach`, and then does the work.
+    """
 
     def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         #: Whether a member with a disk stayed in the region when this replica left, and lacked no value of this one.

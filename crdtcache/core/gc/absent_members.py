@@ -1,4 +1,6 @@
-"""Tracks whose writes may still be missing here. Expiry (D2) and tombstone collection (G1) wait for them.
+"""Keeps an entry from being removed for good while a write that concerns it may still be on its way.
+
+It tracks whose writes may be missing here. Expiry (D2) and tombstone collection (G1) wait for them.
 
 A frontier proves that every write and touch of its origin up to that time is accounted for. So no clock of an absent
 member is extrapolated: its time stops at its frontier until it is back, or out of use.
@@ -19,7 +21,11 @@ _MEMBERS_PER_KEEPALIVE: Final = 8
 
 
 class _RelayedFrontier(NamedTuple):
-    """The frontier of a member without a link here, as other members have passed it on."""
+    """Up to when the writes of a member without a direct link are known here, as other members have passed it on.
+
+    That stamp is its frontier. It counts only after a delay, because it may arrive ahead of the writes of that member's
+    followers.
+    """
 
     settled: int  # the delayed frontier, which the watermark uses now
     latest: int  # the frontier that replaces `settled` after the delay
@@ -27,7 +33,10 @@ class _RelayedFrontier(NamedTuple):
 
 
 class Absences:
-    """Finds the origins whose unseen writes delay expiry and GC. `seeded` says that peers were configured."""
+    """Finds the writers whose writes may not have arrived yet, so that expiry and tombstone GC wait for them.
+
+    `seeded` says that peers were configured.
+    """
 
     def __init__(self, lwwmap: LWWMap, members: Members, gaps: Gaps, *, seeded: bool) -> None:
         self._map, self._members, self._gaps, self._tuning = lwwmap, members, gaps, lwwmap.tuning

@@ -1,4 +1,8 @@
-"""C6: forgets the frontiers of processes that ended long ago, once all connected peers agree on them."""
+"""Keeps the version vector from growing with each restart: forgets the writer processes that ended long ago.
+
+This is pruning (C6). The frontier of such a process, its entry in the vector, goes once all connected peers agree on
+it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The writes that this replica has accounted for: a frontier per origin, and dots for single versions beyond it.
+"""Records which writes a replica has seen, so that it can tell a new write from one that was deleted since.
+
+This is the causal context of a CRDT. For each writer (origin), it has the timestamp up to which no write is missing
+(the frontier), and single versions beyond that (dots). A write is "accounted for" if the replica has received it, or
+whatever replaced it.
 
 This one structure serves four purposes. It shows exactly whether two replicas are in sync. It repairs a gap in one
 round trip. It knows a removed version without a tombstone (O3). It determines when a tombstone can go (G1).
@@ -27,7 +31,7 @@ Otherwise a member could invent them until memory is full.
 
 
 class Context:
-    """The context of one replica: the writes that it has accounted for."""
+    """Knows which writes one replica has seen: a version vector, plus the single writes that arrived out of order."""
 
     __slots__ = ("_dots", "cap", "clear_version", "frontier", "last", "prune_point", "uncovered")
 

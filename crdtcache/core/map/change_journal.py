@@ -14,7 +14,10 @@ _MOST_LACKING: Final = 65_536
 
 
 class Journal:
-    """A record of changes and losses. The map writes it, and no rule depends on it."""
+    """Collects the changes and losses of the map for those who react to them, such as event handlers and the disk.
+
+    The map writes it, and no rule depends on it.
+    """
 
     def __init__(self) -> None:
         self.listening = False  # whether any event handler exists; without one, `changes` stays empty

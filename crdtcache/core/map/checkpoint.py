@@ -1,4 +1,7 @@
-"""S1: checkpoints of the map for a disk, and how a new process continues from them (`restore`, then `account`).
+"""Lets a replica restart from a disk (S1) without fetching everything again, and without undoing deletes.
+
+`take` makes checkpoints. A new process continues from them by `restore`, then `account`. The "context" is the record of
+which writes the replica had seen.
 
 A checkpoint has the entries that changed since the last one, and the context of that moment. A disk must store both or
 neither. The new process is like a replica that was cut off: it exchanges only what has changed since.
@@ -24,7 +27,7 @@ from crdtcache.core.wire.messages import Frontier
 
 
 class Accounted(NamedTuple):
-    """The context of a replica, as a disk stores it."""
+    """Which writes a replica had seen (its context), in the form that a disk stores for a restart."""
 
     stamp: int  # the greatest stamp that the replica has seen
     clear_version: tuple[int, int]  # the version of the latest clear (D5)
@@ -39,14 +42,14 @@ class Accounted(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """The changes since the last checkpoint, and the context that belongs to them."""
+    """What one save writes to the disk: the entries changed since the last one, and the context of that moment."""
 
     entries: dict[Key, Entry | None]  # None for a key that was forgotten
     accounted: Accounted
 
 
 class Recent(NamedTuple):
-    """Some of the values that the earlier process had in memory last."""
+    """Some of the values that the process before a restart had in memory last, so that the new one starts warm."""
 
     order: dict[Key, bool]  # the latest first, each with whether that process had used it
     logged: list[tuple[Key, Entry]]  # entries that are yet to be restored

@@ -1,4 +1,6 @@
-"""Clears of the whole map (D5) and of namespaces. Each removes every older key, even one that arrives after it.
+"""Makes a clear hold on every node: it removes each older key, even one that arrives after it.
+
+The rules are clear (D5) and clear of a namespace (D6). Each removes every older key, even one that arrives after it.
 
 The clear of the whole map is a version in the context. That of a namespace is a delete of its name: the map stores a
 tombstone under a key of its own. So it is logged, sent, compared and collected like any delete.
@@ -35,7 +37,7 @@ _MOST_STEPPED_SCANS = 64
 
 
 class Clears:
-    """The version of each namespace's latest clear, and the cleared keys that are still to be removed."""
+    """Remembers when each namespace was last cleared, to refuse older entries, and which keys are yet to be removed."""
 
     def __init__(self, table: Table, context: Context) -> None:
         self._table = table

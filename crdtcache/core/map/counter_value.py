@@ -1,4 +1,7 @@
-"""K1 to K5: the value of a counter, as a pure function of its number, its registers, its clear version and the time.
+"""Computes the value of a counter to which many processes add, each in an entry of its own (a "register").
+
+The value is a pure function of the counter's number, its registers, its clear version and the time. `core/RULES.md` has
+the rules under "Counters".
 
     cache["hits"] = 5; cache.incr("hits")    the key "hits" holds 5
     (b"count", "hits", 7261...)              holds 1; the number is at random, one for each register
@@ -50,9 +53,9 @@ class CounterInputs(NamedTuple):
     """The entries and the clear version from which the value of one counter is computed.
 
     >>> five, one = (7, 1, 7, 1, 0, 7, LIVE, 5), (9, 2, 9, 2, 0, 9, COUNT, 1)
-    >>> Tally("hits", five, {register_key("hits", 2): one}, clear_version=(0, 0)).value(now_ms=0)[VALUE]
+    >>> CounterInputs("hits", five, {register_key("hits", 2): one}, clear_version=(0, 0)).value(now_ms=0)[VALUE]
     6
-    >>> Tally("hits", five, {register_key("hits", 2): one}, clear_version=(8, 1)).value(now_ms=0)[VALUE]
+    >>> CounterInputs("hits", five, {register_key("hits", 2): one}, clear_version=(8, 1)).value(now_ms=0)[VALUE]
     1
     """
 

@@ -1,4 +1,7 @@
-"""K1 and K5: the increments of this process, and "folding", which adds up a counter's idle registers into one.
+"""Increments a counter without conflicts: each process adds to an entry that only it writes.
+
+These entries are the registers (K1). So that they do not pile up, folding (K5) adds up a counter's idle registers into
+one.
 
 Registers that were idle for `fold_ms` are folded. That is exact if every write arrives within half of `fold_ms`. So a
 replica folds only when it has caught up and has run for `min_dead_age_ms`.

@@ -1,4 +1,7 @@
-"""Makes and applies deltas (C2), which carry the recent writes of one origin, as in a delta-state CRDT.
+"""Packs the recent writes of one writer into a batch for a peer, and applies such batches.
+
+The batch is a delta (C2), as in a delta-state CRDT. The writer is its origin, and the frontier is the timestamp up to
+which a replica has all writes of that origin.
 
 A delta has the log of an origin after a stamp, as current entries. Ten overwrites of a key are sent as one entry, and a
 key that was removed since is sent as a tombstone. Writes that a clear covers are left out, because the delta has the
@@ -32,7 +35,7 @@ from crdtcache.core.wire.messages import Delta, ItemColumns, span_of
 
 
 class Applied(NamedTuple):
-    """The result of applying a delta."""
+    """What came of a batch of a peer's writes: whether it followed without a gap, and what was taken or refused."""
 
     contiguous: bool  # whether the delta began at or below the frontier, so that no write is missing before it
     whole: bool  # every item was applied

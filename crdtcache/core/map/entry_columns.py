@@ -1,4 +1,4 @@
-"""Many entries as one column for each field, the way a disk has them.
+"""Makes a restart from disk fast, by handling many entries as one column for each field, the way the disk has them.
 
 A start restores about a million entries. Builtins check a whole column in a fraction of the time of a loop over tuples.
 """
@@ -13,7 +13,7 @@ from crdtcache.core.entry import Entry, Key, Value
 
 
 class EntryColumns(NamedTuple):
-    """The keys, and then the fields of `Entry` in their order.
+    """Many entries as parallel columns, for fast bulk checks: the keys, then the fields of `Entry` in their order.
 
     >>> both = EntryColumns.of([("a", (7, 1, 7, 1, 0, 7, 0, "x")), ("b", (9, 2, 9, 2, 0, 9, 1, None))])
     >>> both.stamps, both.where([False, True]).pairs()

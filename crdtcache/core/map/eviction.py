@@ -1,4 +1,7 @@
-"""D4 and E2: evicts values to keep the limits, and takes them back from a disk. The table's policy gives the order.
+"""Evicts values to keep the memory limits, and takes them back from a disk.
+
+Eviction (D4) leaves the key and its version behind, as a "ghost". Last copies (E2) are evicted last. The table's policy
+gives the order.
 
 Decision: a value from the disk is accepted only if the key's ghost still has the same version. So the disk need not be
 notified of deletes and new writes, and an outdated value on it does no harm.

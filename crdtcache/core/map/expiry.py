@@ -1,4 +1,8 @@
-"""D2: expiry by TTL. An entry is hidden when the own clock says so, and dies when no member can have touched it.
+"""Expires entries by their TTL, without losing one whose TTL another node has just extended.
+
+So expiry (D2) has two steps. An entry is hidden when the own clock says so. It dies, and becomes a tombstone, when no
+member can have touched it any more. An entry is hidden when the own clock says so, and dies when no member can have
+touched it.
 
 So a fast clock or a partition hides an entry on one node only. Lookups find the entry again once the clock is
 corrected, or once a touch arrives that has extended its life.

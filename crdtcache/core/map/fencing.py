@@ -1,4 +1,6 @@
-"""T6: fencing tokens, which keep growing when the clock is set back.
+"""Keeps the fencing tokens of locks growing when the clock is set back.
+
+A database uses such a token to refuse a former holder of a lock. The rule is fence (T6).
 
 The token of a lock is the stamp of its entry. After a rewind (`clock_rewind`), stamps begin again at an earlier time.
 Tokens then go on above the old ones, at a 64th of the speed of stamps, until the stamps have caught up. One number, the
@@ -18,7 +20,7 @@ _GREATEST_BASE: Final = 1 << 62  # so that a token fits a BIGINT
 
 
 class Fencing:
-    """Turns the stamps of locks into their tokens.
+    """Turns the timestamp of a lock into a fencing token, which grows even after the clock was set back.
 
     >>> fencing = Fencing()
     >>> fencing.raise_base(1_000)

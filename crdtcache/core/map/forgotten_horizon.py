@@ -1,4 +1,6 @@
-"""F5: the times of entries that were forgotten early, so that no older write replaces one.
+"""Keeps an outdated write from coming back after a full cache has forgotten the newer entry of its key.
+
+The horizon (F5) is a compact record of how new the entries were that were forgotten early.
 
 A full cache cannot wait for a member that is cut off. So it notes, for each share of the keys (a range of key hashes),
 the time of the latest entry that it has forgotten. A Bloom filter of 64 bits beside it says which keys those were,
@@ -65,7 +67,10 @@ def _overlapping(share: int, size: int, other_size: int) -> range:
 
 
 class Horizon:
-    """For each range of key hashes, the time of the newest entry that this replica has forgotten early."""
+    """Refuses a late write that may be older than an entry which this replica has forgotten for lack of memory.
+
+    For each range of key hashes, the time of the newest entry that this replica has forgotten early.
+    """
 
     def __init__(self, table: Table) -> None:
         self._table = table

@@ -1,4 +1,4 @@
-"""The keys that the map makes for itself: registers of counters, and clears of namespaces."""
+"""Builds and recognizes the hidden keys under which the map stores counter registers and clears of namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A1 to A4: the order of values that a function computed.
+"""Keeps a slow computation from caching an outdated result: a loaded value is ordered by when its load began.
+
+A load runs a function to compute a value. `core/RULES.md` has the rules under "Loads".
 
 `began` gives the time of a load before it starts, and `LWWMap.put_loaded` stores the result as of that time.
 `entry.merge` does the rest on every node. An announcement expires soon, so the death of the loading node delays the
@@ -26,7 +28,7 @@ _PRESUMED = _LAST - 1
 
 
 class LoadOrder:
-    """Orders loads against changes, including changes whose entries this replica has already forgotten.
+    """Tells whether a key has changed since its value began to be computed, even if that change is forgotten already.
 
     A load may last longer than the tombstone of its key is kept. So the keys are divided by hash into 4,096 shares,
     each with the time of its latest forgotten change. A result is not stored if that time is after the start of its

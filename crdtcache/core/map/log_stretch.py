@@ -1,4 +1,7 @@
-"""Turns a stretch of one origin's log into the items of a delta: one current entry for each key that it names."""
+"""Chooses what to send a peer for a range of one writer's log: the current entry of each key that was written.
+
+These entries are the items of a delta, the message that carries writes.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,9 @@ def without_value(entry: Entry) -> Entry:
 
 
 class Stretch:
-    """The log records of `origin` in `(lo, hi]`, in about `budget` bytes. `collect` fills it, and finds `hi`.
+    """Collects the entries for one message to a peer, from a range of one writer's log.
+
+    It takes the log records of `origin` in `(lo, hi]`, in about `budget` bytes. `collect` fills it, and finds `hi`.
 
     `overtaken` is given only for a link to another region, where each value is to cross once. It is the stamp up to
     which the peer has already received the versions (X4).

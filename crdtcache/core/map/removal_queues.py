@@ -1,4 +1,8 @@
-"""The entries on their way out: expired ones that are hidden until they may die (D2), and the queues of tombstones."""
+"""Queues the expired and the deleted entries until it is safe to remove them.
+
+By the rule of expiry (D2), an expired entry is only hidden while another node may have extended it. Then it "dies": it
+becomes a tombstone, as a deleted one does at once.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,10 @@ from crdtcache.tuning import Tuning
 
 
 class Cutoff(NamedTuple):
-    """Which expired entries may die at one moment. `gc.absent_members` computes it. Times are in Unix ms."""
+    """Says which expired entries may become tombstones now, because no unseen extension of their TTL can exist.
+
+    `gc.absent_members` computes it. Times are in Unix ms.
+    """
 
     #: The current time minus the usual delay with which members report their frontiers. An entry that expired later
     #: does not become a tombstone yet. This common delay makes all replicas turn it into one at the same moment.
@@ -40,7 +47,7 @@ class Cutoff(NamedTuple):
 
 
 class ExpiredEntries:
-    """The entries that have expired and are not yet dead."""
+    """Holds the entries that have expired here but are only hidden, since another node may have extended their TTL."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
@@ -106,7 +113,10 @@ class ExpiredEntries:
 
 
 class Tombstones:
-    """The keys of all dead entries, each with the monotonic time at which it died here. Each queue is in that order."""
+    """Queues the keys of deleted and expired entries by age, so that garbage collection finds the oldest first.
+
+    Each key has the monotonic time at which it died here. Each queue is in that order.
+    """
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning

@@ -1,4 +1,6 @@
-"""The recent writes of each origin. Deltas are made from them.
+"""Remembers which keys each writer (origin) has changed lately, so that a peer can be sent just what it lacks.
+
+Deltas are made from them.
 
 A record is `(stamp, key, base, since)`. The records of an origin are complete on `(floor, frontier]`. `base` identifies
 which entry a record is about:
@@ -35,7 +37,7 @@ Record = tuple[int, "Key | None", "Order | None", int]
 
 
 class Column:
-    """The records of one origin, in parallel lists."""
+    """The recent writes of one writer process, in parallel lists to save memory."""
 
     __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
 
@@ -60,7 +62,10 @@ class Column:
 
 
 class Log:
-    """The logs of all origins. Together they keep `cap` records, and more while another region still lacks them."""
+    """The recent writes of all writer processes, from which peers are sent what they lack.
+
+    Together they keep `cap` records, and more while another region still lacks them.
+    """
 
     __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least", "on_logged")
 

@@ -1,4 +1,6 @@
-"""Q1 to Q4: the winner of a confirmed `add` keeps its key taken after a concurrent `add` has replaced its entry.
+"""Keeps a lock or a confirmed `add` taken for its winner after a concurrent one of another region has replaced it.
+
+`core/RULES.md` has the rules under "Reservations".
 
 Regions elect their winners independently, but a key has one entry. So the later `add` replaces the earlier, and its end
 would free the key while the earlier winner still relies on it. The replica that has run the earlier election therefore
@@ -59,7 +61,10 @@ _FEW_WINS: Final = 64
 
 
 class Reservation(NamedTuple):
-    """A winner whose entry was replaced: the version of that entry, the `fingerprint` of its value, and its expiry."""
+    """Keeps a key taken for the winner of a lock or `add` whose entry a concurrent one has replaced.
+
+    It has the version of the winner's entry, the `fingerprint` of its value, and its expiry.
+    """
 
     stamp: int
     origin: int
@@ -68,7 +73,10 @@ class Reservation(NamedTuple):
 
 
 class _Displaced(NamedTuple):
-    """The value of a winner of this replica, and the version under which it was last stored."""
+    """The value of a local winner of `add` that a concurrent one has replaced, kept so that it can be restored.
+
+    `version` is that under which it was last stored.
+    """
 
     value: Value
     version: Version
@@ -80,7 +88,7 @@ def fingerprint(stored: Value) -> int:
 
 
 class Reservations:
-    """Writes the reservations of one replica, and finds those of all replicas.
+    """Keeps a key taken while its earlier winner relies on it: writes this replica's reservations, and finds all.
 
     `is_orphan` says whether this replica must stand in for the one that wrote a version (Q4).
     """

@@ -1,4 +1,4 @@
-"""A5: the order and the expiry of a value that was loaded from a source that lags, such as a database replica."""
+"""Keeps an old row from a lagging source (A5), such as a database replica, from being cached for a whole TTL."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from crdtcache.tuning import Tuning
 
 
 class Changes(Protocol):
-    """What `SourceLag` needs from a backend. A replica's `Operations` and a follower both provide it."""
+    """Tells `SourceLag` when a key was last changed. A replica's `Operations` and a follower both provide it."""
 
     tuning: Tuning
 
@@ -20,7 +20,7 @@ class Changes(Protocol):
 
 
 class SourceLag(NamedTuple):
-    """The lag of the source of one load.
+    """Dates back a result that was read from a lagging database, and shortens its life if it may be outdated.
 
         0 s   a row changes, and its key is invalidated in all regions
         1 s   a far region misses, and reads the old row from its replica     with source_lag=3, it is kept until 3 s

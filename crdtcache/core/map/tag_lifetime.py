@@ -1,4 +1,6 @@
-"""How a tag outlives its values: in the merge of two expiries (D3), and in key GC (F3).
+"""Keeps a tag alive as long as the values that carry it, since its loss would turn them into misses.
+
+A tag could end early when two extensions by a touch (D3) are merged, and by the forgetting (F3) of key GC.
 
 A tag must outlive its values, so each node extends it for the values that it writes (`cache.tags`). The guard of
 regional values is a tag in this sense. A merge keeps the later of two touches, which may be the shorter one. A replica

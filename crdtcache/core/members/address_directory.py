@@ -1,4 +1,6 @@
-"""Updates the member list and the address book together when a member is reported, connects or is lost.
+"""Keeps track of which member is at which address, as members are reported, connect or are lost.
+
+It updates the member list and the address book together.
 
 A member is identified by its origin, never by its address. A member without a link is dialled at the address that it
 advertised. Seeds are dialled until the member behind them is connected. There is no election. If two members dial each
@@ -22,7 +24,7 @@ from crdtcache.core.wire.messages import Hello, MemberRecord
 
 
 class Directory:
-    """The `members` of one replica, and the `book` of addresses that lead to them."""
+    """Keeps the list of `members` and the `book` of their addresses consistent as connections come and go."""
 
     def __init__(self, members: Members, rng: random.Random) -> None:
         self.members, self.book = members, AddressBook(members, rng)

@@ -70,7 +70,9 @@ class ClockOffset(NamedTuple):
 
 
 class Correction:
-    """The correction of the own clock. `reason` says why the clock is suspect; "" if it is not.
+    """Corrects this node's wall clock by an offset when it jumps, or disagrees with the clocks of its peers.
+
+    `reason` says why the clock is suspect; "" if it is not.
 
     `holds` is true while there are peers to compare with. `state` is `(offset, ms)`: the own offset as last seen, and
     the ms to add to the wall clock. It is one tuple, because many threads read the clock without a lock. So each sees

@@ -1,4 +1,7 @@
-"""M1 and M2: the members that this replica knows, and the claim about each one, as `failure_detector` decides it."""
+"""Keeps the list of the other replicas (members), and whether each is thought to be alive.
+
+That opinion is a claim, which `failure_detector` decides. The rules are claims (M1) and suspicion (M2).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ _MOST_LEFT = 64  # the most members that are remembered after they left so long 
 
 
 class MemberState(IntEnum):
-    """The state of a member, as a claim gives it. If two claims are otherwise equal, the greater state wins."""
+    """Whether a member is alive, suspect, down or has left, as in SWIM.
+
+    If two claims are otherwise equal, the greater state wins.
+    """
 
     ALIVE = 0
     SUSPECT = 1
@@ -33,7 +39,9 @@ class MemberState(IntEnum):
 
 
 class Claim(NamedTuple):
-    """A statement about one process. The greater tuple replaces the smaller one, as with versions of an entry.
+    """A gossiped opinion on whether one process is alive, ordered so that all nodes settle on the same one.
+
+    The greater tuple replaces the smaller one, as with versions of an entry.
 
         alive --not heard--> suspect --still not heard--> down --evidence--> ended        left: it said so itself
           ^                     |                          |                  |
@@ -102,7 +110,7 @@ class Suspicion:
 
 @dataclass(slots=True)
 class Member:
-    """One member: its description of itself, its link if connected, and its clock as last heard."""
+    """What this replica knows of one other replica: its description of itself, its link if any, and its clock."""
 
     record: MemberRecord
     number: int  # counts members in the order in which they were met
@@ -143,7 +151,10 @@ class Member:
 
 @dataclass(slots=True)
 class Members:
-    """All other members. `origin` and `name` are those of this replica."""
+    """One replica's list of all other replicas, with whether each is connected, down or has ended.
+
+    `origin` and `name` are those of this replica.
+    """
 
     origin: int
     tuning: Tuning

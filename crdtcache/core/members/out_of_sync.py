@@ -1,4 +1,7 @@
-"""W8: a replica leaves the in-sync set of its region, whose waits then skip it, and catches up before it serves.
+"""Keeps a slow or joining replica from delaying confirmed writes: it tells its region not to wait for its acks.
+
+It thereby leaves the in-sync set (W8), as Kafka calls the replicas that writers await. It then catches up before it
+serves.
 
     replica -> member   "out of sync"           waits for the region may skip the replica
     replica -> member   "out of sync" PROBE     a catch-up, as Raft's read index
@@ -28,7 +31,10 @@ _MOST_CATCH_UPS = 128  # so many may be under way; further callers share the nex
 
 @dataclass(slots=True)
 class CatchUp:
-    """Once it `is_done`, the replica has all writes that were confirmed without it before it began."""
+    """One round of asking the region for its latest writes, by a replica that writers do not wait for.
+
+    Once it `is_done`, the replica has all writes that were confirmed without it before it began.
+    """
 
     probes: dict[int, int] | None = None  # by link, the number of its PROBE; None until they are sent
     has_come: Callable[[Reading], bool] | None = None  # whether the writes that the answers named are here
@@ -148,7 +154,9 @@ class OutOfSyncNotice:
 
 
 class JoinerNotice:
-    """R5: takes a replica out of the in-sync set during a long bootstrap.
+    """Tells the region not to wait for a new replica's acks while its first copy of the data takes long.
+
+    The rule is out of sync (R5).
 
     The two functions are those of `ReadinessState`.
     """

@@ -1,4 +1,7 @@
-"""P1, P2: a replica that was paused is behind until a peer has answered it, and it has that peer's writes.
+"""Keeps a process that was frozen from serving old entries when it resumes.
+
+It is "behind" until a peer has answered it, and it has that peer's writes. The rules are pause noticed (P1) and caught
+up (P2).
 
 Decision: catching up uses only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
 """
@@ -27,7 +30,7 @@ _POLL_NS = 20 * MS  # how often a replica that is behind checks whether it has c
 
 
 class Pauses:
-    """Detects pauses of one replica, and tracks whether it is still behind after one.
+    """Notices that this process was frozen, and tracks whether it still lacks the writes of that time.
 
     `send_after_frontiers` sends the replica's frontiers on a link, and then a message. `missing` notes the writes that
     are missing now, and returns a function that says whether they have come.

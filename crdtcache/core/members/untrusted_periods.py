@@ -1,4 +1,7 @@
-"""B2, B3: the periods whose values `partition_ttl` does not trust, because invalidations were missing then."""
+"""Records when invalidations may have been missed, so that `partition_ttl` distrusts the values made then.
+
+The rules are untrusted period (B2) and given up (B3).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,9 @@ _MOST_PERIODS: Final = 16
 
 
 class UntrustedPeriods:
-    """A union of periods, each a start and an end in Unix ms. Replicas merge theirs in any order.
+    """The past periods in which a member was unreachable, so that values made then may rest on stale data.
+
+    It is a union of periods, each a start and an end in Unix ms. Replicas merge theirs in any order.
 
     >>> untrusted = UntrustedPeriods()
     >>> untrusted.add([(50, 60), (10, 20), (15, 30)])

@@ -1,4 +1,4 @@
-"""The answers that a replica still owes a peer in a repair.
+"""Queues the replies that a replica owes a peer while they compare their maps (a repair), in bounded memory.
 
 They are queued as keys. The entries are looked up when the link can take them.
 
@@ -20,7 +20,7 @@ _HEAD_BYTES = 48  # the memory that a message, or a key in one, takes here besid
 
 
 class Answers:
-    """The queue of answers that one repair has yet to send. `waiting` estimates its memory in bytes."""
+    """Queues the replies that one comparison with a peer has yet to send. `waiting` estimates its memory in bytes."""
 
     __slots__ = ("_queue", "waiting")
 

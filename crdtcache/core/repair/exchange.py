@@ -1,4 +1,6 @@
-"""One repair (a run of anti-entropy) over one link: compare the digests, turn by turn, then offer what differs.
+"""The steps by which two replicas become equal: they compare checksum trees (digests), then send what differs.
+
+This is one repair, a run of anti-entropy over one link.
 
     ASKED       OPEN was sent.
     COMPARING   The sides take turns. In its turn a side sends, for each node of the digest that differs, the sums of
@@ -48,7 +50,7 @@ _WIDE = 256  # the root of a large map is sent with this many descendants, which
 
 
 class Comparison:
-    """One side of a digest comparison, which finds out what this side must offer to the peer.
+    """Walks down two replicas' checksum trees in turns with the peer, to find the entries that this side must send.
 
     The results are single keys (`found`), and branches of the digest tree whose entries are all offered without further
     comparison (`streams`).
@@ -232,7 +234,7 @@ class Comparison:
 
 
 class RepairPhase(IntEnum):
-    """The phase of a repair."""
+    """How far a repair between two replicas is: requested, comparing checksums, or sending the entries that differ."""
 
     ASKED = 0
     COMPARING = 1
@@ -265,7 +267,10 @@ def needs_order(budget: Budget, their_max_bytes: int) -> bool:
 
 
 class Windows:
-    """The progress of one side's offers. A window is one numbered OFFER message, which the peer must answer."""
+    """Flow control for the entries that one side sends in a repair: which batches are sent, and which unanswered.
+
+    A window is one numbered OFFER message, which the peer must answer.
+    """
 
     def __init__(self) -> None:
         self.source: Iterator[list[Key]] | None = None
@@ -279,7 +284,10 @@ class Windows:
 
 
 class Repair:
-    """The state of one repair on one side. `frontiers` are the peer's, as of its first message."""
+    """One side of one anti-entropy exchange with a peer, from the comparison of checksums to the last sent entry.
+
+    `frontiers` are the peer's, as of its first message.
+    """
 
     def __init__(
         self, number: int, own: wire.Ready, lwwmap: LWWMap, peer: wire.Hello, *, opener: bool, now_ns: int

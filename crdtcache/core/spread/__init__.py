@@ -1,4 +1,4 @@
-"""How writes spread: routes between members and regions, gaps and their pulls, flow control, acks, and slow hosts.
+"""Gets each write to every replica, once and quickly, and tells a waiting writer who has it.
 
 - Routes: `topology` computes them, `forwarding` follows them, and `detours` leads around a broken link.
 - Missing writes: `catch_up` pulls them, `awaited_writes` lists them, and `arrivals` says how far each member's are.

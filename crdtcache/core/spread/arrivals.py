@@ -1,4 +1,6 @@
-"""B1: up to what time the writes of each member have arrived here.
+"""Tells up to what time the writes of each member have arrived here, which bounds how stale this replica is.
+
+The rule is arrival (B1).
 
 A member's frames name the writes that it has, its own and those of its followers. Once these are here, this replica has
 all that the member knew when it sent those frames. It does not matter why that time stands still: a link that is cut,
@@ -19,7 +21,10 @@ from crdtcache.core.replica_state import ReplicaState
 
 
 class _Named(NamedTuple):
-    """The missing writes that the frames of a link had named by the time `sent_ns`: the last stamp of each origin."""
+    """Writes that a member had announced by the time `sent_ns` and that are not here yet.
+
+    It has the last stamp of each origin that the frames of the link had named.
+    """
 
     link: int
     sent_ns: int
@@ -28,7 +33,7 @@ class _Named(NamedTuple):
 
 @dataclass(slots=True)
 class Arrival:
-    """How far the writes of one member are here."""
+    """Tracks up to what time this replica has all writes that one member had, to notice when that member is cut off."""
 
     upto_ns: int
     #: Whether more of them may be missing than the usual delay explains.

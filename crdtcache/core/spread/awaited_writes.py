@@ -1,4 +1,8 @@
-"""The writes that peers have named and that are not here yet. Readiness (R1, P2) and catch-ups (W8) await them."""
+"""Tells whether the writes that peers have announced are here yet, for a replica that must not serve without them.
+
+A replica awaits them to count as bootstrapped (R1), as caught up (P2) after a pause, and while it is outside the
+in-sync set (W8). Readiness (R1, P2) and catch-ups (W8) await them.
+"""
 
 from __future__ import annotations
 

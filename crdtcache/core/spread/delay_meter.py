@@ -1,4 +1,4 @@
-"""W9: how long the members of its region take to answer a replica, as that replica measures it."""
+"""Measures how long a replica waits for answers from its region, so that it can tell if it is a slow host (W9)."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ _MOST_OPEN = 8  # a link with so many unanswered probes gets no further one
 
 @dataclass(slots=True)
 class _Samples:
+    """The open probes and the measured round trips of one link, from which its mean delay is taken."""
+
     link: ControlLink
     open: deque[tuple[int, int]] = field(default_factory=deque)  # the number and the time of each unanswered probe
     delays_ns: list[int] = field(default_factory=list)
@@ -25,7 +27,10 @@ class _Samples:
 
 
 class DelayMeter:
-    """Times probes. It takes the mean of each link, because a lossy or stuttering host answers most of them at once."""
+    """Measures this replica's round trips to the members of its region, by timing probes.
+
+    It takes the mean of each link, because a lossy or stuttering host answers most of them at once.
+    """
 
     def __init__(self) -> None:
         self._samples: dict[int, _Samples] = {}

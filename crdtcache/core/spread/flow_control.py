@@ -1,4 +1,6 @@
-"""X1: limits the bytes in flight to another region, so that an urgent message waits behind few of them.
+"""Limits the bytes in flight to another region, so that an urgent message waits behind few of them.
+
+That limit is the window (X1).
 
 The sender puts an ECHO into some frames, and the peer returns it. So the limit also holds behind a proxy or a deep
 queue, of which the own kernel knows nothing. It counts the bytes of frames and assumes no rate, so it holds with
@@ -32,7 +34,10 @@ _EPOCH_MS = 10_000  # how long a measurement of the route stays valid
 
 
 class Window:
-    """The bytes in flight on one link. `first` is the size at the start; with 0, the link never has a limit."""
+    """Limits the unconfirmed bytes on one link, like TCP's congestion window, and adapts the limit to the delay.
+
+    `first` is the size at the start; with 0, the link never has a limit.
+    """
 
     def __init__(self, first: int) -> None:
         self.size = first

@@ -1,4 +1,6 @@
-"""Forwards writes. It decides which links carry the next writes of which origin, in the order that `topology` computes.
+"""Passes each new write on to the peers that should get it from this replica.
+
+It decides which links carry the next writes of which origin, in the order that `topology` computes.
 
 own write        sent on the links of all targets, from a cursor that began when they became targets
 delta received   the part that moved the frontier is sent on to the targets of this member

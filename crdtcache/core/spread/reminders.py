@@ -1,4 +1,6 @@
-"""W7: a writer that waits reaches the members that have not answered, past a stalled parent or a broken link.
+"""Keeps one stalled member from hiding others from a waiting writer, which asks the late ones again by other routes.
+
+These reminders (W7) get past a stalled parent in the forwarding tree, or a broken link.
 
     writer -> member    DELTA(empty, ack)          the member pulls what it lacks from the sender, and acknowledges it
     writer -> helper    DELTA(empty, ack) REMIND   for the members without a link to the writer

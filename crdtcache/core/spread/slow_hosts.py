@@ -1,4 +1,7 @@
-"""W9 and W10: a replica that is much slower than most of its region leaves the in-sync set (`members.out_of_sync`).
+"""Keeps one slow host from slowing every confirmed write of its region: it asks the writers not to wait for it.
+
+It thereby leaves the in-sync set (`members.out_of_sync`). The rules are slow host (W9), and for its locks and confirmed
+`add`s, announced proposals (W10). An "election" picks the one winner among concurrent `add`s of a key.
 
     writer -> replica    LATE            a wait has lacked only the acks of a minority
     replica -> members   PROBE ...       it measures its delay, until that is normal
@@ -36,7 +39,7 @@ _MOST_ANNOUNCED_KEYS: Final = 4_096
 
 
 class LocalFollowers(Protocol):
-    """The followers of a replica, which must know that it is out before any member does."""
+    """How a slow replica tells the workers that cache its entries that writers will skip it, before any writer does."""
 
     def can_catch_up(self) -> bool:
         """Whether all run a release that catches up before its reads."""
@@ -49,7 +52,10 @@ class LocalFollowers(Protocol):
 
 
 class ElectionSubject(NamedTuple):
-    """What an election is about. `former` is the origin of the entry that its proposal has replaced, or 0."""
+    """The key of a confirmed `add`, by which its wait decides whether it may skip a slow host.
+
+    `former` is the origin of the entry that its proposal has replaced, or 0.
+    """
 
     key: Key
     former: int
@@ -66,6 +72,8 @@ class _AnnouncedKey(NamedTuple):
 
 
 class _Stage(Enum):
+    """Whether writers await this replica (IN) or skip it as slow (OUT), or it is on its way between the two."""
+
     IN = auto()
     LEAVING = auto()  # the followers are being told
     OUT = auto()
@@ -73,7 +81,7 @@ class _Stage(Enum):
 
 
 class SlowHosts:
-    """Takes this replica out of the in-sync set while it is slow, and knows which other members are out."""
+    """Tells writers not to wait for this replica while it is slow, and knows which other members they may skip."""
 
     def __init__(
         self, state: ReplicaState, awaited: AwaitedWrites, send_frontiers: Callable[[Link, Reading], None]

@@ -38,7 +38,7 @@ _Tree = tuple[tuple[int, ...], dict[int, tuple[int, ...]]]
 
 
 class Receiver(NamedTuple):
-    """A member that can receive writes, and its region."""
+    """A member to which writes can be routed, with its region."""
 
     origin: int
     region: str
@@ -46,7 +46,7 @@ class Receiver(NamedTuple):
 
 
 class ReceivedAs(IntEnum):
-    """How a replica has received writes of an origin."""
+    """The role in which a replica got some writes, which decides to whom it must pass them on."""
 
     MEMBER = 0  # from the member above it in the region's forwarding tree
     GATEWAY = 1  # as the gateway, which must forward them within its region
@@ -63,7 +63,7 @@ class ReceivedAs(IntEnum):
 
 
 class Delivery(IntEnum):
-    """The form in which a member is notified of writes."""
+    """What a member is sent about new writes: only a notice, a copy, or a copy to pass on within its region."""
 
     FRONTIER = 0  # only the origin's frontier, from which the member sees that it can pull new writes
     COPY = 1

@@ -1,4 +1,6 @@
-"""X4: sends the versions of a backlog ahead of its values, so that another region stops serving what was replaced.
+"""Keeps a region behind a slow link from serving replaced values, by telling it early which keys have changed.
+
+In a backlog, versions overtake values (X4).
 
 Versions cost bytes and triple the work of the receiver. Without limits on both they can sustain an overload, and a link
 that is half in use never recovers. Where a limit holds them back, deletes still overtake by themselves.

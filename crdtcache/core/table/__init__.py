@@ -1,4 +1,7 @@
-"""The entries of one process in memory, as a data structure. It knows no peer, context or tombstone rule."""
+"""Stores the entries of one process in memory, and finds them by key, by use, by expiry and by prefix.
+
+It knows no peer, context or tombstone rule.
+"""
 
 from __future__ import annotations
 

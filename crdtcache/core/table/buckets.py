@@ -1,4 +1,7 @@
-"""Sets of keys by number, for the expiry wheel and the prefix index. They shrink when keys are removed."""
+"""Groups keys by a number without keeping the memory of removed ones, for the expiry wheel and the prefix index.
+
+They shrink when keys are removed.
+"""
 
 from __future__ import annotations
 

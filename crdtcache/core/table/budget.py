@@ -1,4 +1,4 @@
-"""The memory that a table takes, and its limits (E3)."""
+"""Counts the memory that a table takes, to tell when one of its two limits (E3) is exceeded."""
 # ruff: noqa: D102 - `Budget` documents the methods
 
 from __future__ import annotations
@@ -175,7 +175,10 @@ class Budget(ABC):
 
 
 class PythonBudget(Budget):
-    """The budget of the Python table. `groups` are the values that can be evicted; the eviction policy sets them."""
+    """Counts the memory of the pure-Python table against its limits.
+
+    `groups` are the values that can be evicted; the eviction policy sets them.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The keys in the order of their expiry, so that no sweep visits keys that are not due."""
+"""Keeps the keys in the order of their expiry, so that finding the expired ones takes no scan of the others."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class _TimeSlots:
 
 
 class Expiring(ABC):
-    """The read-only interface of a table's order of expiry."""
+    """Tells when the next keys of a table expire. It is the read-only interface of the wheels in Python and in C."""
 
     __slots__ = ()
 
@@ -73,7 +73,9 @@ class Expiring(ABC):
 
 
 class Wheel(Expiring):
-    """The keys by expiry time, in slots: of 64 ms for the next minute, of 65 s for later. A key is in one slot.
+    """Finds the expired keys without a scan, by sorting keys into time slots (a timing wheel).
+
+    A slot has 64 ms for the next minute, and 65 s for later. A key is in one slot.
 
     Decision: slots instead of a heap of keys, because a key can leave its slot at once. A heap would keep a stale
     reference for each eviction and each touch until its time has come, which may be a year.

@@ -1,4 +1,6 @@
-"""V4: pinned values, which eviction passes over. They are locks, one-time codes and revocations.
+"""Keeps eviction from dropping values whose loss would be unsafe: locks, one-time codes and revocations.
+
+These values are pins (V4). They are locks, one-time codes and revocations.
 
 A pin is a property of the write: its stamp is `clock.PIN` above a multiple of `clock.STEP`. So it travels wherever the
 version does, in deltas, repairs and the queue of a follower, to the disk and through a touch. It ends with the
@@ -21,7 +23,10 @@ from crdtcache.core.entry import Entry, Key
 
 
 class SizedGroup(OrderedDict[Key, Entry]):
-    """Values of a Python table that no eviction policy sees, such as its pins, in the order of their last change."""
+    """Holds values that the eviction policy must not see, such as pins, and counts their bytes.
+
+    It belongs to a Python table, and keeps the values in the order of their last change.
+    """
 
     def __init__(self) -> None:
         super().__init__()

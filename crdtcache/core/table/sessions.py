@@ -1,4 +1,6 @@
-"""V6: the sessions of a replica's table. No other value displaces one while they fit their share of the cache.
+"""Keeps other values from evicting log-in sessions (V6), as long as these fit their share of the cache.
+
+No other value displaces one while they fit their share of the cache.
 
 Beyond that share (`Budget.evicts_sessions`), the earliest one of the larger of two groups is evicted:
 
@@ -17,7 +19,10 @@ from crdtcache.core.table.pins import SizedGroup
 
 
 class SessionGroups:
-    """The sessions of a Python table. No eviction policy sees them."""
+    """Holds the log-in sessions of a Python table apart from other values, and picks the one to evict if too many.
+
+    No eviction policy sees them.
+    """
 
     __slots__ = ("new", "used")
 

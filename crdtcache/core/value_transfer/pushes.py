@@ -1,4 +1,6 @@
-"""Sends large values behind their announcements, without a request: to another region (X5), and pages to all (L8).
+"""Saves a round trip for large values, by sending them right behind the announcement of their write, unasked.
+
+Any large value goes to another region by such a push (X5). Within a region, only pages (L8) do: values of a few chunks.
 
     sender -> receiver   PUSH(no data), DELTA    the promise, and the announcement. The receiver requests nothing.
     sender -> receiver   PUSH PUSH PUSH          when no delta is to be sent

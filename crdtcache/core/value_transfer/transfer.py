@@ -1,4 +1,4 @@
-"""The chunks of one large value: which are here, which were requested, and which are missing."""
+"""Tracks the download of one large value: which chunks are here, which were requested, and which are missing."""
 
 from __future__ import annotations
 

@@ -1,1 +1,5 @@
-"""The wire format, version 2: messages, and their encoding as frames."""
+"""Turns the messages between replicas into bytes and back, in version 2 of the wire format.
+
+`messages` defines them, and `frames` encodes them, with `columns` for entries. `fields` and `array_heads` check foreign
+bytes. `regional` withholds the values that must stay in their region.
+"""

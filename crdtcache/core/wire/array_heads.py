@@ -1,4 +1,4 @@
-"""Checks the lengths that the arrays in foreign MessagePack announce, before the decoder reserves memory for them.
+"""Keeps a small forged message from taking much memory, by checking the array lengths in MessagePack before decoding.
 
 The decoder reserves 8 bytes for each announced item, at up to 1,024 levels at once, before it sees that nothing
 follows: 5 kB of nested heads took 65 MB. Skipping the data reserves nothing, and costs a sixth of decoding.

@@ -1,4 +1,7 @@
-"""Checks of single fields of foreign messages. Each returns the field with its type, or raises `FrameError`."""
+"""Checks the single fields of a peer's messages, so that malformed input never reaches the protocol.
+
+Each returns the field with its type, or raises `FrameError`.
+"""
 # ruff: noqa: D103
 
 from __future__ import annotations

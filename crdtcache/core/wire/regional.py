@@ -1,4 +1,4 @@
-"""H1: a regional value is sent only to processes of its region.
+"""Keeps data in its region: a regional value (H1) is sent only to the processes of that region.
 
 Its key names the region, so every process applies the rule without any setting:
 
