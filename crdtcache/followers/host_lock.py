@@ -1,4 +1,6 @@
-"""The host lock and the socket that the processes of one host share. The process with the lock is the replica.
+"""Picks the one process of a host that keeps the full cache (the replica), by a file lock.
+
+The other processes reach it through a socket beside that lock. The process with the lock is the replica.
 
 The kernel releases the lock when its process ends, also after `kill -9`. Only the process with the lock touches the
 socket. Both are in the directory of the control sockets, which only the user of the processes may open.
@@ -26,7 +28,10 @@ _NAME_BYTES = 1_024
 
 
 class HostLock:
-    """The lock and the socket of the nodes on this host that have the same `name`."""
+    """Elects one process of this host as its replica by a file lock, and names the socket where the others reach it.
+
+    The nodes that have the same `name` share both.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = f"host-{name}-{FORMAT}"

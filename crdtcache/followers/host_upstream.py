@@ -1,4 +1,6 @@
-"""Where a follower finds its upstream. This file has the interface, and the socket of the host.
+"""Finds the replica (the upstream) to which a worker connects, here that of its own host.
+
+This file has the interface, and the socket of the host.
 
 `upstream_discovery` finds the nearest replica over the network, and `spawn_replica` starts that of a host.
 """
@@ -28,7 +30,10 @@ _CONTEND_S: Final = 0.025  # the pause between attempts to get the host lock fro
 
 
 class UpstreamFinder:
-    """Finds the upstreams of `connection`. The driver's loop calls `poll`, and no method that it calls may block."""
+    """The base class of the ways in which a worker finds a replica, its upstream, and attaches `connection` to it.
+
+    The driver's loop calls `poll`, and no method that it calls may block.
+    """
 
     #: How long `Node.start` waits for the first upstream. The first write can then use an origin that the upstream
     #: lends, instead of adding a new one to the cluster (N8).

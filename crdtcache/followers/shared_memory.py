@@ -1,4 +1,4 @@
-"""The shared memory from which the followers of a host read the values of its replica.
+"""Lets the workers (followers) of a host read the values of its replica without a round trip, from shared memory.
 
 The replica copies a value to shared memory when a follower asks for it, and a small value or a tombstone as soon as it
 is written (N11). Every follower then reads it there without a round trip, until the replica's table changes or hides

@@ -1,4 +1,6 @@
-"""Followers: near caches of one replica, their upstream. Pure, like `core`: no clock, no socket and no thread.
+"""The protocol that keeps a worker's small cache (a follower) consistent with one replica (its upstream).
+
+It is pure, like `core`: no clock, no socket and no thread. Pure, like `core`: no clock, no socket and no thread.
 
 A follower has an origin, a hybrid clock, a cache of the entries that it uses, and a queue of its writes. It is not a
 member: it has no context, digest or gossip. One ordered stream connects it to the upstream, which tracks the keys that

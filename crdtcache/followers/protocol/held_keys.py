@@ -1,4 +1,7 @@
-"""The keys that running decisions need (`NodeState.decide`, `Prefetch`), and that a follower therefore keeps cached."""
+"""Keeps a worker from evicting the entries that a running call, such as `add`, has fetched and still needs.
+
+Such calls are `NodeState.decide` and `Prefetch`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,9 @@ from crdtcache.core.entry import Key
 
 
 class HeldKeys:
-    """Each holder is a set of keys. Thousands of tasks may hold keys at once, so they are indexed by key.
+    """Tells which keys running calls still need, so that a worker's cache does not evict them.
+
+    Each holder is a set of keys. Thousands of tasks may hold keys at once, so they are indexed by key.
 
     Callers hold the node's lock, except for `release`. That only leaves a note, because a finalizer may call it.
     """

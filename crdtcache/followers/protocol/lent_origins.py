@@ -1,4 +1,6 @@
-"""The origins that a replica lends to its followers. Each lies near the replica's own origin.
+"""Gives each worker (follower) a writer id, an origin, that shows which replica it belongs to.
+
+The replica lends these origins. Each lies near the replica's own origin.
 
 So any member can tell from a version alone whose follower has written it, even after that follower has ended. Only
 `inspect` uses this; no rule of the protocol does.
@@ -21,7 +23,7 @@ _NEAR: Final = 2 * GROUPS << _START_BITS
 
 
 class LentOrigins:
-    """Makes the origins for the followers of one upstream."""
+    """Makes the writer ids (origins) that one replica hands to its workers."""
 
     def __init__(self, rng: random.Random) -> None:
         self._number = rng.getrandbits(_START_BITS)

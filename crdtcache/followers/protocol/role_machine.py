@@ -1,4 +1,6 @@
-"""Whether a node is a replica or a follower, and how a replica leaves its followers. The simulator runs this code.
+"""Decides when a node changes between keeping the full cache (replica) and caching part of another's (follower).
+
+It also has the steps by which a replica leaves its followers. The simulator runs this code.
 
                its index does not fit, and a much larger member is connected (F9)
     REPLICA ------------------------------------------------------------------------> DEMOTING
@@ -31,7 +33,7 @@ _DISCONNECT_NS: Final = 3_500 * MS  # the longest wait for followers to hang up;
 
 
 class Role(Enum):
-    """The states of `RoleMachine`."""
+    """Whether a node keeps the full cache (REPLICA), caches part of another's (FOLLOWER), or is changing over."""
 
     REPLICA = "replica"
     DEMOTING = "demoting"
@@ -40,7 +42,10 @@ class Role(Enum):
 
 
 class RoleMachine:
-    """The role of one node. `may_demote`: whether it may give up its replica for want of memory."""
+    """Decides when one node gives up its full copy of the cache to follow another, and when it takes one again.
+
+    `may_demote`: whether it may give up its replica for want of memory.
+    """
 
     def __init__(self, role: Role, tuning: Tuning, *, may_demote: bool) -> None:
         self.role = role
@@ -96,6 +101,8 @@ class RoleMachine:
 
 
 class _RolePhase(Enum):
+    """How far a closing replica has come in handing its workers over to a successor (`Retirement`)."""
+
     AWAITING_SUCCESSOR = 0
     FILLING_SUCCESSOR = 1
     DISCONNECTING = 2
