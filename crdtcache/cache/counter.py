@@ -14,7 +14,7 @@ in_children(lambda: free(_taking))
 
 
 class _Counting(Protocol):
-    """The node or namespace that holds a counter."""
+    """The calls that a `Counter` needs from the node or namespace that holds it."""
 
     def get(self, key: Any, default: Any) -> Any: ...
     def incr(self, key: Any, delta: int, ttl: Any) -> int: ...

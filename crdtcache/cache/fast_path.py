@@ -1,4 +1,4 @@
-"""The fast path of `get`, `[]`, `in`, `set` and `[]=` in C (`native/fast_path.h`), where the extension runs.
+"""Makes `get`, `[]`, `in`, `set` and `[]=` fast by running them in C (`native/fast_path.h`), if that is built.
 
 Each of these methods first tries the node's native `FastPath`. That either does the whole call, or declines before
 anything has changed, and then the Python method runs. It calls back for single unusual parts, such as a long key.
@@ -57,7 +57,10 @@ def install(cls: type, slot: str) -> None:
 
 
 class Shortcuts:
-    """Creates the `FastPath` of one node, and provides its callbacks into Python. It needs the extension."""
+    """Sets up the C version of one node's `get` and `set` (`FastPath`), and provides its callbacks into Python.
+
+    It needs the extension.
+    """
 
     def __init__(
         self, state: NodeState, converter: ArgumentConverter, reader: Reader, *, has_system_clock: bool

@@ -1,4 +1,6 @@
-"""Lists keys in short steps, for iteration, namespaces, followers and the ports.
+"""Lists keys in short steps, so that iterating over a large cache does not hold up other calls.
+
+It serves iteration, namespaces, followers and the ports.
 
 A list has the keys that a lookup would find, so it leaves out guards and values with an invalidated tag. Only values
 with tags are opened for that, and the table finds them quickly.

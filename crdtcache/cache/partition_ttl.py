@@ -1,4 +1,6 @@
-"""The rule of `partition_ttl`, for cached functions, namespaces and adapters.
+"""Limits how stale a value can be while a network partition may hide its invalidation: `partition_ttl`.
+
+Cached functions, namespaces and adapters share this rule.
 
 While a member is unreachable, a value is served only while it is younger than that time, and a new one expires after
 it. Counters and pinned entries, such as locks, are exempt.
@@ -45,7 +47,10 @@ def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
 
 
 class PartitionTtl:
-    """Applies the rule on one node. Each method takes the caller's `limit_ms`, and does nothing if that is 0."""
+    """Rejects the values that are too old to trust during a partition, and shortens the TTL of new ones.
+
+    Each method takes the caller's `limit_ms`, and does nothing if that is 0.
+    """
 
     def __init__(self, state: NodeState, converter: ArgumentConverter, reader: Reader) -> None:
         #: Whether any caller has a limit. Only then does the node show the condition.

@@ -28,7 +28,11 @@ _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replic
 
 
 class Scans:
-    """The scans of one node. They share their time limit, so a long outage does not delay each of them."""
+    """Runs calls that must see all keys, such as `cache_clear`, once this node knows them all, or raises.
+
+    The scans of one node share their time limit, so a long outage does not delay each of them. They share their time
+    limit, so a long outage does not delay each of them.
+    """
 
     def __init__(self, state: NodeState, reader: Reader) -> None:
         self._state = state

@@ -1,4 +1,8 @@
-"""The tag versions that loads give to their results, beside those of the tags that users name."""
+"""Lets a cached result record more than its declared tags, in a form that earlier releases can read.
+
+A tag version is a tag's key with the version that it must still have for the value to be valid. The special ones here
+stand for an early expiry, for a whole list of tags, or for tags that were learned while the function ran.
+"""
 
 from __future__ import annotations
 

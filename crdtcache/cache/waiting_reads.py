@@ -1,4 +1,6 @@
-"""The lookups that wait: for a node to catch up, for a silent replica, and for an evicted value.
+"""Carries out the lookups that wait instead of reporting a false miss, such as `fetch`.
+
+They wait for a node to catch up, for a silent replica, and for an evicted value.
 
 An outage is a time in which the node cannot distinguish a missing key from an unknown one, or a lost value from one
 whose overflow store, disk or peer is silent. A call gives up once the outage outlasts its timeout. A long outage delays
@@ -68,7 +70,7 @@ class WaitPolicy(NamedTuple):
 
 @dataclass(slots=True)
 class _ValueSearch:
-    """A lookup that has missed, and asks for the value of `key` until `end_s`."""
+    """A lookup that has missed in memory, and asks disks and peers for the value of `key` until `end_s`."""
 
     key: Any
     wait_policy: WaitPolicy
@@ -85,7 +87,7 @@ class _ValueSearch:
 
 
 class _FetchOutcome(NamedTuple):
-    """The outcome of one attempt to fetch a value."""
+    """What one attempt to get an evicted value back has found, and whether every source has answered."""
 
     value: object  # or MISSING
     is_complete: bool  # whether the key's entry is known, and no source is awaited any more

@@ -1,4 +1,8 @@
-"""The calls of a node that wait for other nodes, as steps (`process.steps`). Its lookups are in `waiting_reads`."""
+"""Carries out the calls that wait for other nodes, such as a confirmed `add`, for threads and event loops alike.
+
+They are written as steps (`process.steps`). The lookups that wait are in `waiting_reads`. Its lookups are in
+`waiting_reads`.
+"""
 
 from __future__ import annotations
 
@@ -431,7 +435,10 @@ class BlockingCalls:
 
 
 class _Added(Done[bool]):
-    """An unconfirmed `add` that has succeeded. `cancel` reverts it."""
+    """The result of an `add` that has succeeded on this node alone, with a way to undo it (`cancel`).
+
+    `cancel` reverts it.
+    """
 
     def __init__(self, take_back: Callable[[], None]) -> None:
         super().__init__(True)

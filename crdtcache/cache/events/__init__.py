@@ -1,1 +1,4 @@
-"""`Node.on` and `Node.watch`: `subscriptions` hands each `event` to a `handler_thread` or a `watch`."""
+"""Tells the application when keys or peers change: `Node.on` and `Node.watch`.
+
+`subscriptions` hands each `event` to a `handler_thread` or a `watch`.
+"""

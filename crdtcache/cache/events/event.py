@@ -1,4 +1,4 @@
-"""An event: one change of a key or a peer, as handlers and loops see it."""
+"""Describes one change of a key or a peer to the application's handlers and loops."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LOCAL_KINDS = ("evicted", "overwritten", "lost")
 
 
 class Event:
-    """One change, as a handler sees it.
+    """One change of a key or a peer, as a handler of `Node.on` or a loop over `Node.watch` gets it.
 
     - "set": `value` is visible here now, and replaced `old`.
     - "deleted": a `delete` or a `clear` removed `old`, here or on another node.

@@ -1,4 +1,4 @@
-"""Subscriptions: which handlers and loops receive an event, and the buffers where events wait for them.
+"""Delivers each change to the handlers and loops that have subscribed to it, without letting them delay writers.
 
 A change puts its events into the buffers of the subscribers while the lock of the node is held. So all of them see the
 events in the order of the changes. Handlers run later, in a thread of their own (`cache.events.handler_thread`);
@@ -189,7 +189,7 @@ class Subscription:
 
 
 class _SubscriptionsByPrefix:
-    """The subscriptions to one kind of event, by their prefix."""
+    """Finds the subscribers to one kind of event whose prefix matches a key, without trying each of them."""
 
     def __init__(self) -> None:
         self.to_all: dict[Subscription, None] = {}
@@ -233,7 +233,7 @@ class _SubscriptionsByPrefix:
 
 
 class Subscriptions:
-    """All subscriptions of one node.
+    """Keeps all event subscriptions of one node, and hands each change to those that match it.
 
     `lock` is the node's lock. `changed` is called when `hears_changes` may have changed. `live` returns the origin of
     this node, and then those of its peers; none in a follower. `use` starts the node of a forked child, and each new

@@ -1,4 +1,4 @@
-"""Watch: events to iterate over, in a thread, trio or asyncio.
+"""Lets an application read the changes of the cache in a loop, in a thread, trio or asyncio.
 
 The buffer of a watch is filled by the writers themselves, so a handler that blocks does not delay a watch. It has no
 lock: a finalizer may write in the middle of any line here, and would wait for itself.
@@ -56,7 +56,7 @@ class _WatchQueue:
 
 
 class Watch(Iterator[Event], AsyncIterator[Event]):
-    """Events from its creation on, for `for` or `async for`, until the watch or its node is closed.
+    """Yields the cache's events from its creation on, to `for` or `async for`, until it or its node is closed.
 
     If the loop is too slow, the oldest events are dropped and counted in `dropped`. The loop then gets one event "lost"
     in their place: anything may have changed. `close()` ends the loop after the events that wait; `with` closes too. A

@@ -1,4 +1,7 @@
-"""The interfaces on both sides of the mapping: `Node` in front, and behind it a replica's `Operations` or a `Follower`.
+"""Lets the same calls work on a full copy of the cache (a replica) and on a worker's partial one (a follower).
+
+It has the interfaces on both sides of the mapping: `Node` in front, and behind it the backend, which is a replica's
+`Operations` or a `Follower`.
 
 Backends are pure and not thread-safe. Callers hold the lock of the node, and pass a clock reading. A backend
 may lack keys, so the mapping first fetches those that it needs (`NodeState.decide`).
@@ -22,7 +25,10 @@ from crdtcache.tuning import Tuning
 
 
 class Backend(Protocol):
-    """The methods are documented in `core.operations.Operations`."""
+    """The store in memory behind a node's reads and writes: a replica's full map, or a follower's partial cache.
+
+    The methods are documented in `core.operations.Operations`.
+    """
 
     origin: int
     seed: int

@@ -1,4 +1,4 @@
-"""The cluster as one node sees it, and the waits for it: through its own replica, or through its upstream."""
+"""Lets a node's calls ask about the cluster and wait for it, through its own replica or the one that it follows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ Reach = Literal["one", "region", "majority", "regions", "all"] | int
 
 
 class Skips(IntEnum):
-    """The nodes that a wait for acks leaves out. An upstream of a release up to 0.8.0 takes SLOW for STALLED."""
+    """Which unresponsive or slow nodes a wait for the confirmation of a write leaves out.
+
+    An upstream of a release up to 0.8.0 takes SLOW for STALLED.
+    """
 
     NONE = 0
     STALLED = 1
@@ -31,7 +34,7 @@ class InSyncSet(Protocol):
 
 
 class Replicated(NamedTuple):
-    """The result of `Node.wait_replicated`.
+    """Says which nodes have confirmed a write: the result of `Node.wait_replicated`.
 
     `ok`: whether enough nodes have the write. `acked`: the names of the nodes that have it. `missing`: the names of the
     nodes that are up and have not confirmed it. `elapsed`: seconds. `why`: the reason if it is not `ok`, else empty.
@@ -52,7 +55,9 @@ class Replicated(NamedTuple):
 
 
 class RepairReport(NamedTuple):
-    """The result of `Node.repair`. `ok` means that there was a peer to compare with, and all comparisons finished.
+    """Says what a comparison of the whole cache with its peers has done: the result of `Node.repair`.
+
+    `ok` means that there was a peer to compare with, and all comparisons finished.
 
     `peers` is the number of finished comparisons. `received` and `sent` count the entries exchanged meanwhile, ordinary
     writes included. `elapsed` is in seconds.
@@ -92,7 +97,10 @@ class Readiness(Enum):
 
 
 class Trace(NamedTuple):
-    """The state of one key in a replica. The fields are those of `inspect_key.sentence`."""
+    """What a replica knows about one key, from which `inspect` explains why it is a hit or a miss.
+
+    The fields are those of `inspect_key.sentence`.
+    """
 
     entry: Entry | None
     clear_version: Version
@@ -103,7 +111,9 @@ class Trace(NamedTuple):
 
 
 class ClusterView(Protocol):
-    """The interface of `ReplicaView` and `FollowerView`. Call the methods without the lock of the node.
+    """What a node's calls can ask of the cluster, such as its peers or a wait for acks, whatever the node's role.
+
+    `ReplicaView` and `FollowerView` implement it. Call the methods without the lock of the node.
 
     A wait ends at its caller's timeout. `seconds` passes that timeout to an upstream.
     """

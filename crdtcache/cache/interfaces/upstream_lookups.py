@@ -1,4 +1,6 @@
-"""Lookups of the entries that the backend lacks. This is where the two roles of a node differ for its callers.
+"""Gets the entries that a worker (follower) has not cached from its replica (upstream), before a call needs them.
+
+This is where the two roles of a node differ for its callers.
 
 A replica knows every key. A follower knows only those that it caches, and only while its lease lasts. So lookups and
 `NodeState.decide` ask `UpstreamLookups` first, in either role: in a replica it has nothing, and answers at once. A
@@ -21,7 +23,10 @@ T = TypeVar("T")
 
 
 class UpstreamLookups:
-    """Access to the entries that only an upstream has. This base class serves a replica, and does nothing."""
+    """Fetches the entries that this process lacks from the replica that it follows, its upstream.
+
+    This base class serves a replica, and does nothing.
+    """
 
     #: Whether this node is a follower. Hot paths read this flag to save a method call.
     exists = False

@@ -1,4 +1,4 @@
-"""One holding of a lock, from the start of its block to the end: its fencing token, its renewal, and its loss.
+"""Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token.
 
 Decision: a thread renews the lock, also for `async with`. A task would let the lock expire whenever the job blocks its
 event loop, although the job goes on.
@@ -131,7 +131,7 @@ class Holding:
 
 
 class HeldLock:
-    """What the block of `Node.lock` gets by `as`.
+    """Lets the block of `Node.lock`, which gets it by `as`, check that it still has the lock, and read its token.
 
     >>> with cache.lock("report") as first:
     ...     first.owned()

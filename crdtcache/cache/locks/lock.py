@@ -1,4 +1,7 @@
-"""The result of `Node.lock`. `lock_entry` has the rules of its entry, and `held_lock` what happens during its block."""
+"""The context manager that lets one process of a region run a block at a time, which `Node.lock` returns.
+
+`lock_entry` has the rules of its entry, and `held_lock` what happens during its block.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,9 @@ _begun: ContextVar[tuple[Holding, ...]] = ContextVar("crdtcache locks", default=
 
 
 class Lock:
-    """The result of `Node.lock`, for `with` and `async with`. It is not reentrant.
+    """Lets one process of a region run a block at a time: the result of `Node.lock`, for `with` and `async with`.
+
+    It is not reentrant.
 
     >>> with cache.lock("report"):
     ...     "report" in cache

@@ -1,4 +1,4 @@
-"""Tells the renewal of a lock whether its `with` block still runs.
+"""Keeps a lock from being renewed for ever after its `with` block was left without a release.
 
 `__exit__` cannot tell it reliably, because a signal handler may raise before its first line. But `with` and `ExitStack`
 look that method up before they call `__enter__`, and keep it until the block is left, in whichever way. So each lookup
@@ -23,7 +23,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _ExitLookup:
-    """One lookup of an `__exit__` or `__aexit__`."""
+    """Shows whether one `with` block still runs, by whether Python still holds the `__exit__` that it looked up.
+
+    It serves `__aexit__` too.
+    """
 
     #: A reference to the result of the lookup.
     end: weakref.ref[object]
@@ -43,7 +46,10 @@ _entering: ContextVar[_ExitLookup | None] = ContextVar("crdtcache block", defaul
 
 
 class _Exit:
-    """The descriptor behind `ends_block`."""
+    """The descriptor that makes a new `__exit__` object for each `with` block, whose lifetime shows the block's end.
+
+    `ends_block` installs it.
+    """
 
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method

@@ -1,4 +1,6 @@
-"""The entry of a lock between the processes of a region: a confirmed `add` of a secret, which only its holder ends.
+"""Builds a lock between the processes of a region from one cache entry, which holds the secret of its holder.
+
+To acquire the lock is a confirmed `add` of that secret, and only the holder ends the entry.
 
 `lock.Lock` is its interface for `Node.lock`, and `contrib.lock` has that of redis-py. If the lock of another region
 has replaced the entry, the holder goes by its reservation (`core.map.reservations`).
@@ -49,7 +51,7 @@ class Cache(Protocol):
 
 
 class Grant(NamedTuple):
-    """The entry that has won a lock."""
+    """The proof that this process has acquired a lock: the version of its entry, its fencing token, and its end."""
 
     version: Version
     #: The stored form of the secret. It identifies the entry after a clock correction has changed the version.
@@ -297,7 +299,10 @@ class _Attempt:
 
 
 class _RetryPause(Poll):
-    """The step between two attempts. A thread just sleeps, so that the node's traffic does not wake it."""
+    """The pause between two attempts to take a lock that is held.
+
+    A thread just sleeps, so that the node's traffic does not wake it.
+    """
 
     def block(self) -> None:
         time.sleep(self._most_s)

@@ -42,7 +42,7 @@ class Countdown(Protocol):
 
 
 class HotKeys:
-    """How often each key was looked up lately, estimated. Any thread may call it without a lock.
+    """Estimates which keys were looked up most lately, from samples. Any thread may call it without a lock.
 
     `usage` gets the same samples, for the hits and misses of each prefix.
     """

@@ -1,4 +1,7 @@
-"""Remembers the evicted values that a search has found at no source. Their keys are absent, although ghosts remain.
+"""Remembers the evicted values that no disk or peer could supply, so that their keys count as absent.
+
+Such a key still has an entry with its version and no value, which is called a ghost. Their keys are absent, although
+ghosts remain.
 
 Decision: a confirmed `add` does not look here, and a pin is never lost. The ghost may be all that is left of a one-time
 code, and it keeps that code redeemed.
@@ -19,6 +22,8 @@ _MOST: Final = 4_096
 
 
 class _LostValue(NamedTuple):
+    """Records that the value of one `version` of a key was found nowhere. The record holds until `end_s`."""
+
     version: tuple[int, int]
     end_s: float
 
@@ -29,7 +34,10 @@ def may_be_lost(entry: Entry | None) -> bool:
 
 
 class LostValues:
-    """The recent losses that one process knows of. It needs no lock."""
+    """Remembers for a short time which evicted values were found nowhere, so that their keys count as absent.
+
+    It needs no lock.
+    """
 
     def __init__(self) -> None:
         self._losses: dict[Key, _LostValue] = {}

@@ -16,7 +16,10 @@ _TEXT: Final = (
 
 
 class MissingStart:
-    """Warns once. `seeks_peers` says that the node's settings name other processes."""
+    """Warns once if a node that should join a cluster is used without having been started.
+
+    `seeks_peers` says that the node's settings name other processes.
+    """
 
     def __init__(self, *, seeks_peers: bool) -> None:
         #: Whether the warning is still to come. Until then, each call runs in Python and reports its use.

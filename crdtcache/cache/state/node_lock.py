@@ -1,4 +1,4 @@
-"""The lock of a node, and the calls that interrupt its holder: from a `__del__`, or from a signal handler."""
+"""Guards a node's state with a lock, without a deadlock if a `__del__` or a signal handler uses the cache."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ def new_lock(flush: Callable[[], None], catch_up: Callable[[], None] = lambda: N
 if extension is not None:
 
     class _FlushingLock(compiled.Lock):
-        """The node's lock in C. It also offers `_is_owned` and `_at_fork_reinit`, as an `RLock` does."""
+        """The node's lock in C, which first has the writes of the C fast path accounted for whenever it is taken.
+
+        It also offers `_is_owned` and `_at_fork_reinit`, as an `RLock` does.
+        """
 
         _inner: Any
         _is_owned: Callable[[], bool]

@@ -1,4 +1,6 @@
-"""The state under a node's mapping: its backend, the lock around it, and the one way to change it.
+"""Makes a node's entries safe to use from many threads: holds them with their lock, and the one way to change them.
+
+The entries are in the backend: a replica, which has all keys, or a follower, which caches some of one replica's.
 
 Every change is one critical section. Then the driver and the thread of the handlers are woken (`changed`).
 
@@ -60,7 +62,7 @@ _BEGIN_S: Final = 5.0  # the longest wait for another thread that starts the nod
 
 
 class NodeState:
-    """A backend in this process, with its lock, its clock and the subscriptions to its events.
+    """What all calls of one node share: its entries (the backend), their lock, the clock and event subscriptions.
 
     The fields are read by `Node.get` directly, because a method call would slow each hit. It looks first in `young`,
     the dict of the table's recently used entries. In a follower, `young` is a wrapper that also checks the lease.

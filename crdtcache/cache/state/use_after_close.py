@@ -14,7 +14,7 @@ _TEXT: Final = (
 
 
 class UseAfterClose:
-    """Warns once, and has a condition from the first use after a close until the next start."""
+    """Warns once if a node is used after its close, and reports that in its status until the next start."""
 
     def __init__(self) -> None:
         #: Whether the node has left its peers.
