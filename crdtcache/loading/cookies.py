@@ -1,4 +1,6 @@
-"""Recognizes a result that belongs to one visitor, as one that sets a cookie. It is neither stored nor shared.
+"""Keeps one visitor's response from being served to others, by recognizing results such as those that set a cookie.
+
+It is neither stored nor shared.
 
 The response that an HTTP client has received is no such result: its cookies are not passed on to a visitor.
 """

@@ -1,4 +1,6 @@
-"""Repeats the announcements of running loads, so that other nodes can tell a slow load from a dead process.
+"""Tells other nodes again and again that a function is still computing a key, so that they keep waiting for it.
+
+By these repeated announcements they can tell a slow load from a dead process.
 
 Decision: one thread for each node, and only while it has announced loads. The caller cannot do it, because it is inside
 the user's function. Nor can the driver, because a follower may have to ask its upstream for the key.
@@ -17,7 +19,10 @@ log = logging.getLogger("crdtcache")
 
 
 class Heartbeats:
-    """Calls functions every `TIMEOUTS.load_heartbeat_s`. No method blocks, so a signal handler may use them."""
+    """Runs the callbacks that tell other nodes that a load still runs, every `TIMEOUTS.load_heartbeat_s`.
+
+    No method blocks, so a signal handler may use them.
+    """
 
     def __init__(self) -> None:
         self._beats: dict[Callable[[], bool], None] = {}

@@ -1,4 +1,6 @@
-"""The two things that a load does outside of the cache: it runs a function, and it waits.
+"""Lets one piece of code load values for threads and event loops, by making its runs and waits objects ("steps").
+
+These are the two things that a load does outside of the cache: it runs a user's function, and it waits.
 
 A load is a generator of such steps, which `process.steps` carries out in a thread or in an event loop.
 
@@ -59,7 +61,7 @@ class NamedWait:
 
 
 class Run:
-    """The step that runs a user's function once."""
+    """Runs a user's function once, in a thread or a task, and keeps its result or error and the tags that it used."""
 
     result: Any = None
     error: Exception | None = None

@@ -1,4 +1,4 @@
-"""Cached functions: the result of each call is stored under a key that its arguments make.
+"""Caches the results of a function, each under a key that is made from the arguments of its call.
 
 A hit costs a key (`call_keys`) and a `get`; `loader` says what happens on a miss.
 

@@ -1,4 +1,4 @@
-"""Cached functions that load many results at once: `cached_many`.
+"""Caches a function that loads many ids at once, id by id, so that it runs only for the missing ones: `cached_many`.
 
 >>> from crdtcache import Node
 >>> cache = Node(listen=None)
@@ -90,7 +90,7 @@ class _Ids:
 
 
 class _BatchMiss(Miss):
-    """One call of a function of `cached_many`."""
+    """One call of a batch function: looks up each id, runs the function for the missing ones, and joins the results."""
 
     # A batch waits longer for the acks of its region than a single load. Hundreds of announcements take a while, and
     # two nodes that missed each other's would both load all these ids.
@@ -180,7 +180,7 @@ class _BatchMiss(Miss):
 
 
 class _BatchWithStatus(_BatchMiss):
-    """One call of `CachedMany.with_status`."""
+    """One call of a batch function that also reports, for each id, whether it was a hit, stale or loaded."""
 
     _tracks_hits = True
 
@@ -194,7 +194,10 @@ class _BatchWithStatus(_BatchMiss):
 
 
 class CachedMany(Cached[P, R]):
-    """As `Cached`, for a function of `cached_many`. `key`, `peek` and `put` take one id in the place of the list."""
+    """A cached function that takes a list of ids, and caches the result of each id by itself.
+
+    It has the methods of `Cached`. `key`, `peek` and `put` take one id in the place of the list.
+    """
 
     ids: _Ids
     is_async: bool

@@ -1,4 +1,4 @@
-"""What `with_status` of a cached function returns."""
+"""Tells the caller of a cached function whether its result was a hit, stale or just computed: `with_status`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the rows that a batch has returned under other spellings of its ids.
+"""Keeps a batch function from caching "not found" for an id whose row came back under another spelling.
 
 A database finds a row by a UUID in capitals, or by a name in another case, and the function returns the row under the
 id in its column. Only the database knows which spellings are equal. So an id that may have been found is ambiguous: it

@@ -1,4 +1,4 @@
-"""Hits of cached functions in C (`crdtcache/native/cached.c`), where the extension runs.
+"""Makes the hits of cached functions fast by answering them in C (`crdtcache/native/cached.c`), if that is built.
 
 The C code binds the arguments, makes the key if it has the usual form (`UsualKey`), looks it up, and checks that
 the value is fresh. For other arguments, in a transaction, and inside another load, it calls the Python function.

@@ -20,7 +20,10 @@ _MOST_NAMESPACES = 1_000
 
 
 class StoreOptions(NamedTuple):
-    """How one reader stores its results. `tags` is None if the writer cannot work out the reader's tags."""
+    """The TTL and tags with which one cached function or namespace stores a key, so that `writes` can do the same.
+
+    `tags` is None if the writer cannot work out the reader's tags.
+    """
 
     rule: Rule
     tags: list[str] | None

@@ -15,7 +15,7 @@ _MOST_KEYS: Final = 10_000
 
 
 class StoredRows:
-    """The rows behind the keys that this process has last stored for one function."""
+    """Remembers the database rows behind one function's stored keys, so that `put` keeps those of other rows."""
 
     def __init__(self) -> None:
         self._rows: dict[Hashable, Hashable] = {}

@@ -1,4 +1,4 @@
-"""Functions that change the data behind the cache: `writes` stores what they return, `invalidates` deletes.
+"""Updates the cache when a function changes the data behind it: `writes` stores its result, `invalidates` deletes.
 
 `writes` deletes the key whenever the result does not say what the database holds now:
 

@@ -1,1 +1,4 @@
-"""Makes a key from a call: `call_keys`, from the `function_names` and the `argument_bytes`."""
+"""Makes the cache key for a call of a function, the same in every process.
+
+`call_keys` builds it from the `function_names` and the `argument_bytes`.
+"""

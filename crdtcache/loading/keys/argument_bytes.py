@@ -1,4 +1,6 @@
-"""The bytes that stand for an argument in a key: its encoding with sorted dicts. A large one is hashed in pieces.
+"""Turns an argument into bytes for a cache key, so that equal arguments give equal bytes: its dicts are sorted.
+
+A large one is hashed in pieces.
 
 The pieces add up to the very bytes of the whole, so a key does not depend on how it was made.
 """
@@ -33,11 +35,14 @@ _TEXT_HEAD: Final = b"\xdb"
 
 
 class _TooLarge(EncodeError):
-    """The argument has no key, and encoding it whole would fill the memory."""
+    """Raised for an argument that is too large to be part of a key, because encoding it would fill the memory."""
 
 
 class LargeArgument:
-    """Stands in a key for `(in_order(encode_tree(argument)),)`, and gives the bytes of that in pieces."""
+    """Lets a large argument be hashed into a key piece by piece, without its whole encoding in memory.
+
+    It stands for `(in_order(encode_tree(argument)),)`, and gives the bytes of that.
+    """
 
     def __init__(self, argument: object) -> None:
         self._argument = argument
@@ -207,7 +212,10 @@ def in_order(stored: object) -> Key:
 
 
 class _Sorted(dict[Any, Any]):
-    """A decoded MessagePack map, sorted by its keys. `pairs` keeps the items in their original order."""
+    """A decoded MessagePack map, sorted by its keys, so that the order of a dict does not change a cache key.
+
+    `pairs` keeps the items in their original order.
+    """
 
     __slots__ = ("pairs",)
     __hash__ = object.__hash__  # type: ignore[assignment] # the fields of a frozen object may be in the key of a map

@@ -1,4 +1,4 @@
-"""From a call to a key: the arguments that tell one result from another, written the same in every process.
+"""Makes a cache key from a call: from the arguments that tell one result from another, the same in every process.
 
 Calls that mean the same have the same key: arguments are bound to parameters and defaults applied, so `f(1)` and
 `f(x=1)` share one, and dicts with the same items are one argument in any order, except an `OrderedDict`. Other calls

@@ -1,4 +1,4 @@
-"""The name of a cached function in its keys: the same in every process of a service, and for no other function.
+"""Names a cached function in its keys, so that all processes of a service share its results and no other gets them.
 
 A module and a function name are not enough. Two services may each have a `main.get_item`. A decorator without
 `functools.wraps` gives all functions below it one name. A function may be defined in a loop, once for each table. So

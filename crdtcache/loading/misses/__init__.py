@@ -1,4 +1,4 @@
-"""The path of a miss.
+"""Handles a miss of a cached function, from the lookup to the stored result.
 
 `loader` looks the key up. `miss` waits for another caller or node (`cluster_single_flight`, which also limits the
 wait for a load that hangs). `run_and_store` runs the function. `core.map.load_order` decides whether its result

@@ -1,4 +1,4 @@
-"""The waits that let one node load a key for all nodes that need it together.
+"""Prevents a stampede across nodes: one node computes a missing key, and the others wait for its result.
 
 A value that this node has evicted, or a large one that is on its way, is fetched. The load of a slow function is
 announced (rule A4). If two nodes do that at once, the earlier one loads. So a node first waits for the acks of the
@@ -63,7 +63,7 @@ _MOST_FUNCTIONS: Final = 1_000
 
 
 class SourceStats:
-    """How long the runs of a function take, and which have failed."""
+    """Measures how long a cached function takes and when it fails, to decide how long to wait for other runs."""
 
     __slots__ = ("_by_code", "_hang_ended_s", "_is_provisional", "far_s", "outages", "took_s", "usual_s")
 

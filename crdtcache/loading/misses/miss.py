@@ -50,7 +50,10 @@ def _without_value(loads: list[Load]) -> list[Load]:
 
 
 class Miss(Execution):
-    """One call of a cached function that has to load keys. `plain` is False if `produce` is async."""
+    """Gets the keys that one call has missed: waits for another caller or node, or runs the function itself.
+
+    `plain` is False if `produce` is async.
+    """
 
     #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
     near_s = 0.0

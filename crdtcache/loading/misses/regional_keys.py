@@ -1,4 +1,8 @@
-"""Lists the values of a regional namespace or function. Their keys have no prefix, so their guards are listed."""
+"""Lists the keys of a namespace or function whose values stay in their region.
+
+Their keys have no prefix. So their guards are listed: the entries under the same keys without the region. Their keys
+have no prefix, so their guards are listed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The tag versions that a large batch has learned are stored once, and checked once in each call.
+"""Keeps a large batch from storing all its tags with each result: they are stored once, and checked once per call.
+
+A tag version is a tag's key with the version that it must still have for a value to be valid.
 
 Any result of a batch may depend on anything that its function used, so each needs all the tag versions. With a tag for
 each id, a copy in each result would be quadratic: 6 MB for 400 tiny values. So the tag versions go into one hidden
@@ -36,7 +38,7 @@ TagVersion = tuple[Key, int, int]
 
 
 class SharedTagVersions:
-    """The lists of tag versions that one call has read or made, with the results of their checks."""
+    """Stores and checks the tag lists that a batch's results share, so that one call handles each list only once."""
 
     __slots__ = ("_cache", "_changed", "_lists", "_verdicts")
 

@@ -1,1 +1,4 @@
-"""`Namespace`: the keys with one prefix as a mapping, with its locks and its sliding expiry."""
+"""Presents the keys with one prefix as a mapping of their own: `Namespace`.
+
+`namespace` has the mapping, `lock` its locks, and `sliding_reads` its sliding expiry.
+"""

@@ -1,4 +1,4 @@
-"""The lock of a namespace, which refuses to wait for an entry that is no lock.
+"""Keeps a lock in a namespace from waiting for ever for a key that holds an ordinary value.
 
 `users.lock(42)` is the entry `users[42]`. If that holds a user, no holder will ever release it.
 
@@ -25,7 +25,9 @@ def advice(namespace: str) -> str:
 
 
 class NamespaceLock(Lock):
-    """The `lock` of `key`. Entering it raises `LockError` at once if that key holds a value.
+    """A namespace's `lock` of `key`, which raises `LockError` at once if that key holds a value, instead of waiting.
+
+    Entering it raises `LockError` at once if that key holds a value.
 
     It leaves the locking to the `Lock` that the node has made, because a subclass of the node may make its own.
     """

@@ -1,4 +1,4 @@
-"""A namespace: the keys of a node that begin with one name, as a mapping of its own.
+"""Presents the keys of a node that begin with one name as a mapping of their own, a namespace.
 
 >>> from crdtcache import Node
 >>> cache = Node(listen=None)
@@ -86,7 +86,9 @@ class SetOptions(TypedDict, total=False):
 
 
 class Namespace(MutableMapping[K, V]):
-    """The result of `Node.namespace`. Its methods are the node's, for its own keys and with its own `ttl`.
+    """A mapping of the keys that begin with one name, such as "user:": the result of `Node.namespace`.
+
+    Its methods are the node's, for its own keys and with its own `ttl`.
 
     >>> users = cache.namespace("user")
     >>> users["42"] = "Ada"

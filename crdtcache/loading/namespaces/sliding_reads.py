@@ -1,4 +1,4 @@
-"""What a read does to the expiry of its entry in a namespace with `sliding=True`. `cache.sliding` has the rule."""
+"""Extends the life of an entry when it is read in a namespace with `sliding=True`. `cache.sliding` has the rule."""
 
 from __future__ import annotations
 

@@ -1,1 +1,5 @@
-"""Refreshes in the `background` with their `caller_state`, and the `failure_backoff` of a source."""
+"""Recomputes stale results without making callers wait, and spares a source that fails.
+
+`background` runs the refreshes. `caller_state` says what they get from their caller, with the help of `named_in_code`.
+`failure_backoff` decides when a failing source is asked again.
+"""

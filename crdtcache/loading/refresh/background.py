@@ -1,4 +1,4 @@
-"""Refreshes that no caller waits for: a plain function runs in a thread, a coroutine function in its caller's loop.
+"""Recomputes stale results while no caller waits: a plain function in a thread, an async one in its caller's loop.
 
 `caller_state` says what a refresh gets from its caller.
 
@@ -49,7 +49,7 @@ class Refresh:
 
 
 class Background:
-    """The refreshes of one node."""
+    """Starts and tracks one node's background runs of cached functions, with a limit for each function."""
 
     def __init__(self) -> None:
         #: False after `close`, until the node is started again.

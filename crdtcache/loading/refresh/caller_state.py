@@ -1,4 +1,4 @@
-"""The state of a caller that a refresh in the background gets, and the state that keeps a refresh in its caller.
+"""Gives a background refresh the context of its caller, or keeps it in the caller if that cannot be carried over.
 
 A function may depend on more than its arguments. Context variables, Django's language, time zone and URLs, and Flask's
 `g` are carried over. A database connection serves one caller at a time, and a thread-local variable or the schema of a

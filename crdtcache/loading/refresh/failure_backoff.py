@@ -1,4 +1,6 @@
-"""A source that fails is asked again after a growing pause. Meanwhile callers are given the stale value at once.
+"""Protects a failing database or service (the source) by asking it again only after a growing pause.
+
+Meanwhile callers are given the stale value at once.
 
 Each key has a pause of its own, so one record that cannot be loaded does not keep the others from being refreshed. When
 several keys have failed in a row, the source itself is taken for down, and one caller at a time tries it for all keys.
@@ -20,6 +22,8 @@ _MOST_CAUSES: Final = 10
 
 
 class _BackOff(NamedTuple):
+    """The pause after a failure, in which the source is not asked. Each further failure doubles it, up to a limit."""
+
     until_ms: int = 0
     length_ms: int = 0
 

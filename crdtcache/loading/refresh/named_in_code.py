@@ -1,4 +1,4 @@
-"""The names that the code of a function uses, found without running it."""
+"""Finds the variables that a function uses without running it, to tell whether it can run in the background."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ class _Routed(NamedTuple):
 
 
 class _Terms(NamedTuple):
-    """What follows from the declarations of a route, for all of its requests."""
+    """What a route's declarations say about whether its requests may share cached results, worked out once."""
 
     #: The methods whose requests may make the same keys.
     methods: set[str]
@@ -76,7 +76,10 @@ _followed: Final[set[str]] = set()
 
 
 class RouteGate:
-    """Stands before the lookups of one cached function. It costs nothing until a request is routed to that."""
+    """Lets a web request use a cached function's results only if its key tells that request from those of others.
+
+    It costs nothing until a request is routed to that.
+    """
 
     def __init__(self, cache: LoaderApi, rule: Rule, key_of: KeyOf) -> None:
         self._cache = cache

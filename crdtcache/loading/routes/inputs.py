@@ -1,4 +1,7 @@
-"""The parts of a request that each parameter of a FastAPI route comes from, as the route declares them."""
+"""Finds which parts of a request a FastAPI route depends on, so that a cache key that lacks one can be noticed.
+
+It goes by what the route declares for each parameter.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,10 @@ _ITEM: Final = re.compile(r"(\w+)\[([^]]+)]")
 
 
 class RouteInputs:
-    """The inputs of the FastAPI `route`, to which the request of the ASGI `scope` was routed."""
+    """Tells which headers, cookies and other parts of a request the parameters of one FastAPI `route` come from.
+
+    The request of the ASGI `scope` was routed to it.
+    """
 
     def __init__(self, route: Any, scope: Mapping[str, Any]) -> None:
         self._dependant = route.dependant

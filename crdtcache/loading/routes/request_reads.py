@@ -1,4 +1,4 @@
-"""Counts the reads of a web request's query, headers and body.
+"""Notices when a cached route reads the query, headers or body of its request, which its key may lack.
 
 Neither Starlette nor Flask reports them, and a hook may have parsed those parts before the route runs. So the request
 of a miss becomes an object of a subclass that counts. The requests of hits stay as they are.

@@ -64,7 +64,7 @@ def _parts_outside(key_of: KeyOf, name: str) -> list[str]:
 
 
 class RouteWatch:
-    """The state of a request at the start of a run.
+    """Remembers the state of a web request before a cached route runs, to notice what the run has read or changed.
 
     Flask has only a flag for reads of the session, which a hook may have set. With `clears_flag`, it is off until
     `close`, so that a read by the run shows.

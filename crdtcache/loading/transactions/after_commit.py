@@ -36,7 +36,9 @@ _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake
 
 
 class Saving:
-    """One write-through of `key` by the function `name`.
+    """Stores the result of a function that saves to the database under `key`, once its transaction has committed.
+
+    This is one write-through by the function `name`.
 
     Create it before the database changes, because it records the time that orders the value. If `tag_versions` is None,
     the tags are unknown, and the key is deleted instead.
@@ -96,7 +98,10 @@ class Saving:
 
 
 class _Rechecks:
-    """A queue of delayed calls. Its thread runs only while the queue is not empty."""
+    """Runs the delayed checks that delete a saved value if another node has changed its key at the same time.
+
+    Its thread runs only while the queue is not empty.
+    """
 
     def __init__(self) -> None:
         self.reset()

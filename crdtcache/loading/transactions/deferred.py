@@ -1,4 +1,4 @@
-"""`with cache.deferred()`: a transaction whose statements crdtcache does not see.
+"""Holds cache changes back until a block ends, for a transaction that crdtcache cannot see: `with cache.deferred()`.
 
 A block covers the code that has its context: the body, and the tasks and `to_thread` calls that the body starts. A
 block inside another one of the same task is part of that. In another task it may have a transaction of its own, so it
@@ -70,7 +70,9 @@ def _causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseExcepti
 
 
 class Deferred:
-    """The result of `Node.deferred`: a block for `with` or `async with`, or a decorator of `def` or `async def`.
+    """Holds changes of the cache back until the end of a block that contains a database transaction.
+
+    It is the result of `Node.deferred`: a block for `with` or `async with`, or a decorator of `def` or `async def`.
 
     >>> with cache.deferred():
     ...     cache.get_or_set("price", 10), "price" in cache

@@ -30,6 +30,8 @@ def _in_transaction(connection: Any) -> bool:
 
 
 class _OfConnection(Transaction):
+    """The transaction of one Django connection, which asks that connection whether it is still open or has broken."""
+
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = connection

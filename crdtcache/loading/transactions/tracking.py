@@ -1,4 +1,6 @@
-"""Transactions of a database: the cache changes when the database does, and never shows a row that is not committed.
+"""Tracks the caller's database transactions, so that the cache never shows a row that is not committed.
+
+The cache changes when the database does:
 
 - An invalidation inside a transaction is made at once, and again at its end. In between, other readers still see the
   old row and may cache it.
@@ -62,7 +64,7 @@ _HARMLESS: Final = re.compile(
 
 
 class Transaction:
-    """One transaction, and the changes of caches that wait for its end."""
+    """One transaction of a database, and the changes of caches that wait for its end."""
 
     def __init__(self, *, wrote: bool = False, follows_commit: bool = False) -> None:
         #: Whether it has changed the database.
@@ -315,7 +317,9 @@ def has_broken(error: Exception, run: Run, before: tuple[Transaction, ...]) -> b
 
 
 class Failures:
-    """Records SQLAlchemy's failed statements and rollbacks during one run, for `has_broken`.
+    """Notices whether a cached function's error has broken its caller's transaction, so that no stale value hides it.
+
+    It records SQLAlchemy's failed statements and rollbacks during one run, for `has_broken`.
 
     It works without `follow_sessions`, and also for a bare `Connection`.
     """
