@@ -323,7 +323,7 @@ def shared(
 def ending_with(app: object) -> dict[str, FirstUse]:
     """An `among` for `shared`, whose nodes are closed when `app` is collected."""
     nodes: dict[str, FirstUse] = {}
-    finalize(app, _close_aside, nodes).atexit = False  # type: ignore[misc]
+    finalize(app, _close_aside, nodes).atexit = False
     return nodes
 
 
