@@ -7,14 +7,17 @@ import types
 import typing
 import zlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
+from crdtcache.former_paths import STORED_AS
 from crdtcache.values.pydantic_models import described_fields
+
+# All Pythons and all releases must store the same name. Python 3.13 has moved the paths to `pathlib._local`.
+_STORED_AS: Final = {"pathlib._local": "pathlib", **STORED_AS}
 
 
 def _module(kind: type) -> str:
-    # Python 3.13 defines paths in `pathlib._local`. Use the public module, so that all Pythons store the same name.
-    return "pathlib" if kind.__module__ == "pathlib._local" else kind.__module__
+    return _STORED_AS.get(kind.__module__, kind.__module__)
 
 
 def full_name(kind: type) -> str:

@@ -2,3 +2,7 @@
 
 `subscriptions` hands each `event` to a `handler_thread` or a `watch`.
 """
+
+from crdtcache.cache.events.event import Event
+
+__all__ = ["Event"]  # values that were stored up to 0.9.0 name it here
