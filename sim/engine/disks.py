@@ -18,7 +18,7 @@ from crdtcache.core.map.checkpoint import Accounted, Checkpoint
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
-from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.rand import SeededNumbers
 from crdtcache.testing.engine.timeline import MS
 
 __all__ = ["DISKS", "READ_NS", "SAVE_NS", "SimDisk"]
@@ -32,10 +32,10 @@ _LATE_MS = 1_000
 class SimDisk:
     """The checkpoints of one machine."""
 
-    def __init__(self, kind: str, index: int, luck: Luck) -> None:
+    def __init__(self, kind: str, index: int, numbers: SeededNumbers) -> None:
         self._kind = kind
         self._index = index
-        self._luck = luck
+        self._numbers = numbers
         self._entries: dict[Key, Entry] = {}
         self._accounted: Accounted | None = None
         self._horizon: list[Piece] = []
@@ -82,7 +82,7 @@ class SimDisk:
     def _survive(self, now: int) -> bool:
         """Lose what the machine had not yet written when it ended. Returns whether the rest belongs together."""
         late, self._late = self._late, []
-        lost = self._luck.number(8, self._index, now) % (len(late) + 1) if self._kind != "good" else 0
+        lost = self._numbers.number(8, self._index, now) % (len(late) + 1) if self._kind != "good" else 0
         for _, saved, pieces in late[: len(late) - lost]:
             self._write(saved, pieces)
         if self._kind != "torn" or not lost:
@@ -91,7 +91,7 @@ class SimDisk:
             kept = {
                 key: entry
                 for place, (key, entry) in enumerate(saved.entries.items())
-                if self._luck.number(9, self._index, now, number << 20 | place) % 2
+                if self._numbers.number(9, self._index, now, number << 20 | place) % 2
             }
             self._write(Checkpoint(kept, saved.accounted), [])
         return False

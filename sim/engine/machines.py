@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.rand import SeededNumbers
 
 __all__ = ["Machine", "address_of", "of_next_version", "origin_of"]
 
@@ -60,6 +60,6 @@ def address_of(index: int) -> str:
     return f"10.{index >> 16 & 255}.{index >> 8 & 255}.{index & 255}:2738"
 
 
-def origin_of(luck: Luck, index: int, process: int) -> int:
+def origin_of(numbers: SeededNumbers, index: int, process: int) -> int:
     """The origin of a process: 64 bits, never 0."""
-    return luck.number(7, index, process) | 1
+    return numbers.number(7, index, process) | 1

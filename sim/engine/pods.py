@@ -79,7 +79,7 @@ class Worker(SimNode):
             behind = [
                 first for first in behind if all(w.ready for w in self._all if w.machine.pod == first.machine.pod)
             ]
-        return behind[(self._luck.number(9, self.index, self.engine.now) >> 8) % len(behind)] if behind else None
+        return behind[(self._numbers.number(9, self.index, self.engine.now) >> 8) % len(behind)] if behind else None
 
     def _dial_itself(self, address: str) -> None:
         replica = self.replica

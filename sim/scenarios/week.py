@@ -176,13 +176,13 @@ class _Story:
         for region in deployed:
             old, self._hosts[region] = self._hosts[region], self._add_host(region, at_ms, tuple(self._hosts))
             self._ops.append(Op((at_ms + 2_000) * 1_000, old, "retire", ""))
-        luck, host = rng.random(), self._hosts[rng.choice(self._replaced)]
+        drawn, host = rng.random(), self._hosts[rng.choice(self._replaced)]
         if deployed or not 0 < tick < self._span.ticks - 1:
             return
-        if luck < 0.5:
+        if drawn < 0.5:
             kind = rng.choice(("quit", "quit", "quit", "kill"))
             self._ops.append(Op(at_ms * 1_000, rng.choice(self._hosts), kind, "", "", 300, _WORKER))
-        elif luck > 1 - 2 * self._span.tick_ms / self._span.day_ms and not self._is_only_copy(tick):
+        elif drawn > 1 - 2 * self._span.tick_ms / self._span.day_ms and not self._is_only_copy(tick):
             self._faults.append(Fault("crash", at_ms, at_ms + 1_000, nodes=(host,), label="takeover"))
 
     def _is_only_copy(self, tick: int) -> bool:

@@ -20,7 +20,7 @@ from itertools import pairwise
 from typing import NamedTuple, cast
 
 from crdtcache.testing.engine.network import Endpoint, Network
-from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.rand import SeededNumbers
 from crdtcache.testing.engine.timeline import MS, Engine, Rank
 from sim.engine.plan import Op, PlanError
 from sim.reports.history import NOTHING, TOMBSTONE, Held, History
@@ -173,7 +173,7 @@ class _Broadcast:
         self.nodes = len(self.plan.machines)
         self.heard: list[set[str]] = [set() for _ in range(self.nodes)]
         self.rng = random.Random(self.plan.seed)
-        self._network = Network(self.engine, Luck(self.plan.seed), self.plan.matrix_ms, self.plan.jitter_percent)
+        self._network = Network(self.engine, SeededNumbers(self.plan.seed), self.plan.matrix_ms, self.plan.jitter_percent)
         self._key = next(op.key for op in self.plan.ops if op.at_us * 1_000 == spread.at and op.node == spread.writer)
         self._copies: list[Copy] = []
         self._spread = spread._replace(rule=rule, copies=self._copies)

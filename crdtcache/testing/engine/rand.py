@@ -14,13 +14,13 @@ import random
 import struct
 from hashlib import blake2b
 
-__all__ = ["CoreRandom", "Luck"]
+__all__ = ["CoreRandom", "SeededNumbers"]
 
 _pack = struct.Struct("<qqqq").pack
 _MASK = (1 << 64) - 1
 
 
-class Luck:
+class SeededNumbers:
     """The random numbers of one seed."""
 
     __slots__ = ("_keyed",)
@@ -42,9 +42,9 @@ class CoreRandom(random.Random):
     The key is computed at the first draw, because most calls draw nothing.
     """
 
-    def __init__(self, luck: Luck, node: int, incarnation: int) -> None:
+    def __init__(self, numbers: SeededNumbers, node: int, incarnation: int) -> None:
         super().__init__(0)
-        self._luck = luck
+        self._numbers = numbers
         self._node = (node << 20) | incarnation
         self._what = 0
         self._when = 0
@@ -56,7 +56,7 @@ class CoreRandom(random.Random):
 
     def _next(self) -> int:
         if self._state < 0:
-            self._state = self._luck.number(1, self._node, self._what, self._when)
+            self._state = self._numbers.number(1, self._node, self._what, self._when)
         self._state = (self._state + 0x9E3779B97F4A7C15) & _MASK
         mixed = self._state
         mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK

@@ -25,7 +25,7 @@ import trio
 
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.testing.engine.network import Network, TcpConnection
-from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.rand import SeededNumbers
 from crdtcache.testing.engine.timeline import SECOND
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import Machine, Scheduler, current, outside, refuse
@@ -44,7 +44,7 @@ class Tcp:
     def __init__(self, scheduler: Scheduler, machines: Sequence[Machine], folder: Path) -> None:
         regions = range(1 + max(machine.region_index for machine in machines))
         round_trips = [[_NEAR_MS if one == other else _FAR_MS for one in regions] for other in regions]
-        self.network = Network(scheduler.engine, Luck(scheduler.seed), round_trips, _JITTER_PERCENT)
+        self.network = Network(scheduler.engine, SeededNumbers(scheduler.seed), round_trips, _JITTER_PERCENT)
         # Bytes take no time, because the signatures of TLS have random lengths.
         self.network.rate = 1 << 62
         self.descriptors = scheduler.descriptors

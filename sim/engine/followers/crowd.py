@@ -13,7 +13,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRecord
 from crdtcache.followers.protocol.messages import Broken
 from crdtcache.followers.protocol.served_followers import FollowerState
-from crdtcache.testing.engine.rand import Luck
+from crdtcache.testing.engine.rand import SeededNumbers
 from crdtcache.testing.engine.timeline import MS, Rank
 from sim.checks.base import Check
 from sim.checks.followers import FollowerCheck
@@ -39,7 +39,7 @@ class Crowd:
     """`processes` are by machine and slot. `servers` has the running upstreams by machine, and `past` all of them."""
 
     def __init__(self, world: FollowedWorld, checks: Sequence[Check]) -> None:
-        self.world, self.luck = world, Luck(world.plan.seed)
+        self.world, self.numbers = world, SeededNumbers(world.plan.seed)
         self.processes: dict[tuple[int, int], Process] = {}
         self.servers: dict[int, UpstreamProcess] = {}
         self.past: list[UpstreamProcess] = []
@@ -139,7 +139,7 @@ class Crowd:
             found = [each for each in found if each.replica.origin not in process.upstream_link.retired] or found
             found = [each for each in found if each is not process.server] or found
             server = (
-                found[self.luck.number(9, here.index, process.slot, self.world.now) % len(found)] if found else None
+                found[self.numbers.number(9, here.index, process.slot, self.world.now) % len(found)] if found else None
             )
         if server is not None:
             self._numbers += 1

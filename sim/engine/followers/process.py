@@ -14,7 +14,7 @@ from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.protocol.stream_and_lease import UpstreamLink
 from crdtcache.followers.protocol.write_queue import QueuedWrite
-from crdtcache.testing.engine.rand import CoreRandom, Luck
+from crdtcache.testing.engine.rand import CoreRandom, SeededNumbers
 from crdtcache.testing.engine.timeline import MS, Code, Rank
 from sim.engine.adapter import LONGEST_LOAD_MS, SimNode
 from sim.engine.followers.serving import Made, UpstreamProcess
@@ -33,7 +33,7 @@ _BLIND = ("put", "fill", "clear", "clear_space", "load", "evict", "clear_local",
 class Surroundings(Protocol):
     """The crowd, as a follower sees it."""
 
-    luck: Luck
+    numbers: SeededNumbers
     increments: Counter[tuple[int, int]]
 
     def connect(self, process: Process) -> None:
@@ -75,7 +75,7 @@ class Process:
         self.server: UpstreamProcess | None = None
         self.owed: dict[QueuedWrite, Made] = {}
         self.running, self.frozen, self.trusted, self.heard_at = True, 0, False, 0
-        self._rng = CoreRandom(crowd.luck, node.index, number | 3 << 18)
+        self._rng = CoreRandom(crowd.numbers, node.index, number | 3 << 18)
         plain = node.clock.reading(node.engine.now)
         correction = Correction(node.tuning.max_drift_ms, plain)
         table = node.new_table(machine.near_size, None if slot else machine.max_bytes)

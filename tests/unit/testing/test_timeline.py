@@ -1,11 +1,11 @@
-"""Time, luck and clocks: one order, one hash, and numbers that depend on nothing but what they are for."""
+"""Time, random numbers and clocks: one order, one hash, and numbers that depend on nothing but what they are for."""
 
 from __future__ import annotations
 
 import random
 
 from crdtcache.testing.engine.clocks import EPOCH_MS, MachineClock
-from crdtcache.testing.engine.rand import CoreRandom, Luck
+from crdtcache.testing.engine.rand import CoreRandom, SeededNumbers
 from crdtcache.testing.engine.timeline import MS, SECOND, Code, Engine, Rank
 
 
@@ -34,15 +34,15 @@ def test_the_trace_hash_is_over_everything():
 
 
 def test_luck_depends_on_what_it_decides_only():
-    luck = Luck(5)
-    first = luck.number(1, 2, 3, 4)
+    numbers = SeededNumbers(5)
+    first = numbers.number(1, 2, 3, 4)
     for i in range(100):
-        luck.number(9, i)
-    assert luck.number(1, 2, 3, 4) == first != Luck(6).number(1, 2, 3, 4)
+        numbers.number(9, i)
+    assert numbers.number(1, 2, 3, 4) == first != SeededNumbers(6).number(1, 2, 3, 4)
 
 
 def test_the_core_draws_the_same_for_the_same_occasion():
-    rng = CoreRandom(Luck(1), 0, 1)
+    rng = CoreRandom(SeededNumbers(1), 0, 1)
     rng.rekey(2, 1_000)
     drawn = [rng.random(), rng.uniform(1, 2), rng.choice(range(100)), rng.getrandbits(80)]
     rng.rekey(2, 1_001)
@@ -53,7 +53,7 @@ def test_the_core_draws_the_same_for_the_same_occasion():
 
 
 def test_core_random_is_spread_evenly():
-    rng = CoreRandom(Luck(3), 1, 1)
+    rng = CoreRandom(SeededNumbers(3), 1, 1)
     rng.rekey(1, 1)
     numbers = [rng.random() for _ in range(4_000)]
     assert 0.48 < sum(numbers) / len(numbers) < 0.52
