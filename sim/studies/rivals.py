@@ -173,7 +173,9 @@ class _Broadcast:
         self.nodes = len(self.plan.machines)
         self.heard: list[set[str]] = [set() for _ in range(self.nodes)]
         self.rng = random.Random(self.plan.seed)
-        self._network = Network(self.engine, SeededNumbers(self.plan.seed), self.plan.matrix_ms, self.plan.jitter_percent)
+        self._network = Network(
+            self.engine, SeededNumbers(self.plan.seed), self.plan.matrix_ms, self.plan.jitter_percent
+        )
         self._key = next(op.key for op in self.plan.ops if op.at_us * 1_000 == spread.at and op.node == spread.writer)
         self._copies: list[Copy] = []
         self._spread = spread._replace(rule=rule, copies=self._copies)
