@@ -7,6 +7,8 @@ This holds for all sessions of the process, `AsyncSession` and SQLModel's includ
 the transaction of a session if it has used the session or changed one of its objects in this thread or task, or if it
 passes the session, or one of its objects, to the decorated function. For a `Connection` without a session, use
 `with cache.deferred():`.
+
+A hit returns a copy that is in no session. `attach` puts it into one.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import re
 import sys
 import weakref
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 try:
     import sqlalchemy
@@ -27,12 +29,15 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
 from crdtcache.context_variables import assigned
+from crdtcache.contrib._sqlalchemy.attaching import attached
 from crdtcache.errors import ConfigError
 from crdtcache.loading.transactions import changed_copies
 from crdtcache.loading.transactions.tracking import Transaction, entered, finders, warn_of_sessions
 from crdtcache.values.libraries import is_mapped
 
-__all__ = ["follow_sessions"]
+__all__ = ["attach", "follow_sessions"]
+
+T = TypeVar("T")
 
 _NAME: Final = "_crdtcache_transaction"
 _HAS_COMMITTED: Final = "_crdtcache_has_committed"  # whether the last transaction of a session has committed
@@ -79,6 +84,23 @@ def follow_sessions() -> None:
                 _watch(attribute)
     Session.delete = _entering(Session.delete)
     Session.connection = _ending_reload(Session.connection)
+
+
+def attach(session: Any, obj: T) -> T:
+    """Return the object of `session` for the row of `obj`, which has come from the cache. No query is made.
+
+        user = attach(session, load_user(session, user_id))
+
+    If the session has the row, the result is the session's object, unchanged. Otherwise it is a new object in the
+    session, with the cached values. The same holds for each related object that was cached with `obj`. A row whose
+    delete the session has flushed gives None.
+
+    `session` is a `Session`, an `AsyncSession` or a scoped session. The call is never awaited. `obj` may also be None,
+    a `Row`, or a list, tuple, set or dict of objects. It stays as it is, so go on with the result.
+
+    Raises `ConfigError`, and attaches nothing, if an object was changed before the call or has never been saved.
+    """
+    return cast("T", attached(session, obj))
 
 
 def _watch(attribute: Any) -> None:

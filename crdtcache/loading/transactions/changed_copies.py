@@ -51,7 +51,8 @@ def _of_caller() -> dict[Any, set[str]]:
 def _warn(kind: str, attribute: str) -> None:
     log.warning(
         "a commit has not saved a change of %s.%s, because that object came from the cache and is in no session: "
-        "write obj = session.merge(obj, load=False) before you change it (logged once)",
+        "write obj = attach(session, obj) before you change it, with attach from crdtcache.contrib.sqlalchemy "
+        "(logged once)",
         kind,
         attribute,
     )

@@ -10,10 +10,11 @@ refused. Its copy would raise at the first use, or show values that the database
 
 from __future__ import annotations
 
+import copy
 import enum
 import functools
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
@@ -90,17 +91,66 @@ def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
             values[name] = value.name if _enum_of(columns[name]) and isinstance(value, enum.Enum) else _plain(value)
         elif name in mapper.relationships:
             if mapper.relationships[name].uselist:
-                related[name] = [position(each) for each in (value.values() if isinstance(value, dict) else value)]
+                related[name] = [position(each) for each in members_of(value)]
             else:
                 related[name] = None if value is None else position(value)
-        elif not name.startswith(("_sa_", "_AssociationProxy_")) and name not in mapper.composites:
+        elif not _is_derived(mapper, name):
             values[name] = value
     unloaded = [column.key for column in columns if column.key not in values]
-    model = [getattr(obj, name, None) for name in _OF_PYDANTIC] if hasattr(kind, "__pydantic_fields_set__") else []
-    return [name_of(kind), state.has_identity, values, unloaded, related, model]
+    return [name_of(kind), state.has_identity, values, unloaded, related, _model_of(obj)]
+
+
+def members_of(collection: Any) -> Iterable[object]:
+    """The objects in the list, set or dict of a relationship."""
+    members: Iterable[object] = collection.values() if isinstance(collection, dict) else collection
+    return members
+
+
+def _is_derived(mapper: Any, name: str) -> bool:
+    """Whether SQLAlchemy makes the attribute `name` by itself for each new object."""
+    return name.startswith(("_sa_", "_AssociationProxy_")) or name in mapper.composites
 
 
 _OF_PYDANTIC: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+
+
+def _model_of(obj: object) -> list[object]:
+    """The state that pydantic keeps for an object of SQLModel. It is empty for any other."""
+    return [getattr(obj, name, None) for name in _OF_PYDANTIC] if hasattr(type(obj), _OF_PYDANTIC[0]) else []
+
+
+def _new_object(mapper: Any, values: dict[str, Any], model: Iterable[object]) -> object:
+    obj = mapper.class_manager.new_instance()
+    vars(obj).update(values)
+    for attribute, value in zip(_OF_PYDANTIC, model, strict=False):
+        object.__setattr__(obj, attribute, value)
+    return obj
+
+
+def without_relationships(obj: object) -> object:
+    """A new detached object for the row of `obj`. It has what `obj` has loaded, except for its relationships."""
+    inspect = loaded("sqlalchemy").inspect
+    given = inspect(obj)
+    mapper = given.mapper
+    values = {
+        name: _plain(value)
+        for name, value in given.dict.items()
+        if name not in mapper.relationships and not _is_derived(mapper, name)
+    }
+    # An expired object has its primary key only in its identity.
+    for column, value in zip(mapper.primary_key, given.identity, strict=True):
+        values[mapper.get_property_by_column(column).key] = value
+    new = _new_object(mapper, values, map(copy.copy, _model_of(obj)))
+    state = inspect(new)
+    state.identity_token = given.identity_token
+    loaded("sqlalchemy.orm").make_transient_to_detached(new)
+    state.manager.dispatch.load(state, None)
+    return new
+
+
+def has_changes(state: Any) -> bool:
+    """Whether an object that has a row was changed since it was loaded or flushed."""
+    return any(state.attrs[key].history.has_changes() for key in state.committed_state)
 
 
 def _check_clean(state: Any) -> None:
@@ -110,8 +160,7 @@ def _check_clean(state: Any) -> None:
         raise EncodeError(
             f"a {name} is expired, as after a commit: call session.refresh() on it, or set expire_on_commit=False"
         )
-    changed = state.has_identity and any(state.attrs[key].history.has_changes() for key in state.committed_state)
-    if state.pending or changed:
+    if state.pending or (state.has_identity and has_changes(state)):
         raise EncodeError(f"a {name} has changes that the database has not seen: call session.flush() first")
 
 
@@ -167,11 +216,7 @@ class _Builder:
         for name, members in self._enums:
             if values.get(name) is not None:
                 values[name] = members.get(values[name], values[name])
-        obj = self._mapper.class_manager.new_instance()
-        vars(obj).update(values)
-        for attribute, value in zip(_OF_PYDANTIC, model, strict=False) if model else ():
-            object.__setattr__(obj, attribute, value)
-        return obj
+        return _new_object(self._mapper, values, model)
 
     def link(
         self, obj: object, related: dict[str, Any], objects: list[object], *, has_row: bool, is_whole: bool

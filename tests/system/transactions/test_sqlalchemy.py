@@ -331,10 +331,12 @@ def copy(sessions, cache):
     return cache["item"]
 
 
-@pytest.mark.parametrize("cure", [None, "merge first", "merge", "add"])
+@pytest.mark.parametrize("cure", [None, "attach", "merge first", "merge", "add"])
 def test_a_commit_warns_exactly_if_it_loses_the_change_of_a_copy(sessions, copy, caplog, cure):
     with sessions.begin() as session:
         item = session.merge(copy, load=False) if cure == "merge first" else copy
+        if cure == "attach":
+            item = needed("crdtcache.contrib.sqlalchemy").attach(session, copy)
         item.price = 8
         if cure in ("merge", "add"):
             getattr(session, cure)(item)
@@ -348,4 +350,4 @@ def test_a_commit_warns_of_a_change_in_a_dependency(sessions, copy, caplog):
     app = fastapi.FastAPI(dependencies=[fastapi.Depends(lambda: setattr(copy, "price", 8))])
     app.put("/")(lambda: sessions().commit())
     assert status(app, "PUT", "/") == 200
-    assert "session.merge(obj, load=False)" in caplog.text
+    assert "obj = attach(session, obj)" in caplog.text
