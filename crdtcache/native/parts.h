@@ -140,6 +140,10 @@ PyObject *scans_begin(Table *table, PyObject *arguments);
 PyObject *scans_step(Table *table, PyObject *unused);
 void scans_end(Table *table);
 
+/* value_log.c */
+PyObject *index_slots(PyObject *module, PyObject *arguments);
+PyObject *read_records(PyObject *module, PyObject *arguments);
+
 /* views.c: an object that shows one part of a table. */
 typedef struct {
     PyObject_HEAD

@@ -18,6 +18,10 @@ class RandomAccessFile:
         self._descriptor = os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600)
         self._position = threading.Lock()  # for a system without `pread`
 
+    def fileno(self) -> int:
+        """The descriptor, or -1 after `close`."""
+        return self._descriptor
+
     def size(self) -> int:
         """The bytes of the file."""
         return os.fstat(self._descriptor).st_size

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
 from crdtcache.core.entry import VALUE, Entry, Key
-from crdtcache.core.map.bulk import take_ghosts, take_new
+from crdtcache.core.map.bulk import ReadValues, fill_ghosts, take_ghosts, take_new
 from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.eviction import take_back
@@ -51,9 +51,10 @@ class Checkpoint(NamedTuple):
 class Recent(NamedTuple):
     """Some of the values that the process before a restart had in memory last, so that the new one starts warm."""
 
-    order: dict[Key, bool]  # the latest first, each with whether that process had used it
+    keys: list[Key]  # the latest first
+    were_used: list[bool]  # for each key, whether that process had used its value
     logged: list[tuple[Key, Entry]]  # entries that are yet to be restored
-    read: list[tuple[Key, Entry]]  # entries that were restored as ghosts, now with their values
+    read: ReadValues
 
 
 def take(lwwmap: LWWMap, hosts: int = 0, untrusted: tuple[tuple[int, int], ...] = ()) -> Checkpoint:
@@ -105,12 +106,14 @@ def _end_waits(lwwmap: LWWMap, reading: Reading) -> None:
         lwwmap.journal.note_missing_value(key)
 
 
-def restore_values(lwwmap: LWWMap, read: list[tuple[Key, Entry]], reading: Reading) -> bool:
+def restore_values(lwwmap: LWWMap, read: ReadValues, reading: Reading) -> bool:
     """Put those values into their restored ghosts that evict no other. False if there was room for none of them."""
-    has_room = not read
+    if not read.keys or fill_ghosts(lwwmap, read, reading):
+        return True
+    has_room = False
     fits = lwwmap.table.budget.fits
     with _unnoticed(lwwmap.journal):
-        for key, entry in read:
+        for key, entry in zip(read.keys, read.entries, strict=True):
             if fits(entry[VALUE]):
                 has_room = True
                 take_back(lwwmap, key, entry, reading, is_use=False)

@@ -42,8 +42,11 @@ def weights(values: Sequence[Value | Key]) -> int:
     >>> weights(["abc", "d", b"e"]) == weight("abc") + weight("d") + weight(b"e")
     True
     """
-    if {*map(type, values)} == {str} and all(map(str.isascii, values)):  # type: ignore[arg-type]
+    kinds = {*map(type, values)}
+    if kinds == {str} and all(map(str.isascii, values)):  # type: ignore[arg-type]
         return 49 * len(values) + sum(map(len, values))  # type: ignore[arg-type]
+    if kinds <= {bytes, Packed}:
+        return 33 * len(values) + sum(map(len, values))  # type: ignore[arg-type]
     return sum(map(weight, values))
 
 
@@ -154,6 +157,12 @@ class Budget(ABC):
         if self.maxsize is not None and self.live + coming >= self.maxsize:
             return False
         return self.max_bytes is None or self.bytes < shares.FULL * self.max_bytes
+
+    def fits_all(self, values: Sequence[Value]) -> bool:
+        """Whether as many ghosts can get `values` within both limits."""
+        if self.maxsize is not None and self.live + len(values) > self.maxsize:
+            return False
+        return self.max_bytes is None or self.bytes + weights(values) <= self.max_bytes
 
     def fits(self, value: Value) -> bool:
         """Whether a ghost can get `value` without an eviction."""

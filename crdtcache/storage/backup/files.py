@@ -18,7 +18,7 @@ from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile,
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, StoredRow, has_values, rows_after
-from crdtcache.storage.value_log.segment_file import Segment, segments_in
+from crdtcache.storage.value_log.segment_file import SLOT, Segment, segments_in
 
 Progress: TypeAlias = Callable[[str, int, int], None]
 """Gets the name of a step, how much of it is done, and how much there is in all."""
@@ -59,7 +59,8 @@ class HeldSegments:
         """Copy the undamaged records that `target` lacks, and return the number of the damaged ones."""
         damaged = 0
         for done, (_, segment) in enumerate(sorted(self._segments.items()), 1):
-            if any(size and record_id not in target.index for record_id, _, size in segment.read_slots()):
+            slots = SLOT.iter_unpack(segment.read_slots())
+            if any(size and record_id not in target.index for record_id, _, size in slots):
                 for page in segment.pages():
                     new = [stored for stored in page if stored.id not in target.index]
                     whole = [(stored.id, stored.record) for stored in new if stored.record is not None]

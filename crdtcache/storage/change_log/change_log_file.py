@@ -14,7 +14,7 @@ import sqlite3
 import struct
 import time
 from array import array
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, KeysView
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
@@ -243,9 +243,12 @@ class _Columns:
             self._numbers.extend(entry[:VALUE])
             self._values.append(entry[VALUE])
 
-    def pop(self, key: Key, default: None, /) -> Any:
-        place = self._places.pop(key, None)
-        return default if place is None else (*self._numbers[VALUE * place : VALUE * (place + 1)], self._values[place])
+    def keys(self) -> KeysView[Key]:
+        return self._places.keys()
+
+    def pop(self, key: Key, /) -> Any:
+        place = self._places.pop(key)
+        return (*self._numbers[VALUE * place : VALUE * (place + 1)], self._values[place])
 
 
 Staged: TypeAlias = "dict[Key, Entry] | _Columns"

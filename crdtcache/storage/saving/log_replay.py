@@ -9,28 +9,29 @@ A value's way between memory and disk is not logged. Recent are those that the l
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from itertools import compress, repeat
 from math import inf
 from operator import and_, not_
 from typing import Final
 
-from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned
+from crdtcache.core.entry import LIVE, STATE, Entry, Key, is_pinned
+from crdtcache.core.map.bulk import ReadValues
 from crdtcache.core.map.checkpoint import Accounted, Recent
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
-from crdtcache.core.value_bytes import wire_size
 from crdtcache.process.clocks import TimeSource
-from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Unreadable, staging_for
 from crdtcache.storage.change_log.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
+from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
 
 # A log with so many changes for each key is rewritten at once. Its processes have ended before their compactions.
 _OVERGROWN: Final = 6
 _FEW_CHANGES: Final = 100_000
-_BATCH_BYTES: Final = 1_000_000
 _LEAST_BYTES: Final = 200  # about the memory of the smallest value, with its key
 
 
@@ -88,8 +89,7 @@ class _Survey:
     def _note_recent(self, row: Row, mask: bytearray) -> None:
         self.recent.update(zip(reversed(row.used), repeat(True)))
         written = list(compress(row.stored.keys, map(and_, row.in_memory, mask)))
-        for key in reversed([*written, *row.unused]):
-            self.recent.setdefault(key, False)
+        deque(map(self.recent.setdefault, reversed([*written, *row.unused]), repeat(False)), maxlen=0)
 
     def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:
         """Move the used entries that have their values from `mask` to `used_entries`, to restore them in order."""
@@ -121,6 +121,7 @@ class Replay:
     ) -> None:
         self._database = database
         self._values = values
+        self._reader = BulkReader(values, replica.profile.limits.value_bytes)
         self._replica = replica
         self._lock = lock
         self._clock = clock
@@ -209,38 +210,21 @@ class Replay:
 
     def _restore_recent(self, survey: _Survey) -> None:
         persistence = self._replica.persistence
-        for order in batches(survey.recent.items(), self._replica.tuning.step_entries):
-            for batch in self._with_values(dict(order), survey.used_entries):
+        for keys in batches(survey.recent, self._replica.tuning.step_entries):
+            for batch in self._with_values(keys, survey):
                 with self._lock:
                     self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
                 self._after_batch()
 
-    def _with_values(self, order: dict[Key, bool], staged: Staged) -> Iterator[Recent]:
-        """Yield the keys of `order` with their values, of which about a megabyte is read at a time."""
-        ghosts = self._ghosts_of(order) if self._has_room else {}
-        self._values.read_ahead(list(ghosts.items()))
-        batch = Recent({}, [], [])
-        read_bytes = 0
-        for key, is_used in order.items():
-            batch.order[key] = is_used
-            if (logged := staged.pop(key, None)) is not None:
-                batch.logged.append((key, logged))
-            elif key in ghosts and self._has_room and (found := self._read(key, ghosts[key])):
-                batch.read.append((key, found))
-                read_bytes += wire_size(found[VALUE])
-            if read_bytes > _BATCH_BYTES:
-                yield batch
-                batch = Recent({}, [], [])
-                read_bytes = 0
-        yield batch
-
-    def _ghosts_of(self, keys: Iterable[Key]) -> dict[Key, Entry]:
-        entry_of = self._replica.table.entries.get
-        return {key: entry for key in keys if (entry := entry_of(key)) is not None and entry[STATE] == GHOST}
-
-    def _read(self, key: Key, ghost: Entry) -> Entry | None:
-        try:
-            found = self._values.read(key, ghost)
-        except OSError:  # the value stays evicted, and its lookup reports the failure
-            return None
-        return found if found and wire_size(found[VALUE]) <= self._replica.profile.limits.value_bytes else None
+    def _with_values(self, keys: list[Key], survey: _Survey) -> Iterator[Recent]:
+        """Yield `keys` with their values, of which about a megabyte is read at a time."""
+        ghosts = list(map(self._replica.table.entries.get, keys))
+        staged = survey.used_entries
+        while keys:
+            found = self._reader.read(keys, ghosts) if self._has_room else [None] * len(keys)
+            some = keys[: len(found)]
+            read = ReadValues(*[list(compress(column, found)) for column in (some, ghosts, found)])
+            logged = [(key, staged.pop(key)) for key in filter(staged.keys().__contains__, some)]
+            yield Recent(some, list(map(survey.recent.__getitem__, some)), logged, read)
+            keys = keys[len(found) :]
+            ghosts = ghosts[len(found) :]

@@ -15,8 +15,7 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import compress, islice
-from operator import add
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -26,14 +25,13 @@ from crdtcache.storage.value_log.segment_file import (
     PAGE_BYTES,
     PAGE_SLOTS,
     Segment,
-    Slots,
     Stored,
     encode_record,
     filled,
     id_of,
     segments_in,
 )
-from crdtcache.storage.value_log.value_index import Position, ValueIndex
+from crdtcache.storage.value_log.value_index import Position, SegmentSlots, ValueIndex
 
 VALUES: Final = "values"
 # A close saves the id and `Position.used` of the used records in this file. It is only a hint, so it has no checksum.
@@ -49,7 +47,6 @@ _LEAST_BYTES: Final = 16_384
 _MOST_BYTES: Final = 1 << 29
 _SMALL_BYTES: Final = 32_768  # the largest record that is read in the thread of a lookup
 _MEMORY_PER_BUCKET: Final = 8_192  # of `max_bytes`, which bounds the number of keys
-_SAMPLE_STEP: Final = 32
 _MOST_NOTES: Final = 131_072
 
 
@@ -80,7 +77,10 @@ class ValueLog:
             raise
 
     def _open(self, flags: int) -> None:
-        self.index.load(self._open_segment(path, flags) for path in segments_in(self._folder))
+        outcomes = self.index.load(self._open_segment(path, flags) for path in segments_in(self._folder))
+        for segment, (held_bytes, is_cut) in zip(self.segments.values(), outcomes, strict=True):
+            segment.held_bytes = held_bytes
+            segment.is_damaged |= is_cut
         # Only the segments at the two ends are appended to, so only those can have been cut short by a kill.
         self.damaged += sum(segment.is_damaged for segment in list(self.segments.values())[1:-1])
         if self.segments:
@@ -88,18 +88,12 @@ class ValueLog:
             self._continue(self.segments[self._newest], flags)
         self._assign_descriptors()
 
-    def _open_segment(self, path: Path, flags: int) -> tuple[int, Slots, list[bool]]:
-        """Returns the segment's number, its slots, and which of them have their whole record in the file."""
+    def _open_segment(self, path: Path, flags: int) -> SegmentSlots:
         segment = Segment(path, flags)
         self.segments[segment.number] = segment
-        slots = segment.read_slots()
+        table = segment.read_slots()
         segment.release()
-        end = segment.end
-        are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
-        segment.held_bytes = sum(compress(slots.sizes, are_whole))
-        if not all(are_whole) and max(map(add, slots.offsets, slots.sizes)) > end:
-            segment.is_damaged = True
-        return segment.number, slots, are_whole
+        return SegmentSlots(segment.number, table, segment.end)
 
     def _continue(self, head: Segment, flags: int) -> None:
         """Check the newest segment, in which a power failure may have left slots without their records."""
@@ -184,23 +178,6 @@ class ValueLog:
             return None
         read = file.read if waits else file.read_cached
         return filled(key, entry, read(position.size, position.offset))
-
-    def read_ahead(self, ghosts: Sequence[tuple[Key, Entry]]) -> None:
-        """Ask the disk for all these values at once, unless a sample of them is in the page cache.
-
-        After a reboot, a start would otherwise wait for the disk once for each value.
-        """
-        with suppress(OSError):  # `read` reports it
-            sample = self._records(ghosts[::_SAMPLE_STEP])
-            if not all(file.read_cached(1, position.offset) for file, position in sample):
-                for file, position in self._records(ghosts):
-                    file.read_ahead(position.size, position.offset)
-
-    def _records(self, ghosts: Iterable[tuple[Key, Entry]]) -> Iterator[tuple[RandomAccessFile, Position]]:
-        for key, ghost in ghosts:
-            position = self.index.find(id_of(key, ghost))
-            if position is not None and (segment := self.segments.get(position.segment)) is not None:
-                yield segment.file, position
 
     def note_use(self, key: Key, entry: Entry) -> bool:
         """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""

@@ -110,9 +110,6 @@ class Slots:
         self.offsets = numbers[width - 2 :: width]
         self.sizes = numbers[width - 1 :: width]
 
-    def __iter__(self) -> Iterator[tuple[bytes, int, int]]:
-        return SLOT.iter_unpack(self._table)
-
     def packed(self) -> Iterator[bytes]:
         """The bytes of each slot."""
         return chain.from_iterable(struct.iter_unpack(f"{SLOT.size}s", self._table))
@@ -173,17 +170,17 @@ class Segment:
         self.end = _slot_at(slots)
         self.note_sweep()
 
-    def read_slots(self) -> Slots:
-        """Read the header and the slots."""
+    def read_slots(self) -> bytes:
+        """Read the header, and return the slots up to the last used one."""
         self.end = self.file.size()
         magic, slots, self.swept_s = _HEADER.unpack(self._salvage(0, _HEADER.size).ljust(_HEADER.size))
         if magic != _MAGIC or _slot_at(slots) > self.end:
             self.is_damaged = True
-            return Slots(b"")
+            return b""
         self.slots = slots
         table = self._salvage(_HEADER.size, slots * SLOT.size)
         self.used_slots = -(-len(table.rstrip(b"\0")) // SLOT.size)
-        return Slots(table[: self.used_slots * SLOT.size])
+        return table[: self.used_slots * SLOT.size]
 
     def pages(self) -> Iterator[list[Stored]]:
         """Yield the records in their order, about a megabyte at a time."""

@@ -9,8 +9,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Iterable, Iterator
 from itertools import compress
+from operator import add
 from typing import Final, NamedTuple
 
+from crdtcache import native
 from crdtcache.storage.value_log.segment_file import Slots
 
 _ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
@@ -29,29 +31,37 @@ class Position(NamedTuple):
     used: int
 
 
+class SegmentSlots(NamedTuple):
+    """The slots of the segment `number`, as its file has them. That file has `end` bytes."""
+
+    number: int
+    table: bytes
+    end: int
+
+
 class ValueIndex:
     """The positions of records by their ids. All versions of a key share one of the `buckets`."""
 
     def __init__(self, buckets: int) -> None:
-        self._buckets = [b""] * buckets
+        self.buckets = [b""] * buckets
         self.count = 0
 
     def _bucket_of(self, record_id: bytes) -> int:
         head: int = _head(record_id)[0]
-        return head % len(self._buckets)
+        return head % len(self.buckets)
 
     def __contains__(self, record_id: bytes) -> bool:
-        return record_id in self._buckets[self._bucket_of(record_id)]
+        return record_id in self.buckets[self._bucket_of(record_id)]
 
     def find(self, record_id: bytes) -> Position | None:
         """The position that was added last for this id."""
-        bucket = self._buckets[self._bucket_of(record_id)]
+        bucket = self.buckets[self._bucket_of(record_id)]
         at = bucket.rfind(record_id)
         return None if at % _ITEM.size else Position(*_ITEM.unpack_from(bucket, at))
 
     def versions(self, key_id: bytes, *, but: bytes | None) -> list[Position]:
         """The positions of all records of one key, except for those with the id `but`."""
-        bucket = self._buckets[self._bucket_of(key_id)]
+        bucket = self.buckets[self._bucket_of(key_id)]
         found = []
         at = -1
         while (at := bucket.find(key_id, at + 1)) >= 0:
@@ -60,22 +70,39 @@ class ValueIndex:
                 found.append(Position(*_ITEM.unpack_from(bucket, at)))
         return found
 
-    def load(self, segments: Iterable[tuple[int, Slots, list[bool]]]) -> None:
-        """Fill the empty index. Each segment comes with its number, its slots, and which of them have records."""
-        growing = [bytearray() for _ in self._buckets]  # to append to `bytes` would copy them
+    def load(self, segments: Iterable[SegmentSlots]) -> list[tuple[int, bool]]:
+        """Fill the empty index with the slots whose records are in their files.
+
+        For each segment it returns the bytes of those records, and whether a slot points beyond the end of the file.
+        """
+        if native.extension is None:
+            outcomes = self._load_singly(segments)
+        else:
+            buckets, outcomes = native.compiled.index_slots(len(self.buckets), tuple(segments))
+            self.buckets = list(buckets)
+        self.count = sum(map(len, self.buckets)) // _ITEM.size
+        return outcomes
+
+    def _load_singly(self, segments: Iterable[SegmentSlots]) -> list[tuple[int, bool]]:
+        growing = [bytearray() for _ in self.buckets]  # to append to `bytes` would copy them
         count = len(growing)
-        for number, slots, are_whole in segments:
+        outcomes = []
+        for number, table, end in segments:
+            slots = Slots(table)
+            are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
             place = _PLACE.pack(number, 0)
             for head, slot in compress(zip(slots.heads, slots.packed(), strict=True), are_whole):
                 growing[head % count] += slot + place
-            self.count += are_whole.count(True)
+            is_cut = not all(are_whole) and max(map(add, slots.offsets, slots.sizes)) > end
+            outcomes.append((sum(compress(slots.sizes, are_whole)), is_cut))
         for number in reversed(range(count)):
-            self._buckets[number] = bytes(growing.pop())
+            self.buckets[number] = bytes(growing.pop())
+        return outcomes
 
     def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
         """Add records of `segment`, each given by its id, offset and size."""
         for record_id, offset, size in slots:
-            self._buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
+            self.buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
         self.count += len(slots)
 
     def remove(self, record_id: bytes, offset: int, size: int, segment: int) -> bool:
@@ -86,7 +113,7 @@ class ValueIndex:
 
     def remove_segment(self, segment: int) -> None:
         """Remove all records of `segment`, by a search of the whole index."""
-        for bucket in self._buckets:
+        for bucket in self.buckets:
             for record_id, offset, size, number, _ in _ITEM.iter_unpack(bucket):
                 if number == segment:
                     self.remove(record_id, offset, size, number)
@@ -99,15 +126,15 @@ class ValueIndex:
 
     def uses(self) -> Iterator[tuple[bytes, int]]:
         """The id and `Position.used` of each record that was used after its segment was full."""
-        for bucket in filter(None, self._buckets):
+        for bucket in filter(None, self.buckets):
             for record_id, _, _, segment, used in _ITEM.iter_unpack(bucket):
                 if used > segment:
                     yield record_id, used
 
     def _replace(self, name: bytes, item: bytes) -> bool:
         number = self._bucket_of(name)
-        bucket = self._buckets[number]
+        bucket = self.buckets[number]
         at = bucket.find(name)
         if at >= 0:
-            self._buckets[number] = bucket[:at] + item + bucket[at + _ITEM.size :]
+            self.buckets[number] = bucket[:at] + item + bucket[at + _ITEM.size :]
         return at >= 0

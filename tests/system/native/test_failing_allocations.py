@@ -9,18 +9,23 @@ from __future__ import annotations
 import contextlib
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
 from crdtcache import Node
 from crdtcache.cache import fast_path
+from crdtcache.core.entry import Packed, live_entry
 from crdtcache.native import compiled
 from crdtcache.node import assembly_of
+from crdtcache.storage.value_log.log import ValueLog
 from tests.pages import TOP
 from tests.tables import needs_native
 from tests.unit.native.table_pair import START_MS
 from tests.unit.native.test_fast_path import logged
 from tests.unit.native.test_hard_times import ENTRY, GHOSTLY, TOUCHED, filled
+from tests.unit.native.test_same_records import USUAL_VALUES, written
 
 capi = pytest.importorskip("_testcapi")
 
@@ -115,6 +120,29 @@ def check_that_a_node_loses_no_earlier_write(peers):
     assert failures > 10
 
 
+def check_that_a_value_log_is_read_whole_or_not_at_all(folder):
+    pairs = [(("row", number), live_entry(number, 1, 0, value)) for number, value in enumerate(USUAL_VALUES, 1)]
+    keys, ghosts = zip(*written(folder, pairs), strict=True)
+    with contextlib.closing(ValueLog(folder, 0, 1)) as log:
+        [segment] = log.segments.values()
+        slots = ((segment.number, segment.read_slots(), segment.end),)
+        source = {segment.number: segment.file.fileno()}, bytearray(9_999), 9_999, False, Packed
+        failures = 0
+        for failing in range(120):
+            capi.set_nomemory(failing, failing + 1)
+            try:
+                buckets, _ = compiled.index_slots(3, slots)
+                found = compiled.read_records(keys, ghosts, [*buckets], *source)
+            except MemoryError:
+                failures += 1
+                continue
+            finally:
+                capi.remove_mem_hooks()
+            assert all(entry in (None, expected) for entry, (_, expected) in zip(found, pairs, strict=True))
+    assert failures > 10
+    assert all(found)
+
+
 def main():
     fast_path.PYTHON_WRITES = 0
     check_that_a_node_loses_no_earlier_write(None)
@@ -123,6 +151,8 @@ def main():
         for count in COUNTS:
             check_that_a_failed_call_changes_nothing(name, arguments, count)
     check_a_table_that_cannot_be_made_or_read()
+    with tempfile.TemporaryDirectory() as folder:
+        check_that_a_value_log_is_read_whole_or_not_at_all(Path(folder))
     sys.stdout.write("all checks passed\n")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,6 +17,7 @@ from crdtcache.storage import evicted_values
 from crdtcache.storage.change_log import change_log_file
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.storage.saving import log_compaction
+from crdtcache.storage.value_log import bulk_reader
 from crdtcache.storage.value_log.disk_watch import DiskWatch
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.segment_file import segments_in
@@ -231,6 +233,7 @@ def test_a_start_reads_ahead_only_what_the_page_cache_lacks(tmp_path, monkeypatc
     with node_at(tmp_path) as node:
         node.update(dict.fromkeys(range(100), "x" * 500))
     offsets = set()
+    monkeypatch.setattr(bulk_reader, "native", SimpleNamespace(extension=None))  # which would make the requests itself
     monkeypatch.setattr(RandomAccessFile, "read_cached", lambda *_: cached)
     monkeypatch.setattr(RandomAccessFile, "read_ahead", lambda file, size, offset: offsets.add((file, offset)))
     with node_at(tmp_path) as node:
