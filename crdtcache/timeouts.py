@@ -33,9 +33,6 @@ OUTAGE_S: Final = 20.0
 ADAPTER_VALUE_S: Final = 3.0
 """How long an adapter waits for an evicted value that is no session."""
 
-READ_DISK_S: Final = 60.0
-"""How long a start waits for the change log to be read."""
-
 COMMIT_S: Final = 10.0
 """How long a change with `durability="safe"` waits for the disk."""
 
@@ -173,6 +170,15 @@ class Timeouts:
     """The interval at which the files of a port's certificate are read again."""
 
     # ---- the disk and the overflow store -----------------------------------------------------------------------------
+
+    hung_start_s: float = 60.0
+    """A start that has read nothing of its folder for this long goes on without the rest."""
+
+    progress_report_s: float = 1.0
+    """How often a long start tells systemd, or the worker that waits for it, how far it is."""
+
+    progress_log_s: float = 5.0
+    """How often it logs that."""
 
     log_save_s: float = 0.5
     """The interval between saves of the change log."""

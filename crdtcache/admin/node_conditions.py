@@ -80,7 +80,7 @@ class NodeConditions:
                 yield Condition("first", "", "peers= names only this node: working alone until another one calls")
         elif lifecycle.refusal:
             yield Condition("fork", "", lifecycle.refusal)
-        elif self._roles.settings.peers and not lifecycle.began:
+        elif self._roles.settings.peers and not lifecycle.began and not self._roles.progress.text:
             yield Condition("not-started", "", "not started: call start(), or use `with`")
 
     def _of_machine(self) -> Iterator[Condition]:

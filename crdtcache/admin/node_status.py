@@ -36,6 +36,7 @@ def status_of(
         "generation": roles.generation,
         "state": lifecycle.phase,
         "ready": state.cluster.can_serve(),
+        "progress": roles.progress.text,
         "partial": replica is None,
         "mode": lifecycle.mode,
         "host": roles.host_status(),

@@ -55,7 +55,9 @@ class HostService:
             return False
         self._alone_since_s = min(self._alone_since_s, now())
         disk = self._roles.disk
-        return disk is None or disk.state != "standby" or now() - self._alone_since_s > _DISK_S
+        if disk is None:
+            return True
+        return not disk.is_loading and (disk.state != "standby" or now() - self._alone_since_s > _DISK_S)
 
     def review(self) -> None:
         """Report to the workers. While another process is their replica, ask it to hand over."""

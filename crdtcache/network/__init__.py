@@ -2,4 +2,5 @@
 
 `connecting` opens a connection, and `security` authenticates it. It then becomes a `link` of the `driver`, and
 `frame_mover` moves its frames in the turns of the `pump`. `shutdown` divides the time that closing may take.
+`control_socket` answers the `crdtcache` command, and `starting_control` does so before there is a driver.
 """

@@ -1,4 +1,4 @@
-"""What the components of a node report: the `log` with its spans, `conditions`, and `usage`.
+"""What the components of a node report: the `log` with its spans, `conditions`, `progress`, and `usage`.
 
 `redaction` cuts tokens out of keys. The text of a condition is where its problem is noticed. A new metric goes into
 `COUNTS`, both in `core.replica_state` and in `server.http.metrics`.

@@ -65,6 +65,13 @@ def answer(
         return {"error": f"{type(error).__name__}: {error}"}
 
 
+def answer_while_starting(node: Any, loads: LoaderApi, request: object) -> dict[str, Any]:
+    """As `answer`, for a node that has read only a part of its folder. It describes itself, and refuses all else."""
+    if isinstance(request, dict) and request.get("do") not in ("node", "status", "top"):
+        return {"error": f"{node.name} is still starting ({node.status()['progress']}): try again when it is ready"}
+    return answer(node, loads, request)
+
+
 def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
     """A short description of the node. `full_node` is the name of its replica if it is a follower, else ""."""
     status = node.status()
@@ -86,7 +93,8 @@ def _node(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
 def _status(node: Any, _request: dict[str, Any]) -> dict[str, Any]:
     status = node.status()
     joining = "looking for a ready member, or being filled by one"
-    why = "; ".join(status["conditions"]) or ("" if status["ready"] else joining)
+    reasons = filter(None, [status["progress"], *status["conditions"]])
+    why = "; ".join(reasons) or ("" if status["ready"] else joining)
     return {**status, "pid": os.getpid(), "why": why}
 
 

@@ -42,6 +42,8 @@ class ReplicaReadiness:
         #: Tells whether the former replica still holds the disk folder. A node without a port or peers can get the
         #: entries only from there.
         self.awaits_folder: Callable[[], bool] = lambda: False
+        #: Tells whether the disk folder is being read. That may take any time, and the node is not ready meanwhile.
+        self.is_loading: Callable[[], bool] = lambda: False
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
         # While a follower of a ready upstream turns into a replica (from `take_over` until `restart`), this is the name
         # of that upstream if it crashed, and "" if it did not. At all other times it is None.
@@ -90,6 +92,8 @@ class ReplicaReadiness:
             return False  # the network is not up, as during a restart, so no entries can arrive
         if self._takes_over and self._is_young() and self.awaits_folder():
             return False
+        if self._awaits_values():
+            return False
         is_paused = self.is_paused()
         with self._lock:
             has_joined = self._has_joined() if driver is not None else not self._has_seeds
@@ -101,6 +105,10 @@ class ReplicaReadiness:
             if not has_joined:
                 self._replica.joining.out_of_sync.bar()  # the caller now serves, without a whole bootstrap
             return True
+
+    def _awaits_values(self) -> bool:
+        """Whether the folder is still being read, and the node has not been ready without it."""
+        return self.is_loading() and not (self._was_ready and self._run.driver is not None)
 
     def _has_joined(self) -> bool:
         """Whether the replica was bootstrapped, and its disk has had the time to copy the evicted values (V7)."""
@@ -151,7 +159,7 @@ class ReplicaReadiness:
         """How far this replica's lookups can be trusted now: whether it is ready, bootstrapping, paused or alone."""
         replica = self._replica
         if self._run.driver is None:
-            return Readiness.ALONE
+            return Readiness.BOOTSTRAPPING if self.is_loading() else Readiness.ALONE
         if self.is_paused():
             return Readiness.PAUSED
         if self._takes_over and self._is_taking_over():
@@ -173,7 +181,8 @@ class ReplicaReadiness:
         """Whether entries of the former replica may still come: from members, its followers' queues or its disk."""
         with self._lock:
             awaits = self.upstream is not None and self.upstream.barriers.awaits_writes(self._clock.reading())
-            self._takes_over = self._crashed is not None or (self._is_young() and (awaits or not self.can_serve()))
+            may_get_more = self._awaits_values() or (self._is_young() and (awaits or not self.can_serve()))
+            self._takes_over = self._crashed is not None or may_get_more
             return self._takes_over
 
     def is_paused(self) -> bool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from itertools import compress, repeat
 from math import inf
 from operator import and_, not_
@@ -108,7 +109,10 @@ class _Survey:
 
 
 class Replay:
-    """Restores `replica` from `database` and `values`. `after_batch` is called without `lock`, that of the node."""
+    """Restores `replica` from `database` and `values`. `lock` is that of the node.
+
+    `after_step` is called often, without the lock, and gets a few words on how far the load is.
+    """
 
     def __init__(
         self,
@@ -117,7 +121,7 @@ class Replay:
         replica: Replica,
         lock: AbstractContextManager[object],
         clock: TimeSource,
-        after_batch: Callable[[], object] = lambda: None,
+        after_step: Callable[[str], object],
     ) -> None:
         self._database = database
         self._values = values
@@ -125,7 +129,7 @@ class Replay:
         self._replica = replica
         self._lock = lock
         self._clock = clock
-        self._after_batch = after_batch
+        self._after_step = after_step
         self._whole = True
         self._has_room = True  # for values from the value log
         self._clear_version = (0, 0)
@@ -139,12 +143,11 @@ class Replay:
         """
         persistence = self._replica.persistence
         survey = _Survey(self._replica, self._values)
-        context, self._whole = self._database.load(survey.take, latest_first=True)
+        context, self._whole = self._database.load(partial(self._survey_row, survey), latest_first=True)
         saved = decode_accounted(context) if context else None
         continues = self._begin(saved, has_entries=survey.changes > 0)
         survey.finish()
-        for entries in self._other_entries(survey):
-            self._restore(entries)
+        self._restore_keys(survey)
         self._restore_recent(survey)
         for piece in reversed(survey.horizon):
             with self._lock:
@@ -153,6 +156,7 @@ class Replay:
         while self._replica.report.is_clearing:
             with self._lock:
                 persistence.clear_step(self._clock.reading())
+            self._after_step("removing cleared keys")
         with self._lock:
             adopted = persistence.account(saved, whole=self._whole)
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
@@ -167,6 +171,13 @@ class Replay:
         while has_more:
             with self._lock:
                 has_more = self._replica.persistence.flag_older_sessions(self._clock.reading())
+            if has_more:
+                self._after_step("looking for the sessions of an earlier release")
+
+    def _survey_row(self, survey: _Survey, number: int, data: bytes) -> bool:
+        is_readable = survey.take(number, data)
+        self._after_step(f"{survey.keys:,} keys found so far")
+        return is_readable
 
     def _begin(self, saved: Accounted | None, *, has_entries: bool) -> bool:
         persistence = self._replica.persistence
@@ -182,6 +193,14 @@ class Replay:
         ):  # the clear may have left no entry, and then no batch would restore its clear version
             self._restore(EntryColumns())
         return continues
+
+    def _restore_keys(self, survey: _Survey) -> None:
+        total = sum(mask.count(True) for _, mask in survey.masks)
+        done = 0
+        for entries in self._other_entries(survey):
+            self._restore(entries)
+            done += len(entries.keys)
+            self._after_step(f"{done:,} of {total:,} keys")
 
     def _other_entries(self, survey: _Survey) -> Iterator[EntryColumns]:
         """The current entries of each row, the oldest first."""
@@ -206,15 +225,16 @@ class Replay:
     def _restore(self, entries: EntryColumns) -> None:
         with self._lock:
             self._replica.persistence.restore(entries, self._clock.reading(), self._clear_version, self._stamp)
-        self._after_batch()
 
     def _restore_recent(self, survey: _Survey) -> None:
         persistence = self._replica.persistence
+        done = 0
         for keys in batches(survey.recent, self._replica.tuning.step_entries):
             for batch in self._with_values(keys, survey):
                 with self._lock:
                     self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
-                self._after_batch()
+                done += len(batch.keys)
+                self._after_step(f"{done:,} of {len(survey.recent):,} recent values")
 
     def _with_values(self, keys: list[Key], survey: _Survey) -> Iterator[Recent]:
         """Yield `keys` with their values, of which about a megabyte is read at a time."""

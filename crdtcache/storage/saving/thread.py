@@ -31,7 +31,8 @@ from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
 from crdtcache.storage.value_log.value_keeper import ValueKeeper
 from crdtcache.telemetry.condition_reports import Conditions
-from crdtcache.timeouts import READ_DISK_S, TIMEOUTS
+from crdtcache.telemetry.progress import Progress
+from crdtcache.timeouts import TIMEOUTS
 
 # Imported only for annotations, because `overflow.threads` needs the optional package redis-py.
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ _log = logging.getLogger("crdtcache")
 # moment later than the host lock.
 _DYING_S = 1.0
 _HANDOVER_S = 30.0  # how long to wait for a leaving replica, which keeps the folder until its successor is filled
+_WATCH_S = 0.05  # how often `start` looks at the progress of the thread
 _LAST_S = 10.0  # how long `close` waits for the last changes to be saved
 _FINISH_S = 1.0  # how long `close` then goes on with a compaction
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
@@ -71,8 +73,14 @@ class Saver:
         self.succeeds = self.inherits = False
         #: Called after each save, so that the callers of `commit` need not poll.
         self.on_saved: Callable[[], None] = lambda: None
+        #: How far the folder is read. The node replaces it with its own.
+        self.progress = Progress()
+        #: Called often while `start` waits for the folder, in the thread that waits.
+        self.while_loading: Callable[[], None] = lambda: None
         self._state = "loading"
+        self._is_loading = False
         self._folder = folder
+        self._task = f"reading {folder}"
         self._replica = replica
         self._lock = lock
         self._clock = clock
@@ -100,6 +108,11 @@ class Saver:
     def state(self) -> str | None:
         """One of "loading", "saving", "failing" and "standby" (another process saves here), or None: not started."""
         return self._state if self._thread is not None else None
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether the folder is being read, so that entries or values of it may still be missing in the replica."""
+        return self._is_loading and self._thread is not None
 
     @property
     def locks(self) -> list[Any]:
@@ -143,7 +156,7 @@ class Saver:
             writer.end_part()
 
     def start(self) -> None:
-        """Start the thread, and wait until it has read the file. Does nothing if it runs."""
+        """Start the thread, and wait until it has read the folder, or the disk hangs. Does nothing if it runs."""
         if self._thread is not None:
             return
         self._replica.persistence.is_open = True
@@ -152,15 +165,29 @@ class Saver:
         thread = threading.Thread(target=self._serve, args=(former,), name="crdtcache storage", daemon=True)
         # Set even if the thread cannot be started, so that `wait` reports the failure instead of returning.
         self._thread = thread
+        self._is_loading = True
         try:
             thread.start()
         except (RuntimeError, MemoryError) as error:
             self._ended = former
+            self._is_loading = False
             self._fails(error)
             return
         at_exit(self._at_exit)
-        if not self._loaded.wait(READ_DISK_S):
-            self._fails(TimeoutError(f"its file was not read within {READ_DISK_S:g} s"))
+        self._await_load()
+
+    def _await_load(self) -> None:
+        """Wait for as long as the thread makes progress. A pause of the whole process counts as one short wait."""
+        steps = self.progress.steps
+        stalled_s = 0.0
+        while not self._loaded.wait(_WATCH_S):
+            self.while_loading()
+            stalled_s = stalled_s + _WATCH_S if steps == self.progress.steps else 0.0
+            steps = self.progress.steps
+            if stalled_s >= TIMEOUTS.hung_start_s:
+                self._is_loading = False
+                self._fails(TimeoutError(f"the disk has not answered for {TIMEOUTS.hung_start_s:g} s"))
+                return
 
     def close(self, timeout: float = _LAST_S) -> None:
         """Write the last changes and end the thread. Returns after at most `timeout` seconds."""
@@ -236,7 +263,7 @@ class Saver:
                 self._state = "standby"
                 if time.monotonic() < expected_until and not closing.is_set():
                     self.disk_values.expect()
-                    loaded.set()
+                    self._end_load(loaded)
                     closing.wait(TIMEOUTS.log_save_s / 10)
                     continue
                 self.conditions.end("disk", f"another process saves its cache in {self._folder}")
@@ -246,10 +273,20 @@ class Saver:
                 if not loaded.is_set():  # a folder that cannot be written may still have entries
                     self._salvage()
             self.disk_values.give_up()
-            loaded.set()
+            self._end_load(loaded)
             if last:
                 return
             last = closing.wait(pause_s)
+
+    def _note_load(self, how_far: str) -> None:
+        self._is_loading = True
+        self.progress.note(f"{self._task}: {how_far}")
+
+    def _end_load(self, loaded: threading.Event, outcome: str = "could not be read whole") -> None:
+        if self.progress.text.startswith(self._task):
+            self.progress.end(f"{self._folder} {outcome}")
+        self._is_loading = False
+        loaded.set()
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -275,10 +312,10 @@ class Saver:
         with (
             contextlib.suppress(Exception),
             self._open(writes=False) as database,
-            contextlib.closing(ValueLog(self._folder, 0, writes=False)) as values,
+            contextlib.closing(ValueLog(self._folder, 0, writes=False, progress=self._note_load)) as values,
         ):
             self.disk_values.keep_salvaged_keys()
-            Replay(database, values, self._replica, self._lock, self._clock).run()
+            Replay(database, values, self._replica, self._lock, self._clock, self._note_load).run()
 
     def _keep(self, files: contextlib.ExitStack, closing: threading.Event, loaded: threading.Event) -> None:
         """Read the folder once, and write to it until `closing`, whatever the disk does. `files` gets the value log.
@@ -295,11 +332,11 @@ class Saver:
                     aside = False
                 with self._open() as database:
                     if keeper is None:  # only now is the folder known to be this cluster's
-                        values = files.enter_context(self.disk_values.running(loaded))
+                        values = files.enter_context(self.disk_values.running(loaded, self._note_load))
                         keeper = ValueKeeper(self.disk_values, values, self._replica, self._lock, self._clock)
                     goes_on = reads and self._load(database, keeper)
                     reads = False
-                    loaded.set()
+                    self._end_load(loaded, "is read")
                     self._save(database, keeper, closing, anew=not goes_on)
                     return
             except (Removed, BlockingIOError):  # the folder's lock file was removed; `_run` locks it again
@@ -314,7 +351,7 @@ class Saver:
                 with self._lock:
                     self._replica.persistence.untrack()
             self.disk_values.give_up()
-            loaded.set()
+            self._end_load(loaded)
             if last:
                 return
             last = closing.wait(TIMEOUTS.log_save_s if aside else TIMEOUTS.log_retry_s)
@@ -333,8 +370,12 @@ class Saver:
 
     def _load(self, database: ChangeLogFile, keeper: ValueKeeper) -> bool:
         """Load the entries into the replica. Returns whether new changes may be appended to the file."""
-        replay = Replay(database, keeper.values, self._replica, self._lock, self._clock, keeper.write_while_loading)
-        goes_on = replay.run()
+
+        def after_step(how_far: str) -> None:
+            self._note_load(how_far)
+            keeper.write_while_loading()
+
+        goes_on = Replay(database, keeper.values, self._replica, self._lock, self._clock, after_step).run()
         if self._state == "loading":  # a "failing" state stays until a save succeeds
             self._state = "saving"
         return goes_on and not keeper.has_unwanted

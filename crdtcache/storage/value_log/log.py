@@ -13,7 +13,7 @@ import os
 import struct
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import islice
 from pathlib import Path
@@ -53,10 +53,19 @@ _MOST_NOTES: Final = 131_072
 class ValueLog:
     """The segments below `folder`, which should have about `most_bytes`. `max_bytes` is the limit of the node's memory.
 
-    Any thread may read. Changes take `lock`, which comes before the lock of the node.
+    Any thread may read. Changes take `lock`, which comes before the lock of the node. `progress` is told how far
+    the opening of the files is.
     """
 
-    def __init__(self, folder: Path, most_bytes: int, max_bytes: int | None = None, *, writes: bool = True) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        most_bytes: int,
+        max_bytes: int | None = None,
+        *,
+        writes: bool = True,
+        progress: Callable[[str], object] = lambda _: None,
+    ) -> None:
         self.lock = threading.RLock()
         self.most_bytes = most_bytes
         self.disk_bytes = most_bytes  # the size for which the disk has room
@@ -71,13 +80,13 @@ class ValueLog:
         self._used: deque[tuple[bytes, int]] = deque(maxlen=_MOST_NOTES)
         self._unreadable: deque[Position] = deque(maxlen=_MOST_NOTES)
         try:
-            self._open(os.O_RDWR if writes else os.O_RDONLY)
+            self._open(os.O_RDWR if writes else os.O_RDONLY, progress)
         except BaseException:
             self.close()
             raise
 
-    def _open(self, flags: int) -> None:
-        outcomes = self.index.load(self._open_segment(path, flags) for path in segments_in(self._folder))
+    def _open(self, flags: int, progress: Callable[[str], object]) -> None:
+        outcomes = self.index.load(self._open_segments(flags, progress))
         for segment, (held_bytes, is_cut) in zip(self.segments.values(), outcomes, strict=True):
             segment.held_bytes = held_bytes
             segment.is_damaged |= is_cut
@@ -85,19 +94,23 @@ class ValueLog:
         self.damaged += sum(segment.is_damaged for segment in list(self.segments.values())[1:-1])
         if self.segments:
             self._newest = max(self.segments)
-            self._continue(self.segments[self._newest], flags)
+            self._continue(self.segments[self._newest], flags, progress)
         self._assign_descriptors()
 
-    def _open_segment(self, path: Path, flags: int) -> SegmentSlots:
-        segment = Segment(path, flags)
-        self.segments[segment.number] = segment
-        table = segment.read_slots()
-        segment.release()
-        return SegmentSlots(segment.number, table, segment.end)
+    def _open_segments(self, flags: int, progress: Callable[[str], object]) -> Iterator[SegmentSlots]:
+        paths = segments_in(self._folder)
+        for count, path in enumerate(paths, 1):
+            segment = Segment(path, flags)
+            self.segments[segment.number] = segment
+            table = segment.read_slots()
+            segment.release()
+            progress(f"the index of {count:,} of {len(paths):,} files of values")
+            yield SegmentSlots(segment.number, table, segment.end)
 
-    def _continue(self, head: Segment, flags: int) -> None:
+    def _continue(self, head: Segment, flags: int, progress: Callable[[str], object]) -> None:
         """Check the newest segment, in which a power failure may have left slots without their records."""
-        for page in head.pages():
+        for count, page in enumerate(head.pages(), 1):
+            progress(f"part {count:,} of the newest file of values")
             for stored in page:
                 if stored.record is None:
                     self.discard_damaged(head, stored)

@@ -212,14 +212,15 @@ class DiskValues(EvictedValues):
     # ---- the files and the thread ---------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def running(self, loaded: threading.Event) -> Iterator[ValueLog]:
+    def running(self, loaded: threading.Event, progress: Callable[[str], object]) -> Iterator[ValueLog]:
         """Keep evicted values while the block runs. Only the process that has locked the folder may enter it.
 
-        `loaded`: set when the map has all entries of the disk.
+        `loaded`: set when the map has all entries of the disk. `progress`: as for `ValueLog`.
         """
         with contextlib.ExitStack() as stack:
             stack.callback(self._close_files)
-            self._values = values = ValueLog(self.folder, self.most_bytes, self._replica.table.budget.max_bytes)
+            max_bytes = self._replica.table.budget.max_bytes
+            self._values = values = ValueLog(self.folder, self.most_bytes, max_bytes, progress=progress)
             self._open_old()
             if self.keeps_evicted:
                 stack.enter_context(self._reading(values, loaded))

@@ -31,7 +31,9 @@ def serve(host, **settings):
         manager.settimeout(90)
         with subprocess.Popen([sys.executable, "-m", "crdtcache", "serve"], env=variables) as process:
             try:
-                assert [manager.recv(64), manager.recv(64)] == [b"READY=1", b"WATCHDOG=1"]
+                before = list(iter(lambda: manager.recv(64), b"READY=1"))
+                assert all(line.startswith((b"STATUS=", b"EXTEND_TIMEOUT_USEC=")) for line in before)
+                assert manager.recv(64) == b"WATCHDOG=1"
                 manager.close()
                 yield process
             finally:
