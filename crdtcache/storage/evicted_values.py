@@ -76,6 +76,10 @@ class EvictedValues:
         self._request(key, True)
         return True
 
+    def read_cached(self, key: Key) -> bool:  # noqa: ARG002
+        """Put an evicted value back into memory if that needs no wait, and return whether it is back."""
+        return False
+
     def is_reading(self, key: Key) -> bool:
         """Whether the value of `key` is still being read."""
         return self._open and key in self._wanted

@@ -95,14 +95,20 @@ class DiskValues(EvictedValues):
 
     def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
         """Request an evicted value. While the former replica still has the folder, also ask the members at once."""
-        saved = self._read_small(key, waits=False)
-        if saved is not None and self._replica.persistence.take_back(key, saved, self._clock.reading()):
-            self._note_answer(key, None)
+        if self.read_cached(key):
             return True
         is_wanted = super().fetch_value(key, within_ms)
         if is_wanted and self._is_expected:
             self._replica.operations.ask_members(key, self._clock.reading(), within_ms)
         return is_wanted
+
+    def read_cached(self, key: Key) -> bool:
+        """Put a small evicted value back into memory, if the page cache has it. Callers hold the lock."""
+        saved = self._read_small(key, waits=False)
+        if saved is None or not self._replica.persistence.take_back(key, saved, self._clock.reading()):
+            return False
+        self._note_answer(key, None)
+        return True
 
     def is_reading(self, key: Key) -> bool:
         """Whether `key` is still being read. A wait for the folder ends as soon as a member has sent the value."""
