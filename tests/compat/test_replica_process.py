@@ -18,7 +18,9 @@ from tests.waiting import eventually
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the test finds replicas in /proc"),
-    pytest.mark.parametrize("each_release", ends_in_ci("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"), indirect=True),
+    pytest.mark.parametrize(
+        "each_release", ends_in_ci("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"), indirect=True
+    ),
 ]
 
 VISIBLE = "node.wait_replicated(to='region', timeout=60).ok"

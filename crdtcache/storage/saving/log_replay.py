@@ -243,7 +243,7 @@ class Replay:
         while keys:
             found = self._reader.read(keys, ghosts) if self._has_room else [None] * len(keys)
             some = keys[: len(found)]
-            read = ReadValues(*[list(compress(column, found)) for column in (some, ghosts, found)])
+            read = ReadValues.of(some, ghosts, found)
             logged = [(key, staged.pop(key)) for key in filter(staged.keys().__contains__, some)]
             yield Recent(some, list(map(survey.recent.__getitem__, some)), logged, read)
             keys = keys[len(found) :]
