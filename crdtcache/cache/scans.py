@@ -30,8 +30,7 @@ _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replic
 class Scans:
     """Runs calls that must see all keys, such as `cache_clear`, once this node knows them all, or raises.
 
-    The scans of one node share their time limit, so a long outage does not delay each of them. They share their time
-    limit, so a long outage does not delay each of them.
+    The scans of one node share their time limit, so a long outage does not delay each of them.
     """
 
     def __init__(self, state: NodeState, reader: Reader) -> None:

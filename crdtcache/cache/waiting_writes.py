@@ -1,7 +1,6 @@
 """Carries out the calls that wait for other nodes, such as a confirmed `add`, for threads and event loops alike.
 
-They are written as steps (`process.steps`). The lookups that wait are in `waiting_reads`. Its lookups are in
-`waiting_reads`.
+They are written as steps (`process.steps`). The lookups that wait are in `waiting_reads`.
 """
 
 from __future__ import annotations
@@ -279,7 +278,10 @@ class BlockingCalls:
         return await await_(self._contend(key, add, TIMEOUTS.election_s))
 
     def _contend(self, key: Key, add: Callable[[], StepsTo[bool]], timeout_s: float) -> StepsTo[bool]:
-        """W10: run a confirmed `add`. A slow host must announce it first, also if it has only just left the set."""
+        """Run a confirmed `add`. A slow host must announce it first, also if it has only just left the set.
+
+        Rule: "announced proposals" (W10).
+        """
         lookups = self.lookups
         if not lookups.is_out():
             has_won = yield from add()

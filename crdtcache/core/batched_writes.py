@@ -45,7 +45,7 @@ class Permit(NamedTuple):
     evictions: int
     #: Own values with a smaller stamp may not be evicted, because a forked process may share them.
     oldest_victim: int
-    #: Own values with a greater stamp may not be evicted, because no peer was sent them yet (E2).
+    #: Own values with a greater stamp may not be evicted, because no peer was sent these last copies (E2) yet.
     newest_victim: int
     #: The size of the largest value that may be evicted. Peers may still have to fetch a larger one from here.
     largest_victim: int
@@ -109,7 +109,8 @@ class Batches:
             evictions=_MOST_EVICTIONS if evicts and not needs_python else 0,
             # Only a value that no other process has may be forgotten (`eviction.only_here`).
             oldest_victim=lwwmap.shared + 1 if alone else 0,
-            newest_victim=lwwmap.sent if self._state.links else _ANY,  # E2: a value that was not sent yet is skipped
+            # Last copies (E2), which were not sent yet, are skipped.
+            newest_victim=lwwmap.sent if self._state.links else _ANY,
             largest_victim=_ANY >> 1 if alone else lwwmap.tuning.inline_bytes,
             # Once ghosts fill their share, writes take the slow path, where each advances a key GC round.
             most_ghost_bytes=most_for_ghosts(budget, most),
@@ -166,7 +167,8 @@ class Batches:
         lwwmap.clock.last = frontier[lwwmap.origin] = lwwmap.context.last[lwwmap.origin] = batch.stamps[-1]
         for key, old in zip(batch.replaced_keys, batch.replaced, strict=True):
             if old[ORIGIN] != lwwmap.origin:
-                # O5: keep the overwritten version in the context, so that a peer cannot bring it back later.
+                # Rule "covered afterwards" (O5): keep the overwritten version in the context, so that a peer cannot
+                # bring it back later.
                 lwwmap.context.leave_dot(old[STAMP], old[ORIGIN])
             if old[STATE] == DEAD:
                 lwwmap.tombstones.on_replace(key, None, _UNREAD)

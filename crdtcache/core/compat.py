@@ -74,7 +74,9 @@ def note_delta(link: Link, part: Delta, *, whole: bool) -> None:
 
 
 def inherit(link: Link, lwwmap: LWWMap, keys: Iterable[Key]) -> None:
-    """Guess an order of use for the values from a partial peer, which sends none (V3). `keys` are oldest first.
+    """Guess an order of use for the values from a partial peer, which sends none. Rule: "inherited order" (V3).
+
+    `keys` are oldest first.
 
     A partial peer has a full memory, so an old value that it still stores is probably read often. This replica
     therefore evicts the most recently written of these values first.

@@ -1,6 +1,7 @@
 """Tells a member whose process has ended from one that is only cut off, so that nobody waits for a dead process.
 
-The rules are ended (M4) and minority (M5): a replica that has lost most others may itself be the one that is cut off.
+The rules are "ended" (M4) and "minority" (M5): a replica that has lost most others may itself be the one that is cut
+off.
 
 A verdict from evidence is a claim, so it reaches all members and joiners, and a member that still runs refutes it.
 `Members.has_ended` gives the answer.
@@ -67,7 +68,10 @@ class Endings:
         return MemberRecord(state.map.origin, generation, self._members.name, state.region, "", address, 0)
 
     def _count_sides(self, missing: list[Member], now_ns: int) -> None:
-        """M5: compare the hosts that were lost together with each member to those that are still linked."""
+        """Compare the hosts that were lost together with each member to those that are still linked.
+
+        Rule: "minority" (M5).
+        """
         linked = [member.record for member in self._members.up() if member.link is not None]
         here = set(map(_machine, [self._own_record(), *linked]))
         latest_ns = {_machine(each.record): each.down_ns for each in sorted(missing, key=lambda each: each.down_ns)}
@@ -125,7 +129,7 @@ class Endings:
             *(each.record for each in self._members.known.values() if self._votes(each, member)),
         ]
         if not all(self._members.worth(record.origin) for record in voters[1:]):
-            return True  # in so large a region, only a few members had a link to it (W4)
+            return True  # in so large a region, only a few members had a link to it; rule "sparse links" (W4)
         witnesses = {_machine(record) for record in voters if record.origin in member.closed_for}
         hosts = set(map(_machine, voters)) - {_machine(member.record)}
         return 2 * len(witnesses) > len(hosts | witnesses)

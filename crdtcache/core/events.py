@@ -23,8 +23,9 @@ class Change(NamedTuple):
     once, by the replica that knows it for certain.
 
     "outdated": lookups no longer find the key's old value, because the version of `entry` has arrived ahead of its
-    value. A "set" follows when that value arrives (L2, X4). This kind only tells Redis clients with a local copy to
-    drop it; handlers of `Node.on` never get it.
+    value. A "set" follows when that value arrives. The rules are "the former value" (L2) and
+    "versions overtake values" (X4). This kind only tells Redis clients with a local copy to drop it; handlers of
+    `Node.on` never get it.
     """
 
     kind: str
@@ -37,7 +38,7 @@ class Change(NamedTuple):
 class Anew(NamedTuple):
     """Reports that the replica's clock was set back, so that it has a new writer id (`origin`) and new timestamps.
 
-    The rule is set back (T5).
+    The rule is "set back" (T5).
     """
 
     former: int  # the old origin

@@ -108,7 +108,10 @@ class Partitions:
         return [link.hello.name for link in self._state.links.values() if not link.hello.takes_gone_seeds]
 
     def _give_up(self, reading: Reading) -> None:
-        """B3: some invalidations may never come, and any value until now may be one that they would have removed."""
+        """Distrust all values until now, because invalidations that would have removed them may never come.
+
+        Rule: "given up" (B3).
+        """
         self._untrusted.add_all_until(reading.wall_ms)
 
     # ---- members --------------------------------------------------------------------------------------------------
@@ -132,7 +135,7 @@ class Partitions:
         self._judged = judged
 
     def _follow(self, member: Member, reading: Reading) -> Arrival:
-        """B1, B2: how far the writes of `member` are here. If they have just caught up, distrust the time until now."""
+        """The arrival (B1) of `member`'s writes. If they have just caught up, note an untrusted period (B2)."""
         origin = member.record.origin
         arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
         before_ms = unix_ms(arrival.upto_ns, reading)
@@ -164,7 +167,7 @@ class Partitions:
     # ---- seeds ----------------------------------------------------------------------------------------------------
 
     def _review_seeds(self, reading: Reading) -> list[str]:
-        """B4: the seeds behind which unknown members may run, as after a start in a partition."""
+        """The seeds (B4) behind which unknown members may run, as after a start in a partition."""
         found = [address for address in self._book.seeds() if self._may_hide_member(address, reading.mono_ns)]
         if any(address not in found for address in self._cut_seeds):
             self._give_up(reading)  # whoever answers there now, an earlier process may have ended unseen

@@ -16,22 +16,28 @@ OVERRUN: Final = 5 / 4
 """Writes go on while a key GC round runs. So a condition reports only a cache that is this far above `max_bytes`."""
 
 VALUES: Final = 1 / 4
-"""Values other than pins and sessions may always take this much of `max_bytes`, however large the index is (E3)."""
+"""Values other than pins and sessions may always take this much of `max_bytes`, however large the index is.
+
+Rule: "two limits" (E3).
+"""
 
 OWN_PINS: Final = 1 / 2
-"""A node writes pins until they take this much of a limit (V4)."""
+"""A node writes pins (V4) until they take this much of a limit."""
 
 PINS: Final = 3 / 4
 """Beyond this, pins are evicted. The room above `OWN_PINS` is for those that other nodes write meanwhile."""
 
 SESSIONS: Final = 1 / 2
-"""No other value displaces a session while sessions take at most this much of the room that pins leave values (V6)."""
+"""No other value displaces sessions (V6) while they take at most this much of the room that pins leave values."""
 
 LEAST_SESSIONS: Final = 1 / 4
 """Sessions may always take this much of `max_bytes`. The keys of their tags can take as much again."""
 
 EXPIRED_SESSIONS: Final = 1 / 8
-"""This much of `max_bytes` is kept for sessions that have expired here, and that an absent member may extend (D2)."""
+"""This much of `max_bytes` is kept for sessions that have expired here, and that an absent member may extend.
+
+Rule: "expiry" (D2).
+"""
 
 SESSION_TURNOVER: Final = 1 / 4
 """Each time that this share of the sessions has been evicted, the next read of each is told to all replicas."""
@@ -46,13 +52,13 @@ LEAST_GHOSTS: Final = 1 / 8
 """The keys of evicted values have this much, whatever the other kinds take."""
 
 GHOSTS: Final = 1 / 2
-"""Beyond this, a key GC round forgets the old keys of evicted values (F1)."""
+"""Beyond this, a key GC round (F1) forgets the old keys of evicted values."""
 
 GHOSTS_ON_DISK: Final = 3 / 4
 """The same if a disk has their values. Such a key gives a hit for far less memory than a value."""
 
 RETAINED: Final = 5 / 4
-"""The keys that are kept for absent members may take this much of the room for ghosts: all of a full index (F4)."""
+"""The keys that are kept for absent members (F4) may take this much of the room for ghosts: all of a full index."""
 
 RETAINED_BESIDE_DISKS: Final = 1 / 4
 """The same if a member has a disk or an overflow store. There, each of these keys keeps a new value out."""
@@ -64,7 +70,10 @@ SQUEEZING_GHOSTS: Final = 2 / 3
 """Keys of evicted values that take this much without a disk leave unusually little room for values."""
 
 DRAINED: Final = 3 / 4
-"""The values of a replica that leaves may displace this much of a receiver's own values (V5)."""
+"""In a drain (V5), the values of a replica that leaves may displace this much of a receiver's own values."""
 
 MUCH_LARGER: Final = 2
-"""A member is much larger than another if it has more than this multiple of its memory (F8)."""
+"""A member is much larger than another if it has more than this multiple of its memory.
+
+Rule: "beside a larger member" (F8).
+"""

@@ -1,7 +1,7 @@
 """Lets a worker use the cluster's cache without a full copy: it caches some entries of one replica.
 
-Such a near cache is a follower, and its replica is its upstream. `protocol` has their rules, and this folder their
-sockets and processes.
+Such a near cache is a follower, and its replica is its upstream. `protocol` has the rules of followers, and this folder
+their sockets and processes.
 
 - In a follower: `connection` sends calls and decides how long they wait. `driver` connects and reads in between,
   and `loop_sleep` is how it waits.

@@ -1,6 +1,6 @@
 """Picks the one process of a host that keeps the full cache (the replica), by a file lock.
 
-The other processes reach it through a socket beside that lock. The process with the lock is the replica.
+The other processes reach it through a socket beside that lock.
 
 The kernel releases the lock when its process ends, also after `kill -9`. Only the process with the lock touches the
 socket. Both are in the directory of the control sockets, which only the user of the processes may open.

@@ -36,7 +36,7 @@ class UpstreamFinder:
     """
 
     #: How long `Node.start` waits for the first upstream. The first write can then use an origin that the upstream
-    #: lends, instead of adding a new one to the cluster (N8).
+    #: lends, instead of adding a new one to the cluster. Rule: "lend" (N8).
     start_s = 0.25
     #: A missing upstream is reported in `status()` only after this many seconds, since a takeover needs some time.
     takeover_s = 2.0

@@ -1,9 +1,10 @@
 """Lets the workers (followers) of a host read the values of its replica without a round trip, from shared memory.
 
 The replica copies a value to shared memory when a follower asks for it, and a small value or a tombstone as soon as it
-is written (N11). Every follower then reads it there without a round trip, until the replica's table changes or hides
-that entry, which drops the copy in the same step. So it never shows what the replica does not, and a wait for
-followers (N7) need not ask them about it. A filter of all keys also shows that a key is absent (N12).
+is written, by the rule "let go" (N11). Every follower then reads it there without a round trip, until the replica's
+table changes or hides that entry, which drops the copy in the same step. So it never shows what the replica does not,
+and a wait for a write to be visible (N7) in the followers need not ask them about it. A filter of all keys also shows
+the absence (N12) of a key.
 
 The shared memory is a memfd, so the size of /dev/shm sets no limit, and it ends with the last process that maps it. The
 replica passes it over the socket of the host. A successor creates a new one. Without Linux or the extension, or if the
@@ -66,7 +67,7 @@ def _new_writer(table: Table, traceless: int) -> compiled.SharedMemoryWriter:
 
 
 def extend_trust(table: Table, wall_ms: int) -> None:
-    """N12: the replica is serving its followers, so for a moment they may believe the absences in its shared memory."""
+    """Let the followers believe the absences (N12) in shared memory for a moment, as the replica is serving them."""
     if table.shared_memory is not None:
         cast("compiled.SharedMemoryWriter", table.shared_memory).trusted_until_ms = wall_ms + TIMEOUTS.shared_absence_ms
 

@@ -45,7 +45,7 @@ typedef struct {
 typedef _Atomic uint8_t Count; /* one that has reached its maximum stays there */
 typedef struct {
     Word traceless;        /* the `as_of` of the latest change that has left no record: a clear, or a forgotten entry */
-    Word trusted_until_ms; /* N12: after this time, only the replica itself can say that a key is absent or has expired */
+    Word trusted_until_ms; /* after this time, only the replica can tell the absence (N12) or expiry of a key */
     Count counts[];
 } Filter;
 
@@ -129,7 +129,7 @@ static inline SharedMemory *shared_memory_map(PyTypeObject *type, int descriptor
     return shared;
 }
 
-/* The replica's latest stamp when it last began a barrier (N7); 0 with a release that does not write it. */
+/* The replica's stamp at its last barrier, by the rule "visible" (N7); 0 if its release does not write it. */
 static inline PyObject *get_clock(SharedMemory *shared, void *unused)
 {
     return PyLong_FromUnsignedLongLong(shared->header->clock);

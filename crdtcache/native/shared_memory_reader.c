@@ -153,7 +153,7 @@ static bool find_absence(const SharedMemory *shared, PyObject *key, const Addres
     return true;
 }
 
-/* N9, N12: whether `entry`, which shared memory shows, may stand for an answer of the upstream. */
+/* Whether `entry` in shared memory (N9), perhaps an absence (N12), may stand for an answer of the upstream. */
 static bool is_answer(const SharedMemory *shared, const Entry *entry, int64_t now_ms)
 {
     bool is_absent = entry->stamp == 0;
@@ -168,7 +168,7 @@ static bool is_answer(const SharedMemory *shared, const Entry *entry, int64_t no
     return is_behind_clock(shared, entry, now_ms);
 }
 
-/* N1: merge the follower's own write into `entry`. Returns whether the result is certain. */
+/* Merge the follower's own write into `entry`, to show (N1) both. Returns whether the result is certain. */
 static bool merge_own_write(const SharedMemory *shared, int64_t now_ms, const Entry *own, Entry *entry)
 {
     bool is_absent = entry->stamp == 0;

@@ -62,7 +62,8 @@ class EvictedValues:
     def fetch_value(self, key: Key, within_ms: int = NEVER) -> bool:
         """Queue the read of an evicted value, and return whether there is one to read.
 
-        If the read finds nothing, other regions are asked only if they can answer within `within_ms` (L7).
+        If the read finds nothing, other regions are asked only if they can answer within `within_ms`.
+        Rule: "near before far" (L7).
         """
         if (ghost := self._ghost(key)) is None:
             return False

@@ -166,7 +166,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         if not wait_until(self._have_met, _MEET_S):
             raise TimeoutError(f"the nodes have not met within {_MEET_S:g} s: {self}")
         # Wait a little for direct links, since nodes may so far know each other only by gossip. A timeout is no error:
-        # in a large cluster, some pairs never link (W4).
+        # in a large cluster, some pairs never link. Rule: "sparse links" (W4).
         wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:

@@ -28,7 +28,7 @@ class Skips(IntEnum):
 
 
 class InSyncSet(Protocol):
-    """Tells whether the waits of other hosts skip this node's replica, because it is slow (W9)."""
+    """Tells whether the waits of other hosts skip this node's replica, because it is a slow host (W9)."""
 
     is_out: bool
 
@@ -129,14 +129,17 @@ class ClusterView(Protocol):
         ...
 
     def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation] | None:
-        """The reservations that keep `key` taken (Q1), or None without an answer.
+        """The reservations that keep `key` taken, or None without an answer. Rule: "reserve" (Q1).
 
         `full_wait`: as in `NodeState.decide`.
         """
         ...
 
     def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
-        """Give a new expiry to the reservation that stands for this version (Q2). Returns whether that was done."""
+        """Give a new expiry to the reservation that stands for this version. Rule: "follow the holder" (Q2).
+
+        Returns whether that was done.
+        """
         ...
 
     def forget(self, name: str) -> list[str]:

@@ -1,7 +1,6 @@
 """Remembers the evicted values that no disk or peer could supply, so that their keys count as absent.
 
-Such a key still has an entry with its version and no value, which is called a ghost. Their keys are absent, although
-ghosts remain.
+Such a key still has an entry with its version and no value, which is called a ghost.
 
 Decision: a confirmed `add` does not look here, and a pin is never lost. The ghost may be all that is left of a one-time
 code, and it keeps that code redeemed.

@@ -450,7 +450,7 @@ class NodeState:
         """Ask the disk or other nodes for a value that was evicted here, or that is in transit. True if it may arrive.
 
         `within_s`: how long the caller waits for another region; 0 to stay in the own one. A caller with such a limit
-        has another source, so only three members are asked (L7).
+        has another source, so only three members are asked. Rule: "near before far" (L7).
         """
         if self.is_absent(key):
             return False

@@ -216,7 +216,7 @@ class Internals:
         """Store `value` if `key` exists, and return whether it did. Raises as `Node.set`.
 
         A delete may have been confirmed since a slow host has caught up, and nobody would repeat it. So there the value
-        is ordered like a load from a source that lags: it loses to each recent change that is unknown here (A5).
+        is ordered like a load from a lagging source (A5): it loses to each recent change that is unknown here.
         """
         node = self._parts.node
         if not self.lookups.is_out():

@@ -2,7 +2,8 @@
 
 This is the sending side of a drain (V5). The receivers rank the values by their last use.
 
-In a full cache, a value soon lives only where it was used (V1). Without a drain it would end with that process.
+In a full cache, a value soon lives only where it was used, by the rule "used values" (V1). Without a drain it would end
+with that process.
 
     sender -> receiver   DRAIN(keys, times, sizes)    a batch of its share, the most recently used first
     receiver -> sender   DRAIN_REPLY(keys, ...)       those that it lacks, while they are newer than what they displace

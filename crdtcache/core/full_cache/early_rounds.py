@@ -19,7 +19,7 @@ from crdtcache.core.replica_state import ReplicaState
 
 _SLACK: Final = 16  # a round is due when new ghosts take 1/_SLACK of `max_bytes`
 # A round takes a few microseconds for each key, and a write of each member. These pauses keep early rounds at about 1 %
-# of a core. A flood outruns them, and gets the fewer and larger rounds of F1.
+# of a core. A flood outruns them, and gets ordinary rounds (F1), which are fewer and larger.
 _PAUSE_NS_PER_KEY: Final = 200_000
 _PAUSE_NS_PER_LINK: Final = 250 * MS
 
@@ -48,7 +48,8 @@ class EarlyRounds:
         ghosts = budget.sizes[GHOST]
         if budget.bytes < shares.FULL * most or _SLACK * (ghosts - self._kept) <= most:
             return NEVER
-        # From half of the room on, members up to 0.6.0 would give up values that they have in memory (F2).
+        # From half of the room on, members up to 0.6.0 would give up values that they have in memory.
+        # Rule: "names" (F2).
         return self._rested_ns if 2 * (self._kept + most // _SLACK) < room_of(budget) else NEVER
 
     def rest(self, now_ns: int) -> None:

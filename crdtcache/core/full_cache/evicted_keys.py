@@ -1,7 +1,7 @@
 """Keeps the keys of evicted values from filling the memory: the replicas agree to forget those that nobody has.
 
 An evicted value leaves its key and version behind, as a "ghost". One such agreement is a round (F1) of key GC. Its
-other rules are names (F2), forgetting (F3) and absent members (F4).
+other rules are "names" (F2), "forgetting" (F3) and "absent members" (F4).
 
     any replica     writes ROUND: a span of touch stamps that leaves the newer ghosts
     each replica    writes NAMES: hashes of the keys in the span whose values it has. The last batch says "done"
@@ -59,7 +59,7 @@ _NAMES_PER_STEP: Final = 4_000  # about this many key hashes are processed each 
 
 
 def is_note(key: Key) -> bool:
-    """Whether `key` is one of the keys by which members run a round, or that of a reservation (Q1)."""
+    """Whether `key` is one of the keys by which members run a round, or one by which they reserve (Q1) a key."""
     if key.__class__ is not tuple:
         return False
     return begins_with(key, _ROUND[0]) or begins_with(key, _NAMES) or begins_with(key, RESERVED)
@@ -168,7 +168,8 @@ class Rounds:
         self.early_rounds = EarlyRounds(state)
         self._read_back: deque[Key] = deque(maxlen=(state.map.table.budget.max_bytes or 0) // _BYTES_PER_READ)
         self._latest_evicted = 0  # the greatest touch stamp of an evicted value
-        # False while a member with much more memory is present, because a round would make it forget keys too (F8).
+        # False while a member with much more memory is present, because a round would make it forget keys too.
+        # Rule: "beside a larger member" (F8).
         self.may_begin = True
 
     @property
@@ -216,7 +217,8 @@ class Rounds:
         if current is not None and lwwmap.horizon.forgetting:
             self._forget(current, reading)
         elif lwwmap.journal.notes:
-            # Some answers of members are unread. Read them first, or F3 could forget a key that a member uses.
+            # Some answers of members are unread. Read them first, or forgetting (F3) could remove a key that a member
+            # uses.
             return
         elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._timeout_ms:
             self._round = None
@@ -231,7 +233,7 @@ class Rounds:
             elif current is None and self.may_begin and self.early_rounds.due_ns() <= reading.mono_ns:
                 self._begin_early(reading)
 
-    # ---- F1 and F4: the span ----------------------------------------------------------------------------------------
+    # ---- the span of a round (F1), also with absent members (F4) ----------------------------------------------------
 
     def _is_full(self) -> bool:
         """Whether the ghosts take so much memory that this replica should start a round.
@@ -273,7 +275,7 @@ class Rounds:
         self._write(_ROUND, _SPAN.pack(low, stamps[max(older, len(stamps) - 1 - left)]), reading)
 
     def _begin_early(self, reading: Reading) -> None:
-        """F11: start a round over nearly all ghosts, if every member is linked and answers."""
+        """Start an early round (F11) over nearly all ghosts, if every member is linked and answers."""
         self.early_rounds.rest(reading.mono_ns)
         members = self._members(reading)
         if self._map.clears.pending or any(m.link is None or self._absent_since(m, reading) for m in members):
@@ -333,7 +335,10 @@ class Rounds:
         return stamp if now - asked_ns >= self._timeout_ms * MS else 0
 
     def _note_returns(self, reading: Reading) -> None:
-        """F4: a member that returns brings the writes of its side, which the others of that side may use."""
+        """A member that returns brings the writes of its side, which the others of that side may use.
+
+        Rule: "absent members" (F4).
+        """
         self._is_healing = any(self._has_just_returned(member, reading) for member in self._members(reading))
 
     def _has_just_returned(self, member: Member, reading: Reading) -> bool:
@@ -348,7 +353,7 @@ class Rounds:
         was_away = 0 < lost_ns < back_ns - tuning.keepalive_ms * MS
         return was_away and reading.mono_ns - back_ns < self._timeout_ms * MS
 
-    # ---- F2: the names ----------------------------------------------------------------------------------------------
+    # ---- the names (F2) ---------------------------------------------------------------------------------------------
 
     def _write(self, key: Key, content: bytes, reading: Reading) -> None:
         lwwmap = self._map
@@ -506,7 +511,7 @@ class Rounds:
     def _name_read_back(self, current: _Round, keys: Iterator[Key], reading: Reading) -> bool:
         """Do one step of filling our share of the names with `keys`, which were evicted again. False at the end.
 
-        While a member is absent, old and new keys have separate rounds (F4). Keys outside the span then count too,
+        With absent members (F4), old and new keys have separate rounds. Keys outside the span then count too,
         or each kind would get a whole share.
         """
         most = self._most_names()
@@ -534,7 +539,7 @@ class Rounds:
             return False
         return current.low < entry[TOUCH] <= current.high or entry[TOUCH] > current.version[0]
 
-    # ---- F3: forgetting ---------------------------------------------------------------------------------------------
+    # ---- forgetting (F3) --------------------------------------------------------------------------------------------
 
     def _judge(self, current: _Round, reading: Reading) -> None:
         """Begin to forget keys once every member has answered, except absent members whose keys the round keeps."""
@@ -560,7 +565,10 @@ class Rounds:
             current.sessions = self._retained_sessions(reading)
 
     def _retained_sessions(self, reading: Reading) -> RetainedSessions | None:
-        """F4: sessions also wait for a member that is judged to have ended, because that verdict may be wrong."""
+        """Sessions also wait for a member that is judged to have ended, because that verdict may be wrong.
+
+        Rule: "absent members" (F4).
+        """
         held = full_members(self._state.members.held(reading.mono_ns))
         departure = max([self._low(reading), *(self._absent_since(member, reading) for member in held)])
         if not departure:

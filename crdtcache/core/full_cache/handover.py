@@ -82,10 +82,11 @@ class Handover:
         self._undelivered = self._delivered_ns = 0  # how many requested values are unconfirmed, and when that changed
         self._named = False  # whether a larger member was sent the keys of the values here
         self._successor_ns = 0  # until when the handover waits for a follower that is becoming a replica
-        self._announced: set[str] = set()  # F10: the followers that will become replicas, and have not connected yet
+        # The followers that will become replicas, and have not connected yet. Rule: "back to a replica" (F10).
+        self._announced: set[str] = set()
 
     def await_successor(self, reading: Reading, announced: str | None = None) -> None:
-        """N6, F10: give a follower time to become a replica and take the entries, in case no other member stays.
+        """Give a follower time to change back to a replica (F10) and take the entries, in case no other member stays.
 
         `announced` names a follower that has said so itself. It is awaited for as long as the close may take.
         """
@@ -176,7 +177,10 @@ class Handover:
         return self._state.members.may_return(member) and not self._state.directory.is_port_closed(member)
 
     def drain_early(self) -> bool:
-        """V5: give the region the used values without leaving, as the process may be killed. False: ask again later."""
+        """Begin a drain (V5) of the used values to the region without leaving, as the process may be killed.
+
+        False: ask again later.
+        """
         return self._drains.begin_early()
 
     def is_draining(self) -> bool:
@@ -295,7 +299,8 @@ class Handover:
             return True
         if any(not member.claim.gone for member in self._lost()):
             return True
-        # V5: all peers leave, too. They may yet tell of new members, which would take the values of a full cache.
+        # All peers leave, too. They may yet tell of new members, which would take a full cache's values in a
+        # drain (V5).
         since_ns = min((since_ns for since_ns, _ in self._notified.values()), default=now_ns)
         if self._links and self._map.table.budget.sizes[GHOST] and now_ns - since_ns < _TIMEOUT_NS:
             return True

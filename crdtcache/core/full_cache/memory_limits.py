@@ -27,7 +27,7 @@ class MemoryLimits:
         self.due_ns = NEVER
 
     def enforce(self, reading: Reading, *, is_restoring: bool = False) -> None:
-        """Make room if a limit is exceeded, and keep track of the times of use (V5)."""
+        """Make room if a limit is exceeded, and keep track of the times of use for a drain (V5)."""
         if self._uses.due_ns <= reading.mono_ns:
             self._uses.sample(reading)
         if self._map.table.budget.over():
@@ -51,7 +51,7 @@ class MemoryLimits:
         sheds = self._rounds.may_begin
         if crowded and sheds:
             forgetting.drop_dead(lwwmap, reading, most)
-        # Unsent writes are evicted last (E2). Without a link, all count as sent.
+        # Unsent writes are last copies (E2), and are evicted last. Without a link, all count as sent.
         sent = lwwmap.sent if self._links else lwwmap.clock.last
         eviction.make_room(lwwmap, reading, most, sent, alone=alone)
         if crowded and sheds:
@@ -61,7 +61,10 @@ class MemoryLimits:
             self._rounds.step(reading)
 
     def _expire_due(self, reading: Reading, count: int, *, alone: bool) -> None:
-        """E1: hide the entries that are due. A replica that is `alone` forgets them, since it may never sweep."""
+        """Hide the entries that are due. A replica that is `alone` forgets them, since it may never sweep.
+
+        Rule: "expired entries first" (E1).
+        """
         table = self._map.table
         due = table.due(reading.wall_ms, count)
         hidden = expiry.hide(self._map, due, reading)
@@ -70,7 +73,7 @@ class MemoryLimits:
             expiry.drop_unshared(self._map, hidden + ghosts, reading)
 
     def _free_expired(self, reading: Reading, count: int, *, alone: bool) -> None:
-        """E1: free the bytes of entries that have expired earlier."""
+        """Free the bytes of entries that have expired earlier. Rule: "expired entries first" (E1)."""
         lwwmap = self._map
         if lwwmap.expired_entries.overdue:
             expiry.free_overdue(lwwmap, reading, count, unmet=self._state.absences.unmet)
@@ -82,13 +85,19 @@ class MemoryLimits:
         return not self._state.seeded and not self._members.known
 
     def met(self, member: Member, reading: Reading) -> None:
-        """F8: start no key GC rounds if the new `member` has much more memory, since it would lose keys too."""
+        """Start no key GC rounds if the new `member` has much more memory, since it would lose keys too.
+
+        Rule: "beside a larger member" (F8).
+        """
         self._rounds.early_rounds.met()
         if is_larger(member, self._map.table):
             self.due_ns, self._rounds.may_begin = reading.mono_ns, False
 
     def compare_limits(self, reading: Reading) -> None:
-        """F8: allow key GC rounds again once no member with much more memory is connected or was lost recently."""
+        """Allow key GC rounds again once no member with much more memory is connected or was lost recently.
+
+        Rule: "beside a larger member" (F8).
+        """
         now, tuning = reading.mono_ns, self._map.tuning
         since = now - 10 * tuning.silent_ms * MS
         near = [member for member in self._members.in_use(now) if member.link is not None or member.down_ns > since]
@@ -98,7 +107,9 @@ class MemoryLimits:
         self.due_ns, self._rounds.may_begin = NEVER, True
 
     def larger_member(self) -> str | None:
-        """F8: the address of a much larger member to follow, if the index does not fit here. Otherwise None.
+        """The address of a much larger member to follow, if the index does not fit here. Otherwise None.
+
+        Rule: "beside a larger member" (F8).
 
         It is the nearest one that is connected, ready, and not about to leave. Without one, this replica goes on
         beyond its limit.
@@ -115,7 +126,10 @@ class MemoryLimits:
         return member.record.region != self._state.region, member.record.zone != self._zone, member.round_trip_ms
 
     def _has_too_many_keys(self) -> bool:
-        """F8: whether the index does not fit, and a round would make a much larger member forget keys, too."""
+        """Whether the index does not fit, and a round would make a much larger member forget keys, too.
+
+        Rule: "beside a larger member" (F8).
+        """
         lwwmap, table = self._map, self._map.table
         if self._rounds.may_begin or lwwmap.clears.pending:
             return False

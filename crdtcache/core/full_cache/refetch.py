@@ -1,6 +1,6 @@
 """Gets back values that are missing here although there is room, and reads evicted ones from disk for peers.
 
-The rule is refetch (E9).
+The rule is "refetch" (E9).
 
 A write may arrive without its value. The member that passed it on had little memory, and has evicted it since. Or it
 comes from a disk, and the process before this one had less room. The own disk is asked first, then the members.
@@ -71,7 +71,7 @@ class Refetch:
 
         `target(origin)` is the stamp up to which deltas of that origin are still expected. Values in those deltas are
         not fetched, or they would cross between the regions twice. A joiner has ghosts of such values if it was
-        bootstrapped during a backlog (X4).
+        bootstrapped during a backlog, in which versions overtake values (X4).
         """
         lacking, table = self._map.journal.lacking, self._map.table
         missed = [key for key in self._asked if self._is_evicted(key)]

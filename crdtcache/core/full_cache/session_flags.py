@@ -1,6 +1,6 @@
 """Keeps eviction from logging users out: flags an entry as a session, which every replica, joiner and disk keeps.
 
-The rule is sessions (V6), and `table.sessions` has their order of eviction.
+The rule is "sessions" (V6), and `table.sessions` has their order of eviction.
 
 The flag is a bit in the stamp of the entry's last touch. It spreads by a record in the log that names the stored
 version, as that of a touch does. Earlier releases store the bit and pass it on.
@@ -72,7 +72,7 @@ class SessionFlags:
         if link.hello.partial:  # it touches its entries under each new origin, only to send them again
             return
         table = self._map.table
-        since = max(since, self._map.horizon.born)  # a bootstrap has an order of its own (V3)
+        since = max(since, self._map.horizon.born)  # a bootstrap has its inherited order (V3)
         for index, (_, latest, base) in items.odd.items():
             if base is None or latest <= base[1] or latest <= since:
                 continue
@@ -93,7 +93,7 @@ class SessionFlags:
         elif not stamp & SESSION:
             self._map.table.promote(key)
             self._remember_read(key)
-        self._fetches.forget_denial(key)  # a follower may have given the value back (N10)
+        self._fetches.forget_denial(key)  # a follower may have given the value back; rule "uses" (N10)
         self._fetch(key, entry, reading)
 
     def _fetch(self, key: Key, entry: Entry, reading: Reading) -> None:

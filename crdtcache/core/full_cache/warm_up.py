@@ -1,6 +1,6 @@
 """Lets evicted values survive a deploy onto new disks: a new replica copies them from the disks of its region.
 
-The rule is warm-up (V7).
+The rule is "warm-up" (V7).
 
     new replica -> member   WARM(1)              asks whether the member has a disk
     new replica -> member   WARM(n, versions)    ghosts whose values its own disk lacks, the latest first
@@ -10,8 +10,9 @@ The rule is warm-up (V7).
 This module chooses the members and carries the messages. `crdtcache.storage.value_log.warm_up` reads and writes the
 values.
 
-Decision: the receiver names the versions, and no entry travels. So a late copy cannot undo a delete (D4), and the copy
-goes on at another member when one leaves. Refused: FETCH for each value, which moves it through both memories.
+Decision: the receiver names the versions, and no entry travels. So a late copy cannot undo a delete, as after any
+eviction (D4), and the copy goes on at another member when one leaves. Refused: FETCH for each value, which moves it
+through both memories.
 """
 
 from __future__ import annotations
@@ -154,7 +155,7 @@ class WarmUp:
         link.values.copies_until_ns = 0
         if request.number == _END.number:
             return
-        # H1: no value leaves the region this way.
+        # No regional value (H1) leaves the region this way.
         if self._wake is None or link.hello.allowed_region != self._state.region:
             self.answer(link, request, b"")
             return

@@ -1,6 +1,6 @@
 """Keeps an entry from being removed for good while a write that concerns it may still be on its way.
 
-It tracks whose writes may be missing here. Expiry (D2) and tombstone collection (G1) wait for them.
+It tracks whose writes may be missing here. Expiry (D2) and the watermark (G1) of tombstone collection wait for them.
 
 A frontier proves that every write and touch of its origin up to that time is accounted for. So no clock of an absent
 member is extrapolated: its time stops at its frontier until it is back, or out of use.
@@ -51,7 +51,10 @@ class Absences:
         return self._seeded and not self._members.known
 
     def awaits_first_member(self, now_ns: int) -> bool:
-        """G1: whether tombstones still wait for a first member. They do so for `gc_hold`, as for an absent one."""
+        """Whether tombstones still wait for a first member. They do so for `gc_hold`, as for an absent one.
+
+        Rule: "watermark" (G1).
+        """
         return self.unmet and now_ns - self.started_ns < self._tuning.gc_hold_ms * MS
 
     def members(self, now_ns: int) -> list[Member]:
@@ -75,7 +78,7 @@ class Absences:
         return awaited
 
     def settled_frontiers(self, members: list[Member], now_ns: int) -> list[int]:
-        """G1: the frontiers of unlinked `members` as they were at least `session_idle_ms` ago.
+        """The frontiers of unlinked `members` as they were at least `session_idle_ms` ago. Rule: "watermark" (G1).
 
         Other members relay these frontiers. They pass on a member's own at once, but those of that member's
         followers and earlier processes only after pulling their writes. The delay keeps tombstones until those
@@ -95,13 +98,17 @@ class Absences:
         return self._gaps.origins(self._map.context.reach, now_ns)
 
     def cutoff(self, reading: Reading) -> Cutoff | None:
-        """D2: the time limits up to which expired entries may become tombstones. None until a member is known."""
+        """The time limits up to which expired entries may become tombstones. None until a member is known.
+
+        Rule: "expiry" (D2).
+        """
         if self.unmet:
             return None
         now, tuning, members, reach = reading.mono_ns, self._tuning, self._members, self._map.context.reach
         awaited = self.members(now)
         alone = all(member.link is None for member in awaited)
-        # M5: a death would spread after the heal, and end the sessions that the majority has extended meanwhile.
+        # Rule "minority" (M5): a death would spread after the heal, and end the sessions that the majority has extended
+        # meanwhile.
         hold_ns = now - tuning.gc_hold_ms * MS
         long_gone = [each for each in members.known.values() if each.down_ns <= hold_ns]
         awaited += [each for each in long_gone if members.outnumbers(each, now)]
@@ -135,7 +142,9 @@ class Absences:
         return Cutoff(max(1, usual_ms), max(1, proven_ms), max(1, present_ms), unseen)
 
     def widen_horizon(self, now_ns: int) -> None:
-        """F5: extend the horizon back in time, so that it applies to all unseen writes of absent members.
+        """Extend the horizon back in time, so that it applies to all unseen writes of absent members.
+
+        Rule: "horizon" (F5).
 
         Call it while no connected peer has writes that are missing here.
         """

@@ -24,7 +24,8 @@ def to_prune(
 
     Nothing is pruned while a peer has a greater prune point. This replica may lack writes whose frontiers that peer has
     pruned, and raising our prune point over them would make them count as deleted (GONE). For the same reason, the
-    first prune point is set only after a repair with each region (D7, S1 and T5 drop frontiers).
+    first prune point is set only after a repair with each region. Frontiers are dropped before the first member (D7),
+    at a start from a disk (S1), and when a clock is set back (T5).
 
     `only` says that all other known replicas have left, so that no peer needs to agree. Without this exception, a
     service on one host would gain a frontier for each worker that ends.

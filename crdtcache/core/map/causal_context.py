@@ -5,10 +5,12 @@ This is the causal context of a CRDT. For each writer (origin), it has the times
 whatever replaced it.
 
 This one structure serves four purposes. It shows exactly whether two replicas are in sync. It repairs a gap in one
-round trip. It knows a removed version without a tombstone (O3). It determines when a tombstone can go (G1).
+round trip. It knows without a tombstone that a version is gone (O3). It gives the watermark (G1), below which a
+tombstone can go.
 
-Decision: only C1 to C4 move a frontier, even if single versions happen to fill a gap. Refused: a version vector that
-absorbs its dots. It loses writes: a frontier without a complete log promises deltas that the replica cannot make.
+Decision: only an own write (C1), a delta (C2), a repair (C3) or a reported frontier (C4) moves a frontier, even if
+single versions happen to fill a gap. Refused: a version vector that absorbs its dots. It loses writes: a frontier
+without a complete log promises deltas that the replica cannot make.
 """
 
 from __future__ import annotations
@@ -39,11 +41,12 @@ class Context:
         self.frontier: dict[int, int] = {}  # origin -> the stamp up to which it is accounted for
         self.last: dict[int, int] = {}  # origin -> the stamp of its last write within the frontier
         self.clear_version: tuple[int, int] = (0, 0)  # the version of the latest clear (D5)
-        self.prune_point = 0  # an origin without a frontier counts as accounted for up to this stamp (C6)
+        # An origin without a frontier counts as accounted for up to this stamp. Rule: "pruning" (C6).
+        self.prune_point = 0
         self._dots: dict[int, dict[int, None]] = {}  # origin -> covered stamps beyond its frontier
         self.cap = dots_per_origin
         # Whether this replica has dropped entries that a context saved on disk may still cover. Such a context must
-        # not be adopted, since a covered entry that is absent counts as deleted (O3).
+        # not be adopted, since a covered entry that is absent counts as gone (O3).
         self.uncovered = False
 
     def covers(self, stamp: int, origin: int) -> bool:
@@ -121,7 +124,7 @@ class Context:
         """Remove all writes of `origin` from the context, so that they are accepted again when peers offer them.
 
         The prune point is reset too, because it would cover these writes again as soon as the origin's frontier is
-        pruned. The replica adopts a peer's prune point after the next repair (C6).
+        pruned. The replica adopts a peer's prune point after the next repair. Rule: "pruning" (C6).
         """
         self.frontier[origin] = self.prune_point = 0
         self.last.pop(origin, None)
@@ -143,7 +146,9 @@ class Context:
             self.last[origin] = last
 
     def apply_frontier(self, reported: Frontier, limit: int) -> bool:
-        """C4: advance a frontier to a peer's, unless writes are missing here. Returns False if some are.
+        """Advance a frontier to a peer's reported frontier (C4), unless writes are missing here.
+
+        Returns False if some are.
 
         The peer reports that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last`
         can move to `now`. The reported `last` is not recorded, because a partial member of 0.2.0 may have guessed it.

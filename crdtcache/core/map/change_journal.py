@@ -39,7 +39,7 @@ class Journal:
         self.on_ghost_change: Callable[[Key, tuple[int, int]], None] | None = None
         # The keys of newly stored entries that start or answer a key GC round. `evicted_keys` has yet to read them.
         self.notes: dict[Key, None] = {}
-        # The keys of writes that arrived without their values, which `refetch` will request (E9).
+        # The keys of writes that arrived without their values, which wait for a refetch (E9).
         self.lacking: dict[Key, None] = {}
         self.missed: deque[Key] = deque(maxlen=_MOST_LACKING)  # keys from `lacking` whose values no member had
         self.overwritten = self.evicted = self.expired = self.unsafe_gc = self.shed = self.dropped_counters = 0
@@ -86,7 +86,7 @@ class Journal:
             self.on_evicted(keys)
 
     def note_evicted_session(self, now_ms: int) -> None:
-        """Count that a session is evicted, because sessions exceed their share of the cache (V6)."""
+        """Count that a session is evicted, because sessions (V6) exceed their share of the cache."""
         self.evicted_sessions += 1
         self.last_loss_ms["sessions"] = now_ms
 

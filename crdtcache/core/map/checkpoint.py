@@ -31,14 +31,14 @@ class Accounted(NamedTuple):
 
     stamp: int  # the greatest stamp that the replica has seen
     clear_version: tuple[int, int]  # the version of the latest clear (D5)
-    prune_point: int  # origins without a frontier are accounted for up to this stamp (C6)
+    prune_point: int  # origins without a frontier are accounted for up to this stamp; rule "pruning" (C6)
     frontiers: list[Frontier]  # the frontier of each origin
     dots: list[tuple[int, int]]  # the covered versions beyond the frontiers
     isolated: bool = False  # no other node has ever heard of an entry of this replica
-    since: int = 0  # the horizon refuses no write up to this stamp (F5); 0 if it is not known
-    hosts: int = 0  # how many hosts were up when the replica was last ready (R3); 0 if it never was
-    untrusted: tuple[tuple[int, int], ...] = ()  # the periods that `partition_ttl` does not trust (B2, B3)
-    origin: int = 0  # the process that saved it, which has ended once another one has its folder (M4)
+    since: int = 0  # the horizon (F5) refuses no write up to this stamp; 0 if it is not known
+    hosts: int = 0  # how many hosts were up when the replica was last ready, or 0 if it never was; rule "restored" (R3)
+    untrusted: tuple[tuple[int, int], ...] = ()  # the untrusted periods (B2) of `partition_ttl`
+    origin: int = 0  # the process that saved it, which has ended (M4) once another one has its folder
 
 
 class Checkpoint(NamedTuple):
@@ -73,7 +73,7 @@ def restore(lwwmap: LWWMap, entries: EntryColumns, clear_version: tuple[int, int
 
     `clear_version` is the checkpoint's clear version and `stamp` its greatest stamp; both may be zero. Entries up to
     `stamp` are accepted even if the clock has been set back since, because a running replica would keep them too. Peers
-    correct the clock later (T5).
+    correct the clock later. Rule: "set back" (T5).
     """
     if clear_version > lwwmap.context.clear_version:
         lwwmap.raise_clear_version(clear_version)
@@ -138,9 +138,9 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
     """Adopt a saved context, after all its entries were offered. Returns whether it was adopted.
 
     The context is not adopted if an entry of the checkpoint was missing or damaged (`whole` is False), or if restored
-    entries were dropped to free memory (D2). A covered entry that is absent would count as deleted. Nor is the context
-    adopted once this replica has accounted for writes of other nodes, which may know of removals that the disk does
-    not.
+    entries were dropped to free memory, by the rule "expiry" (D2). A covered entry that is absent would count as
+    deleted. Nor is the context adopted once this replica has accounted for writes of other nodes, which may know of
+    removals that the disk does not.
     """
     context = lwwmap.context
     others = any(now for origin, now in context.frontier.items() if origin != lwwmap.origin)

@@ -1,6 +1,6 @@
 """Makes a clear hold on every node: it removes each older key, even one that arrives after it.
 
-The rules are clear (D5) and clear of a namespace (D6). Each removes every older key, even one that arrives after it.
+The rules are "clear" (D5) and "clear of a namespace" (D6).
 
 The clear of the whole map is a version in the context. That of a namespace is a delete of its name: the map stores a
 tombstone under a key of its own. So it is logged, sent, compared and collected like any delete.
@@ -43,7 +43,7 @@ class Clears:
         self._table = table
         self._context = context
         self.versions: dict[str, tuple[int, int]] = {}
-        self.excluding: dict[str, None] = {}  # the names in `versions` that stand for all but some namespaces (D8)
+        self.excluding: dict[str, None] = {}  # the names in `versions` of each clear that excludes namespaces (D8)
         self.latest = 0  # the stamp of the newest namespace clear; later entries need no check against `versions`
         self.fresh: dict[str, None] = {}  # the namespaces that were just cleared, and whose keys `hide` has yet to hide
         self.pending: list[Key] = []  # keys that `forgetting.clear_step` has not checked yet
@@ -71,7 +71,7 @@ class Clears:
         return versions.get(_first_of(key), (0, 0)) if counter is None else self.namespace_version(counter)
 
     def has_missed(self, key: Key, entry: Entry, load_ms: int) -> bool:
-        """D8: whether `entry` has arrived after a clear of all but some namespaces that should have removed it."""
+        """Whether `entry` has arrived after a clear that excludes namespaces (D8), which should have removed it."""
         return any(is_late(key, entry, name, self.versions[name][0], load_ms) for name in self.excluding)
 
     def clears_of(self, key: Key) -> list[Key]:

@@ -83,7 +83,7 @@ class CounterInputs(NamedTuple):
                 continue
             removed_upto = since
             # A register without an expiry stops counting once another entry of the counter expires after the register
-            # was begun. Its writer may have missed that the counter was given a TTL (K3).
+            # was begun. Its writer may have missed that the counter was given a TTL. Rule: "expiry" (K3).
             if not entry[EXPIRES]:
                 removed_upto = ended = ended or max(since, self.last_expiry(since, now_ms))
             if not cleared(entry, removed_upto):
@@ -140,7 +140,9 @@ def has_pinned_number(total: Entry) -> bool:
 
 
 def with_later_expiry(entry: Entry, other: Entry) -> Entry:
-    """`entry` with the expiry of `other`, if both are the same register and that expiry was set later (K3).
+    """`entry` with the expiry of `other`, if both are the same register and that expiry was set later.
+
+    Rule: "expiry" (K3).
 
     One node may touch a register while its writer increments it. The increment is a newer version with the old expiry,
     and would otherwise undo the touch.

@@ -42,7 +42,7 @@ class Applied(NamedTuple):
     taken: list[Key]  # keys with a new entry
     # The offered versions that were already removed here; the sender is told so by GONE.
     gone: list[tuple[Key, int, int]]
-    ended: list[Key]  # keys of entries that were touched elsewhere, and had died here before that was known (D3)
+    ended: list[Key]  # keys of entries that had died here before a touch (D3) from elsewhere was known
     parked_until_ms: int  # the wall time at which the first parked item falls due; 0: no item was parked
     rejected: int  # the number of rejected items
 
@@ -96,7 +96,7 @@ def _delta_of_one_write(lwwmap: LWWMap, origin: int, lo: int) -> Delta | None:
 
 
 def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | None) -> Applied:
-    """C2: store the entries of a delta, and raise the frontier up to its first parked or rejected item.
+    """Store the entries of a delta (C2), and raise the frontier up to its first parked or rejected item.
 
     If writes are missing before the delta, its entries are still offered to the map, but the frontier stays.
     """
@@ -136,7 +136,7 @@ def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | 
 
 
 def has_ended(lwwmap: LWWMap, key: Key, entry: Entry) -> bool:
-    """D3: whether the sender has touched an entry that is already dead here, and must be told so.
+    """Whether the sender has touched an entry that is already dead here, and must be told so. Rule: "touch" (D3).
 
     It matches by `as_of` and not by version, because each increment gives a register a new version.
     """

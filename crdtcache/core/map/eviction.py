@@ -26,8 +26,8 @@ MOST_REFETCHES: Final = 4
 def make_room(lwwmap: LWWMap, reading: Reading, count: int, sent: int, *, alone: bool) -> None:
     """Evict up to `count` values, until the memory limits hold.
 
-    Values that may exist on no other node are evicted last (E2). These are our own writes after the stamp `sent`, and
-    large values that no other node has fetched yet.
+    Values that may exist on no other node are last copies (E2), and are evicted last. These are our own writes after
+    the stamp `sent`, and large values that no other node has fetched yet.
     """
     table, spill = lwwmap.table, lwwmap.journal.spill
     skipped = 0
@@ -84,8 +84,8 @@ def drop_ghosts(lwwmap: LWWMap, keys: Iterable[Key], reading: Reading) -> int:
 def needs_no_ghost(lwwmap: LWWMap, key: Key, entry: Entry) -> bool:
     """Whether a replica that has never met a peer may forget `key` with its value.
 
-    An idle session outlasts its tags in memory, and needs their versions. Key GC finds those that none needs (F2).
-    Without `max_bytes` there is no key GC, so only tags that expire stay, as those of sessions do.
+    An idle session outlasts its tags in memory, and needs their versions. Key GC finds those that none needs.
+    Rule: "names" (F2). Without `max_bytes` there is no key GC, so only tags that expire stay, as those of sessions do.
     """
     budget = lwwmap.table.budget
     if budget.sessions and is_shared(key, entry):

@@ -69,7 +69,10 @@ def _rebuild_in_order(table: Table, shows: Callable[[Key, Entry], bool]) -> None
 
 
 def _log(lwwmap: LWWMap) -> None:
-    """Log the own writes and touches that were stored but not logged, and raise the own frontier to them (C1)."""
+    """Log the own writes and touches that were stored but not logged, and raise the own frontier to them.
+
+    Rule: "own write" (C1).
+    """
     origin, log = lwwmap.origin, lwwmap.log
     known = max(log.rebuild(origin, lwwmap.context.frontier), lwwmap.context.frontier[origin])
     own: list[tuple[int, Key, Order | None]] = []

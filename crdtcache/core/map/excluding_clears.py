@@ -1,6 +1,6 @@
 """Makes a clear of everything except some namespaces also end the older entries that arrive after it.
 
-The rule is that of the clear that excludes namespaces (D8).
+The rule is that of the "clear that excludes namespaces" (D8).
 
 Its caller removes the keys that it knows (`contrib._django.clear_outside`). It also clears a namespace without keys,
 whose name lists the excluded ones. A replica with that tombstone lets each late entry expire, by a touch that every

@@ -1,8 +1,7 @@
 """Expires entries by their TTL, without losing one whose TTL another node has just extended.
 
 So expiry (D2) has two steps. An entry is hidden when the own clock says so. It dies, and becomes a tombstone, when no
-member can have touched it any more. An entry is hidden when the own clock says so, and dies when no member can have
-touched it.
+member can have touched it any more.
 
 So a fast clock or a partition hides an entry on one node only. Lookups find the entry again once the clock is
 corrected, or once a touch arrives that has extended its life.
@@ -142,7 +141,7 @@ def _settle_waiting(lwwmap: LWWMap, reading: Reading, cutoff: Cutoff | None, cou
 
 
 def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -> None:
-    """Make room where entries have expired and may not die yet (D2): check at most `count` of them.
+    """Make room where entries are past their expiry (D2) and may not die yet: check at most `count` of them.
 
     The entries stay, and their values go. If no member was heard yet (`unmet`), whole entries are dropped, because
     nothing else would bound their number.
@@ -164,13 +163,13 @@ def free_overdue(lwwmap: LWWMap, reading: Reading, count: int, *, unmet: bool) -
 def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
     """Drop entries that expired before any member was heard, if they take room from values: at most `count`.
 
-    These entries may not become tombstones yet (D2), so they are forgotten instead. If peers may store one too, its
-    origin is removed from the context, so that their copies are not taken for deleted. Our own origin cannot be
-    removed, so own entries that a fork shares must stay. The loop ends after a few of those, because every write runs
-    it while the memory is full.
+    These entries may not become tombstones yet by the rule of expiry (D2), so they are forgotten instead. If peers may
+    store one too, its origin is removed from the context, so that their copies are not taken for deleted. Our own
+    origin cannot be removed, so own entries that a fork shares must stay. The loop ends after a few of those, because
+    every write runs it while the memory is full.
 
     Refused: to record them in the horizon. It would then reject valid entries with nearby key hashes when peers offer
-    them again. And G4 allows an older write to follow an expired one anyway.
+    them again. And the rule of expired entries (G4) allows an older write to follow an expired one anyway.
     """
     waiting = 0
     for _ in range(min(count, len(lwwmap.expired_entries.overdue))):
@@ -195,10 +194,10 @@ def _uncover(lwwmap: LWWMap, origin: int) -> None:
     """Remove `origin` from the context, together with all origins whose frontiers came from the disk.
 
     The other origins must go too, because one of them may have deleted a write of `origin`. The context may cover a
-    delete only together with the writes that the delete had seen (C3).
+    delete only together with the writes that the delete had seen. Rule: "repair" (C3).
 
-    O3 can no longer refuse the removed writes of these origins. The horizon does so instead, if a later change of their
-    keys was forgotten here.
+    The rule "gone" (O3) can no longer refuse the removed writes of these origins. The horizon does so instead, if a
+    later change of their keys was forgotten here.
     """
     context, born, once_covered = lwwmap.context, lwwmap.horizon.born, lwwmap.horizon.once_covered
     context.know(origin)
@@ -227,8 +226,9 @@ def _settles(lwwmap: LWWMap, key: Key, reading: Reading, cutoff: Cutoff | None) 
 def _cutoff_ms(lwwmap: LWWMap, entry: Entry, cutoff: Cutoff) -> int:
     """The time by which `entry` must have expired to become a tombstone now.
 
-    F7: above seven eighths of `max_bytes`, a counter's register goes even if an absent member may have extended it. It
-    cannot be evicted, so the ended windows of a rate limiter would push out values, and then be deleted anyway.
+    By the rule of counters (F7), above seven eighths of `max_bytes`, a counter's register goes even if an absent member
+    may have extended it. It cannot be evicted, so the ended windows of a rate limiter would push out values, and then
+    be deleted anyway.
     """
     budget = lwwmap.table.budget
     if entry[STATE] == COUNT and budget.max_bytes is not None and budget.bytes > shares.FULL * budget.max_bytes:

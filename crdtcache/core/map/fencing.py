@@ -1,6 +1,6 @@
 """Keeps the fencing tokens of locks growing when the clock is set back.
 
-A database uses such a token to refuse a former holder of a lock. The rule is fence (T6).
+A database uses such a token to refuse a former holder of a lock. The rule is "fence" (T6).
 
 The token of a lock is the stamp of its entry. After a rewind (`clock_rewind`), stamps begin again at an earlier time.
 Tokens then go on above the old ones, at a 64th of the speed of stamps, until the stamps have caught up. One number, the

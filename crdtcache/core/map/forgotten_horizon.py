@@ -77,11 +77,11 @@ class Horizon:
         self.forgetting = False  # a key GC round is forgetting keys, so comparing digests is useless
         self.born = 0  # the start of the process, as a stamp
         self.since = 0  # writes up to this stamp are not refused, unless they are `once_covered`
-        # For each origin whose frontier was reset (D7), the stamp that it had reached. The horizon applies to these
-        # writes even if they are older than `since`.
+        # For each origin whose frontier was reset before the first member (D7), the stamp that it had reached. The
+        # horizon applies to these writes even if they are older than `since`.
         self.once_covered: dict[int, int] = {}
         self.latest = 0  # the `as_of` of the newest forgotten entry; later writes are never refused
-        self.watermark = 0  # as last computed (G1); filters need not keep the keys of older entries
+        self.watermark = 0  # the watermark (G1) as last computed; filters need not keep the keys of older entries
         self.refused = 0  # the number of refused writes
         # The hash ranges whose times were updated since the last checkpoint. It is None without a disk.
         self.unsaved: list[int] | None = None

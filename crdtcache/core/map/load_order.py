@@ -23,7 +23,8 @@ _SHARE_SHIFT = 52
 _MOST_LOADED = 1_024
 # Stamps are `STEP` apart. Setting these low bits in a stamp gives an `as_of` after it and before the next stamp.
 _LAST = STEP - 1
-# With these instead, the `as_of` of an `add` says that its key may have changed then, but is not known to have (Q1).
+# With these instead, the `as_of` of an `add` says that its key may have changed then, but is not known to have.
+# Rule: "reserve" (Q1).
 _PRESUMED = _LAST - 1
 
 
@@ -73,7 +74,7 @@ class LoadOrder:
             loaded.popitem(last=False)
 
     def announcement(self, key: Key, reading: Reading) -> int:
-        """A4: the `as_of` of an announcement, which is that of the latest change that is known here.
+        """The `as_of` of an announcement (A4), which is that of the latest change that is known here.
 
         With such an old `as_of`, the announcement never beats a value that another node stores, and the result of the
         load replaces it. The low bits count down with the wall clock, so that the earlier of two concurrent
@@ -83,7 +84,9 @@ class LoadOrder:
         return max(changed, (changed | _LAST) - 1 - reading.wall_ms % (_LAST - 1))
 
     def of_proposal(self, key: Key, as_of: int, stamp: int) -> int:
-        """Q1: the `as_of` of a pinned `add`, marked if it only follows a forgotten change, which may be of another key.
+        """The `as_of` of a pinned `add`, marked if it only follows a forgotten change, which may be of another key.
+
+        Rule: "reserve" (Q1).
 
         Otherwise a full cache would take a concurrent `add` for one after a delete, and protect no earlier winner.
         """
@@ -182,7 +185,7 @@ def ending(
     if writes and old is not None and as_of < old[STAMP] and not old[AS_OF] & _LAST:
         return None  # two write-through calls overlap, and it is unknown which changed the source last
     if writes and reading.wall_ms - (as_of >> COUNTER_BITS) > tuning.max_drift_ms // 2:
-        # A3: the write-through function ran too long. A load that began meanwhile may have read the old value from the
+        # The write-through (A3) function ran too long. A load that began meanwhile may have read the old value from the
         # source, and would beat this result.
         return None
     stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)

@@ -37,7 +37,7 @@ class Stretch:
     It takes the log records of `origin` in `(lo, hi]`, in about `budget` bytes. `collect` fills it, and finds `hi`.
 
     `overtaken` is given only for a link to another region, where each value is to cross once. It is the stamp up to
-    which the peer has already received the versions (X4).
+    which the peer has already received the versions. Rule: "versions overtake values" (X4).
     """
 
     def __init__(self, lwwmap: LWWMap, origin: int, lo: int, budget: int, overtaken: int | None) -> None:
@@ -171,10 +171,12 @@ class Stretch:
 def _crosses_apart(lwwmap: LWWMap, entry: Entry, origin: int, lo: int, record: Record, overtaken: int) -> bool:
     """Whether the value of `entry` can be left out, because another delta carries it.
 
-    That is so if `record` is only a touch (X2), or if another origin has overwritten a write in the backlog (X4).
+    That is so if `record` is only a touch, or if another origin has overwritten a write in the backlog. The rules are
+    "once" (X2) and "versions overtake values" (X4).
 
     The value is left out only if its own write is covered by a frontier here, and so travels in that origin's log. A
-    follower's write after a gap is in no log, and spreads only with the touch that this record stands for (N4).
+    follower's write after a gap is in no log, and spreads only with the touch that this record stands for.
+    Rule: "safe" (N4).
     """
     stamp, _, base, since = record
     is_touch = base == order_of(entry) and entry[STAMP] < since

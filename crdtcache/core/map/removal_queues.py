@@ -59,7 +59,7 @@ class ExpiredEntries:
         # The overdue keys that may still have a value, which can be freed if memory is full.
         self.valued: list[Key] = []
         # The overdue sessions that keep their values, which name their tags. A member that is cut off may be extending
-        # them, so key GC must forget neither (F2).
+        # them, so key GC must forget neither. Rule: "names" (F2).
         self.sessions = SizedGroup()
         self.restored = self._met = False  # `restored`: entries that others may store have come from a disk
         # When the first member was met or the disk was read; see `untrusted_until_ms`.

@@ -17,8 +17,9 @@ that came in a delta may stand for several writes of its key, the first of them 
 Decision: columns of references instead of record objects (16 bytes a record instead of about 90). All origins share one
 cap, and the oldest records go first. Refused: a queue per peer. There a slow peer costs memory; here it costs a cursor.
 
-Decision: records that a linked region still lacks outlive the cap, up to `BACKLOG_FACTOR` times as many (X2). Refused:
-to let a repair replace the backlog. It needs several round trips of a full link, and repeats values.
+Decision: records that a linked region still lacks outlive the cap, up to `BACKLOG_FACTOR` times as many, by the rule
+"once" (X2). Refused: to let a repair replace the backlog. It needs several round trips of a full link, and repeats
+values.
 """
 
 from __future__ import annotations

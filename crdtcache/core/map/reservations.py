@@ -90,7 +90,7 @@ def fingerprint(stored: Value) -> int:
 class Reservations:
     """Keeps a key taken while its earlier winner relies on it: writes this replica's reservations, and finds all.
 
-    `is_orphan` says whether this replica must stand in for the one that wrote a version (Q4).
+    `is_orphan` says whether this replica must be the stand-in (Q4) for the one that wrote a version.
     """
 
     def __init__(self, lwwmap: LWWMap, is_orphan: Callable[[Version], bool]) -> None:
@@ -125,7 +125,7 @@ class Reservations:
         return found
 
     def touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> bool:
-        """Q2: apply a touch of `version` to its reservation. Returns whether it has one."""
+        """Apply a touch of `version` to its reservation. Returns whether it has one. Rule: "follow the holder" (Q2)."""
         for stamp, origin, _, _ in self.of(key, reading):
             # A replica wins no reserved key, so its later versions are the restored entry.
             if origin == version.origin and stamp <= version.stamp:
@@ -139,7 +139,9 @@ class Reservations:
         return False
 
     def follow_touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> None:
-        """Q2: call this for each touch of a pinned `version`, whether or not that is still stored.
+        """Call this for each touch of a pinned `version`, whether or not that is still stored.
+
+        Rule: "follow the holder" (Q2).
 
         The release of another process's winner also deletes the reservation that some replica may be about to write.
         """
@@ -167,7 +169,7 @@ class Reservations:
             self._restore(key, winner, entry[EXPIRES], reading)
 
     def _is_mistaken(self, key: Key, winner: Version) -> bool:
-        """Q4: whether a stand-in has reserved `key` for an `add` of this replica that has lost or ended."""
+        """Whether a stand-in (Q4) has reserved `key` for an `add` of this replica that has lost or ended."""
         if winner.origin != self._map.origin or winner in self._displaced:
             return False
         return not self._is_visible(key, winner.stamp)
@@ -175,7 +177,7 @@ class Reservations:
     def _protect(self, key: Key, lost: Entry, reading: Reading) -> None:
         """Reserve `key` if `lost`, a pinned entry that an offer has just replaced, is this replica's to protect."""
         winner = version_of(lost)
-        if winner == (self._wins.get(key), self._map.origin):  # Q1
+        if winner == (self._wins.get(key), self._map.origin):  # reserve (Q1)
             del self._wins[key]
             if self._reserve(key, lost, reading):
                 self._displaced[winner] = _Displaced(lost[VALUE], winner)
@@ -183,7 +185,10 @@ class Reservations:
             self._reserve(key, lost, reading)
 
     def _stands_in(self, key: Key, lost: Entry, reading: Reading) -> bool:
-        """Q4: whether `lost` may be the winner of a replica that is gone, and has no reservation yet."""
+        """Whether `lost` may be the winner of a replica that is gone, and has no reservation yet.
+
+        Rule: "stand-in" (Q4).
+        """
         if not (_is_proposal(lost) and lost[EXPIRES] and self._is_orphan(version_of(lost))):
             return False
         return all(each.origin != lost[ORIGIN] for each in self.of(key, reading))
@@ -193,11 +198,13 @@ class Reservations:
         lwwmap = self._map
         winner = version_of(lost)
         name = (RESERVED, *winner)
-        earlier = lwwmap.table.entries.get(name)  # that of a stand-in, perhaps expired, or a delete (Q2)
+        # That of a stand-in, perhaps expired, or a delete. Rule: "follow the holder" (Q2).
+        earlier = lwwmap.table.entries.get(name)
         was_released = earlier is not None and earlier[AS_OF] == earlier[STAMP]
         if was_released or lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, winner):
             return False
-        if len(self._winners) >= _MOST_KEYS or key_region(key) is not None:  # H1: no hash of a regional value may leave
+        # No hash of a regional value (H1) may leave.
+        if len(self._winners) >= _MOST_KEYS or key_region(key) is not None:
             return False
         stamp = lwwmap.clock.issue(reading.wall_ms)
         as_of = winner.stamp  # so the delete of `follow_touch` beats it, however long ago that was made
@@ -207,7 +214,7 @@ class Reservations:
         return True
 
     def _restore(self, key: Key, winner: Version, expires_at: int, reading: Reading) -> None:
-        """Q3: store the value of an own winner again, for lookups and for replicas that know no reservations."""
+        """Restore (Q3) the value of an own winner, for lookups and for replicas that know no reservations."""
         lwwmap = self._map
         displaced = self._displaced.get(winner)
         if displaced is None or winner.origin != lwwmap.origin:
@@ -220,7 +227,7 @@ class Reservations:
         lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
 
     def _backdated(self, stamp: int) -> int:
-        """The earliest `as_of` that a write at `stamp` may have (A2)."""
+        """The earliest `as_of` that a write at `stamp` may have. Rule: "long loads" (A2)."""
         return stamp - (self._map.tuning.load_ms() << COUNTER_BITS)
 
     def _drop(self, key: Key, winner: Version, reading: Reading) -> None:

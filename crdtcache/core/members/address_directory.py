@@ -6,8 +6,8 @@ A member is identified by its origin, never by its address. A member without a l
 advertised. Seeds are dialled until the member behind them is connected. There is no election. If two members dial each
 other at once, the link that was dialled by the smaller origin stays.
 
-M3: the caller says which member it calls. If another node answers, both hang up, unless they know each other or have a
-seed in common.
+By the rule of addresses (M3), the caller says which member it calls. If another node answers, both hang up, unless they
+know each other or have a seed in common.
 
 Decision: the core decides when to dial, and only names and sockets are outside. So the simulator runs the same policy.
 """
@@ -135,7 +135,9 @@ class Directory:
         )
 
     def is_stranger(self, hello: Hello, dialed: str | None) -> bool:
-        """Whether the other side is an unrelated node, connected only because a member's address was reused (M3).
+        """Whether the other side is an unrelated node, connected only because a member's address was reused.
+
+        Rule: "addresses" (M3).
 
         If so, and we dialled, the address is removed from the address book.
         """

@@ -96,7 +96,7 @@ class Correction:
     def now(self, reading: Reading) -> Reading:
         """Return `reading` with the correction added to its wall time.
 
-        While there are peers to compare with, a jump of the wall clock is cancelled out until they confirm it (T4).
+        While there are peers to compare with, a jump (T4) of the wall clock is cancelled out until they confirm it.
         """
         wall_ms, mono_ns = reading
         before, ms = self.state

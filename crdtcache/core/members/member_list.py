@@ -1,6 +1,6 @@
 """Keeps the list of the other replicas (members), and whether each is thought to be alive.
 
-That opinion is a claim, which `failure_detector` decides. The rules are claims (M1) and suspicion (M2).
+That opinion is a claim, which `failure_detector` decides. The rules are "claims" (M1) and "suspicion" (M2).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Claim(NamedTuple):
     # A counter that only the member itself raises, so that its "alive" beats a claim that it is suspect or down.
     incarnation: int
     state: int
-    ended: bool = False  # it is down, and there is evidence that it is not merely cut off (M4)
+    ended: bool = False  # it is down, and there is evidence that it has ended (M4) and is not merely cut off
 
     @property
     def gone(self) -> bool:
@@ -133,16 +133,17 @@ class Member:
     # Its release is 0.8.0 or earlier. Nothing flags its sessions, so key GC could take them for any other keys.
     is_of_earlier_release: bool = False
     has_hung_up: bool = False  # its last link ended before it had fallen silent
-    # While it is down: the origins of the members that have seen its link end, and find its port closed (M4).
+    # While it is down: the origins of the members that have seen its link end, and find its port closed.
+    # Rule: "ended" (M4).
     closed_for: dict[int, None] = field(default_factory=dict)
-    is_given_up: bool = False  # it has been silent for so long that it counts as ended here, without evidence (M4)
-    may_be_majority: bool = False  # as many hosts were lost with it as are still linked here (M5)
+    is_given_up: bool = False  # it has been silent for so long that it counts as ended (M4) here, without evidence
+    may_be_majority: bool = False  # as many hosts were lost with it as are still linked here; rule "minority" (M5)
     majority_until_ns: int = 0  # `outnumbers` outlasts that until then
     round_trip_ms: int = 0
     max_bytes: int | None = None  # its memory limit, from its handshake; None: it was never linked
     last_write: int = 0  # the stamp of its last write, as its latest ack has named it
     # The member's stamp when it last sent all its frontiers and none of those writes was missing here. Its tombstones
-    # up to this stamp may be collected (G3).
+    # up to this stamp may be collected. Rule: "long absence" (G3).
     complete_at: int = 0
 
     def __post_init__(self) -> None:
@@ -226,7 +227,7 @@ class Members:
         return member is None or (member.link is None and (member.claim.gone or self.succeeded(member)))
 
     def has_ended(self, member: Member) -> bool:
-        """M4: whether `member` has left, or is judged to have ended. Any other absent member is behind a partition."""
+        """Whether `member` has left, or is judged to have ended (M4). Any other absent one is behind a partition."""
         if member.link is not None:
             return False
         return member.claim.ended or member.is_given_up or not self.may_return(member)
@@ -253,12 +254,17 @@ class Members:
         return [member for member in self.known.values() if self.is_in_use(member, since)]
 
     def held(self, now_ns: int) -> list[Member]:
-        """M5: the members in use, and those from which this replica may be cut off, however long they are away."""
+        """The members in use, and those from which this replica may be cut off, however long they are away.
+
+        Rule: "minority" (M5).
+        """
         since = now_ns - self.tuning.gc_hold_ms * MS
         return [each for each in self.known.values() if self.is_in_use(each, since) or self.outnumbers(each, now_ns)]
 
     def outnumbers(self, member: Member, now_ns: int) -> bool:
-        """M5: whether `member` may run on the other side of a cut, and that side is not the smaller one.
+        """Whether `member` may run on the other side of a cut, and that side is not the smaller one.
+
+        Rule: "minority" (M5).
 
         It stays so for a while after the heal, because the news that members are alive overtakes their writes.
         """

@@ -8,7 +8,7 @@ serves.
     member -> replica   CONTEXT HEARD           the frontiers name every write that was confirmed without it
     replica -> member   "in sync" PROBE         the last catch-up; the members await it again
 
-A joiner says so by PROGRESS (R5), and a slow host by LAG (`spread.slow_hosts`).
+A joiner says so by PROGRESS that it is out of sync (R5), and a slow host by LAG (`spread.slow_hosts`).
 
 Decision: the replica itself gives notice, so it knows that it is out before anybody skips it, whatever the clocks say.
 Refused: a lease that writers let run out. Each replica would renew it constantly, and stop serving when it is cut off.
@@ -156,7 +156,7 @@ class OutOfSyncNotice:
 class JoinerNotice:
     """Tells the region not to wait for a new replica's acks while its first copy of the data takes long.
 
-    The rule is out of sync (R5).
+    The rule is "out of sync" (R5).
 
     The two functions are those of `ReadinessState`.
     """

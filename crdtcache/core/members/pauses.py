@@ -1,7 +1,7 @@
 """Keeps a process that was frozen from serving old entries when it resumes.
 
-It is "behind" until a peer has answered it, and it has that peer's writes. The rules are pause noticed (P1) and caught
-up (P2).
+It is "behind" until a peer has answered it, and it has that peer's writes. The rules are "pause noticed" (P1) and
+"caught up" (P2).
 
 Decision: catching up uses only messages of wire version 2, so that a peer of release 0.2.0 answers as well.
 """
@@ -53,7 +53,8 @@ class Pauses:
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # when the last pause began and ended
         self._probed: dict[int, int] = {}  # by link, the number of the PROBE that was sent after that pause
-        self._has_come: Callable[[Reading], bool] | None = None  # P2: whether the writes that were missing have arrived
+        # Whether the writes that were missing have arrived. Rule: "caught up" (P2).
+        self._has_come: Callable[[Reading], bool] | None = None
 
     def is_behind(self, now_ns: int) -> bool:
         """Whether the replica was paused, and may still lack the writes of that time. Needs no lock."""
@@ -111,7 +112,7 @@ class Pauses:
         return in_vain or (self._has_come is not None and self._has_come(reading))
 
     def _is_answered(self, now_ns: int) -> bool:
-        """P2: whether enough peers have answered since the pause."""
+        """Whether enough peers have answered since the pause. Rule: "caught up" (P2)."""
         tuning = self._members.tuning
         end_ns = self._resumed_ns + (tuning.silent_ms + tuning.dial_timeout_ms) * MS
         answered = [link for link in self._links.values() if link.answers >= self._probed[link.number]]

@@ -1,6 +1,6 @@
 """Records when invalidations may have been missed, so that `partition_ttl` distrusts the values made then.
 
-The rules are untrusted period (B2) and given up (B3).
+The rules are "untrusted period" (B2) and "given up" (B3).
 """
 
 from __future__ import annotations

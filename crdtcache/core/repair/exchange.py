@@ -12,14 +12,15 @@ If one side has less than a quarter of the other's entries below a node, nothing
 their entries below it. So one repair bootstraps a joiner. The most recently used values go first, the others in the
 order of the tree. If the link is cut, the branches that were sent before are nearly equal, and the next repair sends
 little of them. If the entries take half of either side's limit, all values go first, because the joiner needs their
-order (V3).
+order, by the rule "inherited order" (V3).
 Refused: a sixteenth instead of a quarter. During a cut, the joiner receives enough new writes in every branch to have
 it listed. (1e6 entries then take 183 s, and 40 s without a cut.)
 
-The map may change during a repair, because changes are pushed as well and O1 to O5 make the order irrelevant. Once
-every window is answered, neither side shows a value that the other knows to be removed. Only then are frontiers adopted
-(C3). The digest omits tombstones, so these are offered apart: an adopted frontier may cover a delete whose value is
-still on its way (I3), or a write that another node has deleted since (I6).
+The map may change during a repair, because changes are pushed as well and the rules of offers make the order
+irrelevant. Once every window is answered, neither side shows a value that the other knows to be removed. Only then are
+frontiers adopted, by the rule "repair" (C3). The digest omits tombstones, so these are offered apart: an adopted
+frontier may cover a delete whose value is still on its way, or a write that another node has deleted since. That would
+break the invariants "no resurrection" (I3) and "coverage" (I6).
 
 Decision: the sides take turns. So both know when there is nothing more to compare, without counting messages in flight.
 A repair holds no copy of the map, and a slow peer costs nothing.
@@ -259,7 +260,9 @@ _SCANNED = 4_096
 
 
 def needs_order(budget: Budget, their_max_bytes: int) -> bool:
-    """V3: whether a joiner may soon have to evict values, and therefore must get them all in their order of use.
+    """Whether a joiner may soon have to evict values, and therefore must get them all in their order of use.
+
+    Rule: "inherited order" (V3).
 
     `their_max_bytes` is the joiner's memory limit, or 0 if it reports none.
     """
@@ -275,7 +278,8 @@ class Windows:
     def __init__(self) -> None:
         self.source: Iterator[list[Key]] | None = None
         self.rest: list[Key] = []  # keys that did not fit into the last window
-        # Whether this process has read or written the values now being offered. A joiner evicts such values last (V3).
+        # Whether this process has read or written the values now being offered. A joiner evicts such values last.
+        # Rule: "inherited order" (V3).
         self.used = False
         self.last = 0  # the number of the last window
         # The numbers of unanswered windows; a count would fail if an answer came twice.
@@ -312,7 +316,7 @@ class Repair:
         self.comparison = Comparison(number, lwwmap, opener=opener, weighted=peer.weighted_sums)
         self.windows = Windows()
         self.answers = Answers()
-        self.horizon: Iterator[Piece] = iter(())  # the pieces of our horizon, which the peer gets after the offers (F5)
+        self.horizon: Iterator[Piece] = iter(())  # the pieces of our horizon (F5), which the peer gets after the offers
         self.inherited = 0  # the first hash range of the peer's horizon that has not been received yet
 
     # ---- comparing ------------------------------------------------------------------------------------------------
@@ -335,7 +339,7 @@ class Repair:
         self.brought(early)
 
     def brought(self, keys: Iterable[Key]) -> None:
-        """Note that a third node has sent us new entries of these keys since this repair began (C3).
+        """Note that a third node has sent us new entries of these keys since this repair (C3) began.
 
         This repair's peer may know that such a value was deleted, and the frontiers to be adopted may cover that
         delete. So the value is offered to the peer. After the offers have begun it is too late: the repair is
@@ -391,7 +395,7 @@ class Repair:
     def next_message(self, budget: int, *, is_paced: bool = False) -> wire.Message | None:
         """The next message, of at most about `budget` bytes; None while waiting for the peer.
 
-        `is_paced`: the link itself limits the bytes in flight (X1).
+        `is_paced`: the link itself limits the bytes in flight, by its window (X1).
         """
         if self.answers:
             return self.answers.take(self.number, self._map, budget)

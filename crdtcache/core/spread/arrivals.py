@@ -1,6 +1,6 @@
 """Tells up to what time the writes of each member have arrived here, which bounds how stale this replica is.
 
-The rule is arrival (B1).
+The rule is "arrival" (B1).
 
 A member's frames name the writes that it has, its own and those of its followers. Once these are here, this replica has
 all that the member knew when it sent those frames. It does not matter why that time stands still: a link that is cut,
@@ -80,7 +80,10 @@ def _missing_of(state: ReplicaState, link: Link) -> dict[int, int]:
 
 
 def _is_missing(state: ReplicaState, origin: int, stamp: int) -> bool:
-    """A version that has overtaken its value (X4) is not missing, because it already hides the older value."""
+    """A version that has overtaken its value is not missing, because it already hides the older value.
+
+    Rule: "versions overtake values" (X4).
+    """
     gaps = state.gaps
     return bool(gaps.target(origin)) and max(state.map.context.reach(origin), gaps.ahead_of(origin)) < stamp
 

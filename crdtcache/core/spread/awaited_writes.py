@@ -1,7 +1,7 @@
 """Tells whether the writes that peers have announced are here yet, for a replica that must not serve without them.
 
 A replica awaits them to count as bootstrapped (R1), as caught up (P2) after a pause, and while it is outside the
-in-sync set (W8). Readiness (R1, P2) and catch-ups (W8) await them.
+in-sync set (W8).
 """
 
 from __future__ import annotations

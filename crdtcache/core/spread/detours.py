@@ -1,6 +1,6 @@
 """Keeps writes flowing when two regions lose their link, by sending them through a third.
 
-The rule is detours (W6).
+The rule is "detours" (W6).
 
     us -> eu   ROUTES(reaches ap in 120 ms)      to each member of another region, whenever that changes
     eu -> us   ROUTES(forward to ap)             while eu hears no member of ap

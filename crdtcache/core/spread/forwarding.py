@@ -172,11 +172,16 @@ class Forwarding:
         return True
 
     def turn(self, origin: int) -> int:
-        """X3: how many members of this region get to pull `origin` from another region before this replica does."""
+        """How many members of this region get to pull `origin` from another region before this replica does.
+
+        Rule: "near first" (X3).
+        """
         return self._spread.gateways(self._spread.region, group_of(origin)).index(self._map.origin)
 
     def _keep_gateways(self, origin: int, targets: dict[int, Delivery]) -> dict[int, Delivery]:
-        """X3: return `targets`, changed so that a former gateway keeps its role until we have sent it its backlog.
+        """Return `targets`, changed so that a former gateway keeps its role until we have sent it its backlog.
+
+        Rule: "near first" (X3).
 
         Sending to the new gateway as well would split the slow link between two streams of writes.
         """
@@ -189,7 +194,9 @@ class Forwarding:
         return targets
 
     def _backlog(self) -> Iterator[tuple[int, int]]:
-        """X2: yield pairs (origin, stamp) after which the log must keep its records, because peers still lack them.
+        """Yield pairs (origin, stamp) after which the log must keep its records, because peers still lack them.
+
+        Rule: "once" (X2).
 
         For another region, both the writes that we have yet to send and those beyond its reported frontiers are kept,
         since it pulls from this replica if the writer crashes. For members of this region, writes are kept while a
@@ -211,7 +218,10 @@ class Forwarding:
             self.changed(reading)
 
     def pass_ahead(self, ahead: Ahead, role: ReceivedAs, *, news: bool) -> None:
-        """X4: forward versions that have overtaken their values to the members of this region that get our deltas."""
+        """Forward versions that have overtaken their values to the members of this region that get our deltas.
+
+        Rule: "versions overtake values" (X4).
+        """
         for member, delivery in self._targets(ahead.origin, role).items() if news or role is ReceivedAs.GATEWAY else ():
             link = self.link_of[member]
             if (
@@ -223,7 +233,9 @@ class Forwarding:
                 self._ready[link.number] = None
 
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
-        """X4, W6: forward versions that have overtaken their values to the regions that their sender cannot reach.
+        """Forward versions that have overtaken their values on detours (W6), to regions that their sender cannot reach.
+
+        Rule: "versions overtake values" (X4).
 
         The sender, the peer on `source`, has asked this replica to relay its writes there. The deltas follow later.
         """

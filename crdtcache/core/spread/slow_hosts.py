@@ -1,7 +1,7 @@
 """Keeps one slow host from slowing every confirmed write of its region: it asks the writers not to wait for it.
 
-It thereby leaves the in-sync set (`members.out_of_sync`). The rules are slow host (W9), and for its locks and confirmed
-`add`s, announced proposals (W10). An "election" picks the one winner among concurrent `add`s of a key.
+It thereby leaves the in-sync set (`members.out_of_sync`). The rules are "slow host" (W9), and for its locks and
+confirmed `add`s, "announced proposals" (W10). An "election" picks the one winner among concurrent `add`s of a key.
 
     writer -> replica    LATE            a wait has lacked only the acks of a minority
     replica -> members   PROBE ...       it measures its delay, until that is normal
@@ -125,7 +125,10 @@ class SlowHosts:
                 self._state.send(link, Late(usual_ms))
 
     def may_skip(self, election: ElectionSubject | None, member: int) -> bool:
-        """Whether `member` is out. For an `election`, it must also be unable to win or to hold that key (W10)."""
+        """Whether `member` is out. For an `election`, it must also be unable to win or to hold that key.
+
+        Rule: "announced proposals" (W10).
+        """
         link = self._state.link_to(member)
         if link is None or not link.peer.lag.is_out_of_sync:
             return False
@@ -168,7 +171,10 @@ class SlowHosts:
         return catch_up
 
     def may_propose(self, key: Key) -> bool:
-        """W10: whether all members await this replica in the elections for `key`, and their winners are known here."""
+        """Whether all members await this replica in the elections for `key`, and their winners are known here.
+
+        Rule: "announced proposals" (W10).
+        """
         if not self.is_out:
             return True
         announced = self._announced_keys.get(_hash(key))

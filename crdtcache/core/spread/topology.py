@@ -130,7 +130,7 @@ class Topology:
         return {member: delivery for member, delivery in deliveries.items() if member in linked}
 
     def onward(self, origin: int, regions: Iterable[str], linked: Container[int]) -> dict[int, Delivery]:
-        """W6: the gateway and its backup in each of `regions`, for relaying the writes of `origin` to them.
+        """The gateway and its backup in each of `regions`, to relay the writes of `origin` to them on a detour (W6).
 
         Only members in `linked` are chosen. Unknown regions and our own are skipped.
         """

@@ -114,10 +114,10 @@ class Budget(ABC):
         """Whether a value must be evicted to meet the limits.
 
         Values may always take a quarter of `max_bytes` beside `kept_bytes`, even if the total then exceeds it.
-        Otherwise a large index would leave no room for any value (E3).
+        Otherwise a large index would leave no room for any value. Rule: "two limits" (E3).
 
         Cleared and expired values count until they are removed, but cannot be evicted. Sessions within their share
-        do not go in their place (V6).
+        do not go in their place. Rule: "sessions" (V6).
         """
 
     def size_of(self, key: Key, entry: Entry) -> int:
@@ -125,7 +125,7 @@ class Budget(ABC):
         return self.index.get(entry[STATE], self.index_bytes) + weight(key) + weight(entry[VALUE])
 
     def admits_pin(self, size: int) -> bool:
-        """Whether this node may write one more pinned entry, of `size` bytes. Pins have half of each limit (V4)."""
+        """Whether this node may write one more pinned entry, of `size` bytes. Pins (V4) have half of each limit."""
         if self.maxsize is not None and self.pins >= shares.OWN_PINS * self.maxsize:
             return False
         return self.max_bytes is None or self.pin_bytes + size <= shares.OWN_PINS * self.max_bytes

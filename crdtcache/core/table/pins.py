@@ -1,6 +1,6 @@
 """Keeps eviction from dropping values whose loss would be unsafe: locks, one-time codes and revocations.
 
-These values are pins (V4). They are locks, one-time codes and revocations.
+These values are pins (V4).
 
 A pin is a property of the write: its stamp is `clock.PIN` above a multiple of `clock.STEP`. So it travels wherever the
 version does, in deltas, repairs and the queue of a follower, to the disk and through a touch. It ends with the

@@ -67,7 +67,10 @@ class SessionGroups:
         self.used.clear()
 
     def inherit(self, keys: Iterable[Key]) -> None:
-        """V3: take over the order of another table, whose `keys` come with the most recently used first."""
+        """Take over the order of another table, whose `keys` come with the most recently used first.
+
+        Rule: "inherited order" (V3).
+        """
         for key in filter(self.new.__contains__, keys):
             self.new.move_to_end(key, last=False)
 

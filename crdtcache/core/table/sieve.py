@@ -95,7 +95,10 @@ class Sieve(Lru):
         self._noted += 1
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """V3: take over another table's order of use. Mark `keys` as used if `used`, or else as the next to evict."""
+        """Take over another table's order of use. Mark `keys` as used if `used`, or else as the next to evict.
+
+        Rule: "inherited order" (V3).
+        """
         for key in keys:
             if used:
                 self.promote(key)

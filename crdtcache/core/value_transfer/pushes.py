@@ -64,7 +64,10 @@ class Pushes:
         return promises
 
     def _admit_page(self, link: Link, version: tuple[int, int], size: int) -> bool:
-        """L8: count a value as on its way to a member of this region, if that delays later writes only a little."""
+        """Count a value as on its way to a member of this region, if that delays later writes only a little.
+
+        Rule: "pages" (L8).
+        """
         if not link.accepts_push or link.hello.partial or link.hello.region != self._state.region:
             return False
         pages = link.values.pages

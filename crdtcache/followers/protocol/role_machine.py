@@ -2,13 +2,13 @@
 
 It also has the steps by which a replica leaves its followers. The simulator runs this code.
 
-               its index does not fit, and a much larger member is connected (F9)
+               outgrown (F9): its index does not fit, and a much larger member is connected
     REPLICA ------------------------------------------------------------------------> DEMOTING
        ^                                                                                  |
        | become_replica                                                   become_follower |
        |                                                                                  v
     PROMOTING <---------------------------------------------------------------------- FOLLOWER
-               it has the host lock, or no larger replica is left to follow (F10)
+               back to a replica (F10): it has the host lock, or no larger one is left
 
 The machine only decides. Its driver stops the old backend, builds the new one, and then calls `become_...`.
 """
@@ -49,10 +49,11 @@ class RoleMachine:
 
     def __init__(self, role: Role, tuning: Tuning, *, may_demote: bool) -> None:
         self.role = role
-        #: F9: the address of the member that the node follows for want of memory; None if it does not.
+        #: Rule "outgrown" (F9): the address of the member that the node follows for want of memory; None if it does
+        #: not.
         self.larger: str | None = None
-        #: F9: the stamp up to which a peer had this replica's writes when it began to become a follower. The later
-        #: writes are sent again, to its upstream.
+        #: Rule "outgrown" (F9): the stamp up to which a peer had this replica's writes when it began to become a
+        #: follower. The later writes are sent again, to its upstream.
         self.confirmed = NEVER
         self._may_demote = may_demote
         self._settle_ns = _SETTLE_LEASES * tuning.silent_ms * MS
@@ -65,7 +66,10 @@ class RoleMachine:
         return self.role in (Role.DEMOTING, Role.PROMOTING)
 
     def review_replica(self, replica: Replica, now_ns: int) -> bool:
-        """F9: begin to become a follower if the index does not fit, and a much larger member is there. True if so."""
+        """Begin to become a follower if the index does not fit, and a much larger member is there. True if so.
+
+        Rule: "outgrown" (F9).
+        """
         if self.role is not Role.REPLICA or not self._may_demote or now_ns < self._stays_until_ns:
             return False
         self.larger = replica.report.outgrown()
@@ -74,7 +78,7 @@ class RoleMachine:
         return self.larger is not None
 
     def review_follower(self, now_ns: int, *, connected: bool, has_host_lock: bool, orphaned: bool) -> bool:
-        """Begin to become a replica on getting the host lock, or on losing the larger member (F10). True if so.
+        """Begin to change back to a replica (F10) on getting the host lock, or on losing the larger member. True if so.
 
         `orphaned`: its upstream is about to leave, and a search has found no other one.
         """

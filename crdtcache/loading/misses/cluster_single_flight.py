@@ -1,8 +1,9 @@
 """Prevents a stampede across nodes: one node computes a missing key, and the others wait for its result.
 
 A value that this node has evicted, or a large one that is on its way, is fetched. The load of a slow function is
-announced (rule A4). If two nodes do that at once, the earlier one loads. So a node first waits for the acks of the
-others, for a short time at most. A load inside another one waits for no other load: that might wait for this one.
+announced by an entry, its announcement (A4). If two nodes do that at once, the earlier one loads. So a node first waits
+for the acks of the others, for a short time at most. A load inside another one waits for no other load: that might wait
+for this one.
 
 An announcement is a lease, which `keep_announced` extends while the function runs. If the run fails or its result is
 refused, the next one would probably end alike. So its process releases the waiting ones, which all run the function at
@@ -11,10 +12,10 @@ once. If the announcement ends without that, as after a kill or an invalidation,
 Decision: waiters are released by the tombstone of a key of its own. In the announcement, the next caller would
 overwrite it before the waiting processes have seen it.
 
-Another region is asked, for an ack or for a value, only if it can answer within `SourceStats.far_s` (L7). So two
-regions that miss a quick function together both run it. A load that another region has already announced is awaited as
-long as the function takes here, and again if its lease was extended meanwhile. After that, one node of this region
-takes the announcement over, and the others wait for it.
+Another region is asked, for an ack or for a value, only if it can answer within `SourceStats.far_s`, by the rule
+"near before far" (L7). So two regions that miss a quick function together both run it. A load that another region has
+already announced is awaited as long as the function takes here, and again if its lease was extended meanwhile. After
+that, one node of this region takes the announcement over, and the others wait for it.
 
 An announcement cannot stand where a value is. So the refresh of a stale or invalidated value is announced under a key
 of its own (`LoaderApi.announcement_key`).

@@ -1,7 +1,6 @@
 """Lists the keys of a namespace or function whose values stay in their region.
 
-Their keys have no prefix. So their guards are listed: the entries under the same keys without the region. Their keys
-have no prefix, so their guards are listed.
+Their keys have no prefix. So their guards are listed: the entries under the same keys without the region.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ from crdtcache.values.tag_envelope import TagVersions
 log = logging.getLogger("crdtcache")
 
 #: How long after a save its key is checked again, and deleted if another node may have cached the old row before the
-#: commit. Rule A3 (`core.map.load_order`) limits how late a commit may be.
+#: commit. The rule of write-through (A3), in `core.map.load_order`, limits how late a commit may be.
 DELAY_S: Final = 1.0
 _STEP_S: Final = 0.05  # the shortest sleep, so that a busy writer does not wake the thread for each write
 

@@ -493,7 +493,8 @@ class Listener:
             is_ready = self._replica.joining.ready
             wait_ms = min(wait_ms * 2, self._tuning.redial_slow_ms) if is_ready else self._tuning.redial_ms
             with self._lock:
-                if self._replica.links.directory.book.expects_other_seeds(began_ns):  # M4 waits for that answer
+                # The verdict "ended" (M4) waits for that answer.
+                if self._replica.links.directory.book.expects_other_seeds(began_ns):
                     wait_ms = min(wait_ms, 4 * self._tuning.redial_ms)
             self._fewer = trio.Event()
             with trio.move_on_after(wait_ms * rng.uniform(0.8, 1.2) / 1_000):

@@ -98,7 +98,10 @@ class AtUpstream(UpstreamLookups):
     def run_on_versions(
         self, decision: Callable[[Reading], T], reading: Reading, keys: Collection[Key], since: int
     ) -> T | Missing:
-        """N9: lend the follower the entries in shared memory for this decision. So the upstream need not track them."""
+        """Lend the follower the entries in shared memory (N9) for this decision.
+
+        So the upstream need not track them.
+        """
         follower = self._follower
         borrowed = {}
         for key in keys:
@@ -150,7 +153,7 @@ class AtUpstream(UpstreamLookups):
         return Leased(self._follower, self._wall_ms, self.check_lease)
 
     def lease_ms(self) -> int:
-        """The Unix ms at which the follower's lease ends. After it, cached entries must not be served (N6)."""
+        """The Unix ms at which the follower's lease (N6) ends. After it, cached entries must not be served."""
         return max(0, self._follower.lease_ms)
 
     def check_lease(self) -> None:
@@ -241,7 +244,7 @@ class AtUpstream(UpstreamLookups):
 
 
 class Leased(dict[Any, Entry]):
-    """Wraps the recently used entries of `follower`, and shows them only while its lease lasts (N6).
+    """Wraps the recently used entries of `follower`, and shows them only while its lease (N6) lasts.
 
     Once the lease is over, it calls `end_lease`, which drops the cached entries.
 

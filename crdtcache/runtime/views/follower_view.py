@@ -183,7 +183,7 @@ class FollowerView:
             self._is_ready()
 
     def ready(self, min_peers: int | None, coverage: float) -> Wait[bool]:
-        """N8: a follower is ready as soon as it is attached to a ready replica."""
+        """A follower is ready as soon as it is attached to a ready replica."""
 
         @cache
         def moved() -> Wait[bool]:

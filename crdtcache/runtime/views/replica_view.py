@@ -238,7 +238,7 @@ class ReplicaView:
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """The versions whose acks to await: `others`, and the latest writes of the follower `served`.
 
-        None while some of that follower's writes cannot be sent to peers yet (N4).
+        None while some of that follower's writes cannot be sent to peers yet. Rule: "safe" (N4).
         """
         if served is None:
             return list(others)

@@ -88,7 +88,8 @@ class Election:
     """Waits to learn whether a confirmed `add` has won: call `step` until True or a timeout, then `result`.
 
     `acks` begins a wait for the acks of the region. `change` runs a function under the lock. `is_current` is False
-    while the replica may lack writes, as after a pause. With `reserves`, a winner is protected by Q1.
+    while the replica may lack writes, as after a pause. With `reserves`, a winner is protected by the rule
+    "reserve" (Q1).
     """
 
     def __init__(
@@ -201,7 +202,10 @@ class ForFollower:
         return self._election.awaits_answer
 
     def result(self) -> int:
-        """Whether it has won. If the fencing tokens have a base (T6), that stands for True, as in all releases."""
+        """Whether it has won.
+
+        If the fencing tokens have a base by the rule "fence" (T6), that stands for True, as in all releases.
+        """
         return self._election.result() and (self._fencing.base or True)
 
 

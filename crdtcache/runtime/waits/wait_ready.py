@@ -111,7 +111,7 @@ class ReplicaReadiness:
         return self.is_loading() and not (self._was_ready and self._run.driver is not None)
 
     def _has_joined(self) -> bool:
-        """Whether the replica was bootstrapped, and its disk has had the time to copy the evicted values (V7)."""
+        """Whether the replica was bootstrapped, and has had the time for the warm-up (V7) of its disk."""
         replica = self._replica
         if not replica.joining.ready:
             return False

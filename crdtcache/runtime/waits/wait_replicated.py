@@ -9,8 +9,9 @@ A worker's confirmed write takes four frames between two hosts, the fewest that 
     worker --write, call--> replica --write, request--> peer     both drop their copies in shared memory
     worker <-----reply----- replica <------ack--------- peer
 
-A follower that caches the key itself adds a report and its ack (N7), which N11 makes rare. A confirmed `add` adds the
-notice of how to undo it. The waits of one turn share their frames, and an ack covers all earlier writes of its origin.
+A follower that caches the key itself adds a report and its ack, by the rule "visible" (N7). The rule "let go" (N11)
+makes that rare. A confirmed `add` adds the notice of how to undo it. The waits of one turn share their frames, and an
+ack covers all earlier writes of its origin.
 
 Decision: the wait checks what the replica knows whenever it is woken (`process.wait`). The replica keeps no record of
 it, so a write without a waiter pays nothing, and a wait that fails leaves nothing behind.
@@ -87,7 +88,7 @@ class AckWait:
     old value. `barriers` tracks that for this replica's followers, except for the `caller` that asked for the wait. A
     member's ack covers that member's followers. All other waits count only nodes that store the writes.
 
-    Members outside the in-sync set fetch the writes before they serve (W8). So `to="region"` skips such a joiner, and
+    Members outside the in-sync set (W8) fetch the writes before they serve. So `to="region"` skips such a joiner, and
     any wait skips the slow members for which `may_skip` holds. Only such a wait tells members that they are late.
 
     `commit` is `Saver.commit`. If this replica crashes, a follower replaces it and reads its disk, which may still have

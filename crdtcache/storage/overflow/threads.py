@@ -150,7 +150,7 @@ class OverflowStore(EvictedValues):
     # ---- called by the map, under the lock ------------------------------------------------------------------------
 
     def _keep(self, key: Key, entry: Entry) -> bool:
-        # Regional values never go to the store, which might be outside their region (H1).
+        # Regional values (H1) never go to the store, which might be outside their region.
         if key_region(key) is not None or entry[STATE] != LIVE:
             return False
         if (loaded := self._loaded.pop(key, None)) is not None:

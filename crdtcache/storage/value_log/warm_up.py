@@ -1,4 +1,6 @@
-"""V7: copies evicted values between the disks of a region. `core.full_cache.warm_up` shows the conversation.
+"""Copies evicted values between the disks of a region, in the warm-up (V7) of a new replica.
+
+`core.full_cache.warm_up` shows the conversation.
 
 The thread of the disk does the work in short steps, between its lookups and writes. No value passes through a table.
 
