@@ -1,10 +1,21 @@
 """Adapters for frameworks and libraries. Only the user's code imports them.
 
-A `Node` works without them: it is a plain object that starts in any thread or loop. `django` and `flask` are backends
-for the framework's own cache API. `celery` and `fastapi` start and close the node with the worker or the app. `pytest`
-has fixtures. `responses` caches whole pages. Each adapter also registers the types that its framework stores.
-`limits` has rate limits, with `held_hits`.
+A `Node` works without them: it is a plain object that starts in any thread or loop. Each adapter also registers the
+types that its framework stores.
 
-In a lookup, the adapter makes the key, and `first_use` starts the node and calls `Node.get`. A miss goes on in
-`cache.waiting_reads`, with the wait policy of `outages`. Adapters reach all that is not public through `internals`.
+- Backends for a framework's own cache API: `django`, `flask` and `dogpile`, on their common `adapter`. `locations`
+  gives them their node from a URL. For OpenStack, there are `oslo` and `auth_token`.
+- More for Django: `django_settings`, `django_sessions`, `django_redis_methods` with its `lock`, and the private
+  `_django`.
+- Responses as values: `django_responses` and `flask_responses`. `responses` caches whole pages.
+- Starting and closing the node with the worker or the app: `celery` and `fastapi`.
+- For any web app: `middleware` lets users read their own writes, and answers the readiness `probe`. `sessions` has
+  log-in sessions, and `limits` rate limits.
+- Transactions and cached rows: `sqlalchemy`, with the private `_sqlalchemy`.
+- `bridge` moves a running site from Redis. `prometheus` exports metrics, `pytest` has fixtures, and `pyinstaller` a
+  hook.
+
+`_shared` has what several adapters need. In a lookup, the adapter makes the key, and `_shared.first_use` starts the
+node and calls `Node.get`. A miss goes on in `cache.waiting_reads`, with the wait policy of `_shared.outages`. Adapters
+reach all that is not public through `_shared.internals`.
 """

@@ -9,4 +9,6 @@ their sockets and processes.
   Both sides use `framed_socket`.
 - Finding the upstream: `host_upstream` and `host_lock` on the own host, where `spawn_replica` starts it for
   `"process"`; `upstream_discovery` on other hosts.
+
+`host_settings` tells a worker which of its settings the replica of its host does not have.
 """

@@ -2,6 +2,8 @@
 
 The extension only saves time and memory. All that it does exists in Python too, and that code is the reference.
 `extension` is the compiled module or None. In the second case `why_not` gives the reason.
+
+`README.md` maps the C files. `sources` has their fingerprint, by which a stale build is noticed.
 """
 
 from __future__ import annotations

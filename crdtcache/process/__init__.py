@@ -1,4 +1,10 @@
 """The operating system and the interpreter: threads, event loops, forks, exits, reloads and clocks.
 
-`request_scope` knows the web request that the caller serves.
+- Waiting: `steps` runs one piece of code in a thread or a loop, `wait` waits for a condition, and `event_loops` finds
+  and wakes the caller's loop.
+- Threads: `threads` starts them safely, and `switch_interval` changes how often Python switches between them.
+- The life of the process: `fork_hooks`, `exit_hooks`, `pids`, and `app_servers` for gevent, gunicorn, uvicorn and
+  uWSGI.
+- The system: `clocks`, `files`, the `socket_folder` of a host, and `platforms` for all that differs between systems.
+- `request_scope` knows the web request that the caller serves.
 """

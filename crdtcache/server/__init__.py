@@ -1,4 +1,7 @@
-"""Ports for programs that are not Python: each speaks a protocol that they know already."""
+"""Ports for programs that are not Python: each speaks a protocol that they know already.
+
+`redis` and `http` are the two ports. `shared_port` lets the workers of one service share the socket of a port.
+"""
 
 from dataclasses import dataclass
 

@@ -7,4 +7,6 @@
     backup       `crdtcache backup` and `crdtcache restore`
 
 `evicted_values` is common to the value log and the overflow store. The intervals are in `crdtcache.timeouts`.
+
+`sqlite_file` opens the SQLite files, and delays forks during their calls.
 """

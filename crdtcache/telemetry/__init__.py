@@ -2,4 +2,6 @@
 
 `redaction` cuts tokens out of keys. The text of a condition is where its problem is noticed. A new metric goes into
 `COUNTS`, both in `core.replica_state` and in `server.http.metrics`.
+
+`condition_reports` records the conditions that a component reports as they begin and end, and warns of them.
 """

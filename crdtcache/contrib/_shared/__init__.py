@@ -1,1 +1,11 @@
-"""What several adapters need. `internals` is their only access to the private parts of a node."""
+"""What several adapters need. `internals` is their only access to the private parts of a node.
+
+first_use        starts a node at its first use
+outages          how long an adapter waits for a silent replica, and what it does then
+text_options     reads options that are given as text
+rewrites         turns the `set` of an unchanged value into a touch
+held_hits        counts the hits of rate limits with few writes
+request_writes   lets a request wait once, at its end, for all its writes
+served_nodes     which nodes a middleware or a probe looks after
+probe_answer     the answer to a readiness probe
+"""

@@ -7,6 +7,7 @@
 - A member is absent meanwhile: `retained_keys` chooses the keys that stay for it.
 - There is room again: `refetch` gets values back.
 - A session is stored: `session_flags` has all replicas keep it. `older_sessions` finds those of earlier releases.
-- A replica leaves: `handover` waits for a successor, and `drain_sender` gives away values, by their `last_use`.
+- A replica leaves: `handover` waits for a successor. Its hot values go from `drain_sender` to `drain_receiver`, by
+  their `last_use`; `drain` joins the two.
 - A replica joins with an empty disk: `warm_up` copies the evicted values.
 """

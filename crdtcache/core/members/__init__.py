@@ -1,4 +1,13 @@
-"""The other nodes: their identity, their clocks, and whether they are alive.
+"""Keeps track of the other replicas (members): who and where they are, whether they are alive, and their clocks.
 
-`redial` decides when a node reconnects to a peer, and `crdtcache.network` carries that out.
+member_list         what is known of each member
+failure_detector    decides who is alive, suspect or down; its timeouts are in `crdtcache.tuning`
+control_link        the handshake and the control messages of one connection
+address_directory   which member is at which address
+redial              when to connect to which address; `crdtcache.network` carries that out
+clock_correction    corrects a wrong clock by those of the peers
+readiness           when a new replica may take traffic
+pauses              catches up after the process was frozen
+out_of_sync         tells the region not to wait for this replica's acks
+untrusted_periods   when invalidations were missed, for `partition_ttl`
 """

@@ -1,6 +1,16 @@
 """Stores the entries of one process in memory, and finds them by key, by use, by expiry and by prefix.
 
 It knows no peer, context or tombstone rule.
+
+    table                  the interface; start here
+    python_table, native   its two implementations, in Python and in C
+    lru, sieve             the policies that choose a value to evict
+    pins, sessions         the values that eviction passes over
+    budget                 counts the memory against the limits
+    expiry_wheel           finds the expired keys
+    prefixes               finds the keys of a namespace
+    buckets                sets of keys, for the last two
+    merkle_digest          the checksums by which replicas compare their maps
 """
 
 from __future__ import annotations

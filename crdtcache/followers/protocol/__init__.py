@@ -8,7 +8,12 @@ it caches.
 
 The rules are under "Followers" in `core/RULES.md`.
 
-`follower`, `write_queue` and `stream_and_lease` are the follower's side, `upstream` is the replica's, and `messages`
-has the frames between them. The replica applies the writes in `core.follower_relay`. `crdtcache.followers` has the
-sockets, and `crdtcache.runtime` changes the role of a process.
+- In the follower: `follower` reads and writes, with its `near_cache` and the `held_keys` that may not be evicted.
+  `write_queue` keeps its writes, `calls` its open requests, and `stream_and_lease` talks to the upstream.
+- In the replica: `upstream` answers, with the records of `served_followers` and their `lent_origins`. `apply_writes`
+  hands their writes to `core.follower_relay`, and `barrier` waits until no follower shows an old value.
+- On both sides: `messages` has the frames, and `value_fetches` the call for an evicted value.
+- `role_machine` decides when a node changes its role, and `crdtcache.runtime` carries that out.
+
+`crdtcache.followers` has the sockets.
 """

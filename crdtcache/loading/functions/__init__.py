@@ -2,5 +2,7 @@
 
 They are `cached`, `cached_many`, and in `write_through` also `writes` and `invalidates`.
 
-`native_hits` answers a hit in C. `readers` finds the function that reads a key, so that a writer can use its options.
+- `native_hits` answers a hit in C, and `call_result` is what `with_status` returns.
+- `id_spellings` matches the rows of a batch to its ids. `stored_rows` tracks the keys that are made from ORM objects.
+- `readers` finds the function that reads a key, so that a writer can use its options.
 """

@@ -1,4 +1,4 @@
-"""Recomputes stale results without making callers wait, and spares a source that fails.
+"""Recomputes stale results without making callers wait, and backs off from a source that fails.
 
 `background` runs the refreshes. `caller_state` says what they get from their caller, with the help of `named_in_code`.
 `failure_backoff` decides when a failing source is asked again.

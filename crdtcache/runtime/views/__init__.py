@@ -1,1 +1,7 @@
-"""The cluster as each role sees it. A follower asks the `replica_view` of its upstream."""
+"""Answers a node's questions about its cluster, in the way that its role requires.
+
+replica_view         the answers of a replica
+replica_conditions   its warnings about partitions and memory
+follower_view        those of a follower, which asks the `replica_view` of its upstream
+at_upstream          how a follower gets the entries that it has not cached
+"""

@@ -1,1 +1,4 @@
-"""Backs up and restores `folders`. `one_cluster` copies the `files`, and checks their `contents`."""
+"""Backs up and restores `folders`. `one_cluster` copies the `files`, and checks their `contents`.
+
+`owner` decides who gets the files that root restores.
+"""

@@ -1,1 +1,1 @@
-"""The SQLite file with the keys and versions, and the format of its rows."""
+"""Saves the keys and versions in an SQLite file: `change_log_file` has the file, and `disk_format` its rows."""

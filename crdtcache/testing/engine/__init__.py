@@ -1,1 +1,8 @@
-"""What `Simulation` shares with the simulator of the protocol: virtual time, clocks, a network, and shrinking."""
+"""What `Simulation` shares with the simulator of the protocol: virtual time, clocks, a network, and shrinking.
+
+timeline    virtual time
+network     links that are slow, or break
+faults      which links a fault strikes
+rand        random numbers that depend only on the seed and the decision
+shrinking   finds the few steps that make a run fail
+"""

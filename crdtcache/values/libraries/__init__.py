@@ -3,6 +3,9 @@
 Each is stored like an object of a registered class, under a name that begins with "lib:". A process that lacks the
 encoding, or has not imported the package, cannot read it, and its lookup is a miss.
 
+The encodings are `arrays`, `responses`, `arrow_frames` (also for polars), `pandas_frames`, `pydantic_fields`,
+`sqlalchemy_rows` and `werkzeug_responses`.
+
 Decision: no package is imported here. The encodings use the modules that the program has loaded (`sys.modules`), so a
 peer cannot make a process import anything. Each module of this folder is loaded with the first object that needs it.
 """
