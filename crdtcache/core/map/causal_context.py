@@ -132,7 +132,7 @@ class Context:
         self.uncovered = True
 
     def clear(self) -> None:
-        """Empty the context. Each origin keeps a frontier at 0, so that the low watermark still waits for it."""
+        """Empty the context. Each origin keeps a frontier at 0, so that the watermark still waits for it."""
         for origin in self.frontier:
             self.frontier[origin] = 0
         self.last.clear()
@@ -161,7 +161,7 @@ class Context:
                 return True  # this replica has pruned the origin's frontier, and must not create it again
             if self.is_full(origin):
                 return True
-            # From now on the low watermark waits for this origin, even if no write of it has arrived yet.
+            # From now on the watermark waits for this origin, even if no write of it has arrived yet.
             self.know(origin)
         frontier = self.frontier[origin]
         if frontier < last:
