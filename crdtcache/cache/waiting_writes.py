@@ -437,10 +437,7 @@ class BlockingCalls:
 
 
 class _Added(Done[bool]):
-    """The result of an `add` that has succeeded on this node alone, with a way to undo it (`cancel`).
-
-    `cancel` reverts it.
-    """
+    """The result of an `add` that has succeeded on this node alone, with a way to undo it (`cancel`)."""
 
     def __init__(self, take_back: Callable[[], None]) -> None:
         super().__init__(True)

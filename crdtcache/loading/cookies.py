@@ -1,6 +1,6 @@
 """Keeps one visitor's response from being served to others, by recognizing results such as those that set a cookie.
 
-It is neither stored nor shared.
+Such a result is neither stored nor shared.
 
 The response that an HTTP client has received is no such result: its cookies are not passed on to a visitor.
 """

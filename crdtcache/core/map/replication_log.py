@@ -1,6 +1,6 @@
 """Remembers which keys each writer (origin) has changed lately, so that a peer can be sent just what it lacks.
 
-Deltas are made from them.
+The messages that carry writes, the deltas, are made from this log.
 
 A record is `(stamp, key, base, since)`. The records of an origin are complete on `(floor, frontier]`. `base` identifies
 which entry a record is about:
@@ -65,7 +65,7 @@ class Column:
 class Log:
     """The recent writes of all writer processes, from which peers are sent what they lack.
 
-    Together they keep `cap` records, and more while another region still lacks them.
+    It keeps `cap` records in all, and more while another region still lacks them.
     """
 
     __slots__ = ("_columns", "_trim_at", "backlog", "cap", "count", "least", "on_logged")

@@ -1,6 +1,6 @@
 """Groups keys by a number without keeping the memory of removed ones, for the expiry wheel and the prefix index.
 
-They shrink when keys are removed.
+The groups shrink when keys are removed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Encodes batches of entries compactly for the network, as one column for each field. They travel as columns.
+"""Encodes batches of entries compactly for the network, as one column for each field.
 
 The stamps are in one `bin`, the origins are indices into a table, and touch stamps are sent only if they differ from
 the entry's own. This takes 10 bytes per entry besides key and value. A tuple for each entry would take about 60.

@@ -1,6 +1,6 @@
 """Checks the single fields of a peer's messages, so that malformed input never reaches the protocol.
 
-Each returns the field with its type, or raises `FrameError`.
+Each function returns the field with its type, or raises `FrameError`.
 """
 # ruff: noqa: D103
 

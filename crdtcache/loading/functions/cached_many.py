@@ -196,7 +196,11 @@ class _BatchWithStatus(_BatchMiss):
 class CachedMany(Cached[P, R]):
     """A cached function that takes a list of ids, and caches the result of each id by itself.
 
-    It has the methods of `Cached`. `key`, `peek` and `put` take one id in the place of the list.
+    As `Cached`, but `key`, `peek` and `put` take one id in the place of the list.
+
+    >>> squares = cache.cached_many(key="square:{}")(lambda numbers: {x: x * x for x in numbers})
+    >>> squares([2, 3]), squares.key(3), squares.peek(3)
+    ({2: 4, 3: 9}, 'square:3', 9)
     """
 
     ids: _Ids

@@ -27,8 +27,6 @@ def advice(namespace: str) -> str:
 class NamespaceLock(Lock):
     """A namespace's `lock` of `key`, which raises `LockError` at once if that key holds a value, instead of waiting.
 
-    Entering it raises `LockError` at once if that key holds a value.
-
     It leaves the locking to the `Lock` that the node has made, because a subclass of the node may make its own.
     """
 

@@ -78,7 +78,7 @@ _followed: Final[set[str]] = set()
 class RouteGate:
     """Lets a web request use a cached function's results only if its key tells that request from those of others.
 
-    It costs nothing until a request is routed to that.
+    It costs nothing until a request is routed to that function.
     """
 
     def __init__(self, cache: LoaderApi, rule: Rule, key_of: KeyOf) -> None:
