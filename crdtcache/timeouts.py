@@ -148,6 +148,12 @@ class Timeouts:
     resolve_s: float = 5.0
     """The time limit for one round of name lookups. Late answers serve the next round."""
 
+    connect_s: float = READY_S
+    """`connect` waits this long for the entries of the peers, and as long again while more arrive.
+
+    Both together stay below the 30 s after which gunicorn kills a worker that has not finished its import.
+    """
+
     port_release_s: float = 0.5
     """A node that ends does not answer any more, and frees its port within this time."""
 

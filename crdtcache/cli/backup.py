@@ -15,7 +15,7 @@ from typing import Final
 
 from crdtcache.cli.backup_source import FolderSource, replicas_for
 from crdtcache.cli.output import write_lines
-from crdtcache.config.env_and_url import from_env
+from crdtcache.config.env_and_url import one_setting
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.contents import Place
@@ -93,8 +93,7 @@ def _refuse(problems: list[str], options: argparse.Namespace) -> None:
 
 
 def _folders(options: argparse.Namespace) -> tuple[Path, Path]:
-    variable = {"CRDTCACHE_PATH": os.environ["CRDTCACHE_PATH"]} if "CRDTCACHE_PATH" in os.environ else {}
-    folder = options.path if options.path is not None else from_env("CRDTCACHE_", variable).get("path")
+    folder = options.path if options.path is not None else one_setting("path")
     if not folder:
         raise ConfigError("the folder of the nodes is not known: set CRDTCACHE_PATH, or give --path")
     if not options.backup:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -18,6 +19,8 @@ from crdtcache.errors import ConfigError
 DEFAULT_PORT = 2738 + WORKER  # 2738 spells "CRDT" on a phone pad; each worker of pytest-xdist gets its own port
 ANY = "*"  # in `listen`: all addresses of both families
 _IN_NO_HOST = "/@,;[]$(){}#" + QUOTES  # no host name has these; they reveal slips such as $(POD_IP)
+# Ports for clusters of their own. They lie below those that systems and Kubernetes hand out, and above MongoDB's.
+_OWN_PORTS = range(27_100, 28_000)
 _BETWEEN = re.compile(r"\s*[,;]\s*|\s+")
 _IPV6 = re.compile(r"\[[0-9a-f.]*:[0-9a-f.]*:[0-9a-f.:]*(%[\w.-]+)?\]", re.IGNORECASE)
 
@@ -132,6 +135,15 @@ def parse_peers(source: str | Iterable[str]) -> list[Address]:
             raise ConfigError(f"peers: {text!r} is a place to listen, not one to call")
         seeds.append(seed)
     return list(dict.fromkeys(seeds))
+
+
+def own_port(cluster: str) -> int:
+    """A port that follows from the name of a cluster, so that two clusters on a host are unlikely to want the same.
+
+    >>> own_port("shop") - WORKER
+    27886
+    """
+    return _OWN_PORTS[(zlib.crc32(cluster.encode("utf-8", "replace")) + WORKER) % len(_OWN_PORTS)]
 
 
 def unusual_port(seeds: Iterable[Address]) -> int | None:

@@ -81,7 +81,8 @@ def argument(
     show: Callable[[Any], Any] | None = _as_json,
 ) -> Any:
     """A field of `Settings` that is an argument of `Node`; see `Argument`."""
-    return field(metadata={"argument": Argument(check, read, none, show)})
+    # What `status()` masks or shortens may hold a password, so `repr` leaves it out.
+    return field(repr=show is _as_json, metadata={"argument": Argument(check, read, none, show)})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,6 +65,14 @@ def _is_instance(server: object, module: str, name: str) -> bool:
     return isinstance(server, getattr(sys.modules.get(module), name, ()))
 
 
+def forks_unsafely() -> bool:
+    """Whether uWSGI is loading the application, and will fork its workers from this process. No thread may run then."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "worker_id"):
+        return False
+    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+
+
 def check_host(*, needs_trio: bool = True) -> None:
     """Raises `ConfigError` if a node cannot run in this process, and names the way out."""
     if needs_trio:

@@ -52,7 +52,10 @@ _made: Final[dict[tuple[str, str], tuple[CodeType, weakref.WeakSet[Closable]]]] 
 
 
 def close_former(node: Closable) -> None:
-    """If `node` is made at the top level of a reloaded module, close the nodes from the module's earlier load."""
+    """If `node` is made at the top level of a reloaded module, close the nodes from the module's earlier load.
+
+    If the earlier load has got this very node from `connect`, it stays, so a cell that runs again keeps its entries.
+    """
     code = _top_level()
     if code is None:
         return
@@ -63,7 +66,8 @@ def close_former(node: Closable) -> None:
         if former in _made and _made[former][0] is not running:
             log.info("the module %s was loaded again: its former node is closed", name)
             for each in _made.pop(former)[1]:
-                each.close(1.0)
+                if each is not node or former[0] != name:
+                    each.close(1.0)
     _made.setdefault((name, file), (running, weakref.WeakSet()))[1].add(node)
 
 

@@ -65,7 +65,7 @@ def test_every_page_that_the_package_names_is_there():
 
 def test_the_variables_that_the_pages_name_are_read():
     named = {name.lower().removesuffix("_file") for name in re.findall(r"\bCRDTCACHE_([A-Z_]+)\b", ALL)}
-    assert named - set(READABLE) == {"private", "pure_python"}
+    assert named - set(READABLE) == {"url", "private", "pure_python"}
 
 
 def test_every_rule_has_a_name_a_reason_and_an_example():

@@ -29,7 +29,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.contrib._shared.rewrites import note_read
-from crdtcache.contrib.locations import Location, inherited, moved
+from crdtcache.contrib.locations import Location, inherited, moved, resolved
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.steps import await_, block
@@ -310,6 +310,8 @@ def shared(
     all caches of the application, in their order. `among`: the nodes to share, if not those of the process.
     """
     nodes = _shared if among is None else among
+    url, _ = resolved((url, options))
+    beside = [*map(resolved, beside)]
     name = repr((url, sorted(options.items())))
     if name not in nodes:
         arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}

@@ -1,0 +1,57 @@
+"""`?preset=production`: the settings that a service needs in production, as one word of its URL.
+
+Decision: the word is explicit, and stands for the same settings wherever the URL is given. Refused: safer defaults in
+`connect()` alone. A Django site and a script with one URL would then differ, and replace each other's replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse_peers
+from crdtcache.config.settings import ARGUMENTS
+
+PRESET: Final = "preset"
+"""The name of the URL's parameter. It is no argument of `Node`."""
+
+PRODUCTION: Final[Mapping[str, Any]] = {
+    "one_copy_per_host": "process",
+    "join_timeout": "1d",  # a new host that cannot reach the others must not pass its probe while it is empty
+    "close_timeout": "25s",
+    "maxsize": None,  # `max_bytes` is the only limit
+}
+
+
+def read_preset(text: str) -> str:
+    """The name of a preset. Raises ValueError that says what to write."""
+    if text.lower() != "production":
+        raise ValueError("write production, or leave it out")
+    return "production"
+
+
+def with_preset(found: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments of `Node`: `overrides`, then those `found` in a URL or in variables, and last those of the preset.
+
+    >>> arguments = with_preset({"peers": "eu1:7000,eu2:7000", "preset": "production"}, {"close_timeout": 5})
+    >>> arguments["listen"], arguments["join_timeout"], arguments["close_timeout"]
+    ('*:7000', '1d', 5)
+    """
+    given = {name: value for name, value in found.items() if name != PRESET} | dict(overrides)
+    if PRESET not in found:
+        return given
+    return {**PRODUCTION, "listen": listen_for(given.get("peers")), **given}
+
+
+def listen_for(peers: object) -> str:
+    """The preset's `listen=`: the port that all seeds have, so that a cluster needs no other one.
+
+    "auto" would open that port only on the hosts that are seeds, and would tell the members to call port 2738.
+    """
+    checked = ARGUMENTS["peers"].checked(peers, "peers")
+    seeds = parse_peers(checked) if isinstance(checked, list) else []
+    ports = {seed.port for seed in seeds}
+    if len(ports) != 1 or DEFAULT_PORT in ports:
+        return "auto"
+    is_local = all(seed.loopback for seed in seeds)
+    return str(seeds[0] if is_local else Address(ANY, seeds[0].port))

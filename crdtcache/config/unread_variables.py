@@ -1,0 +1,56 @@
+"""Warns an operator who has set CRDTCACHE_ variables for a program that does not read them.
+
+`Node(peers=...)` is what its arguments say. Without this warning, a CRDTCACHE_PATH would have no effect, and nobody
+would notice before a restart has lost the entries.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import Any, Final
+
+from crdtcache.config.env_and_url import PREFIX, from_env, own_variables, variable_of
+from crdtcache.config.host_defaults import own_cluster
+from crdtcache.config.preset import PRESET
+from crdtcache.config.settings import ARGUMENTS, Settings
+from crdtcache.errors import ConfigError
+
+# A hash for each state of the variables that this process has read or warned of.
+_known: Final[set[int]] = set()
+
+
+def note_read() -> None:
+    """Record that a node of this process has the variables. Any other node then differs from them on purpose."""
+    _known.add(hash(own_variables()))
+
+
+def warn_if_unread(settings: Settings) -> None:
+    """Log once which variables ask for something else than the `settings` of a node with peers."""
+    if not settings.peers or hash(own_variables()) in _known:
+        return
+    try:
+        found = from_env(PREFIX, os.environ)
+        differing = [name for name, value in found.items() if not _is_in_force(name, value, settings)]
+        unread = sorted({variable_of(name, PREFIX, os.environ) for name in differing})
+    except ConfigError:
+        unread = [variable for variable, _ in own_variables()]
+    if unread:
+        note_read()
+        logging.getLogger("crdtcache").warning(
+            "this node ignores %s, because Node(...) and Node.from_url(...) read no variables: "
+            "make it with crdtcache.connect() or Node.from_env()",
+            ", ".join(unread),
+        )
+
+
+def _is_in_force(name: str, value: Any, settings: Settings) -> bool:
+    """Whether the node has this value anyway, as after `secret=os.environ["CRDTCACHE_SECRET"]`."""
+    if name == PRESET:
+        return settings.one_copy_per_host == "process"
+    wanted, actual = ARGUMENTS[name].checked(value, name), getattr(settings, name)
+    if name == "pickle_key":  # both are functions
+        return bool(wanted) == bool(actual)
+    if name == "cluster":
+        wanted = own_cluster(wanted)
+    return bool(wanted == actual)

@@ -1,0 +1,228 @@
+"""`crdtcache.connect`: one call that makes the node of a service, starts it, and waits for its entries.
+
+It runs at the top of a module, so it must suit every way in which servers load one: before a fork, inside an event
+loop, and more than once.
+
+Decision: equal calls in a process return one node. Programs call a function of this name in several modules, or for
+each request. With a node for each call, a process would hold several copies, and not read its own writes.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from typing import Any, Final, Unpack
+
+from crdtcache.config.addresses import own_port
+from crdtcache.config.env_and_url import PREFIX, from_env, own_url, own_variables, secrets_hidden
+from crdtcache.config.private import with_privacy
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.errors import JoinRefused
+from crdtcache.node import Node, assembly_of
+from crdtcache.process.app_servers import forks_unsafely
+from crdtcache.process.reloads import close_former
+from crdtcache.process.wait import now
+from crdtcache.runtime.node_arguments import NodeArguments
+from crdtcache.timeouts import TIMEOUTS
+
+_PROGRESS_S: Final = 2.0  # a long wait ends when no entry has arrived for this time
+
+_log = logging.getLogger("crdtcache")
+
+
+def connect(url: str | None = None, **arguments: Unpack[NodeArguments]) -> Node[Any, Any]:
+    """The started node of this process, with the entries of its peers.
+
+    The settings come from `url`, or else from CRDTCACHE_URL and the other variables. `arguments` are those of `Node`,
+    and override them. If nothing names peers or a port, the processes of this machine share the cache.
+
+    It waits for the entries for 10 seconds, and for up to 20 while more arrive. If no peer answers, the node begins
+    with what it has, and goes on calling. The call blocks also in an event loop. A forked child waits in the same way,
+    at its first use of the node.
+
+    A further call with equal settings returns the same node, unless that was closed.
+
+    Raises `ConfigError` for a wrong setting, and `JoinRefused` if the peers have another secret or cluster.
+
+    >>> import crdtcache
+    >>> cache = crdtcache.connect("crdtcache:///shop?listen=none", ttl="1h")
+    >>> cache["user:42"] = "Ada"
+    >>> crdtcache.connect("crdtcache:///shop?listen=none", ttl="1h")["user:42"]
+    'Ada'
+    >>> cache.close()
+    """
+    with secrets_hidden():
+        return _connection(own_url(url), arguments).open()
+
+
+class _Connection:
+    """The node of all equal calls, and how far it is with its start in this process."""
+
+    def __init__(self, url: str | None, arguments: Mapping[str, Any]) -> None:
+        self.call = _call(url, arguments)
+        self._arguments = arguments
+        self._is_local = url is None and _names_no_place(arguments)
+        self._has_default_port = False
+        self._deadlines: dict[int, float] = {}  # by pid, because a forked child waits anew
+        self._has_timed_out = False
+        self._callers = 0
+        if url is not None:
+            self._adopt(Node.from_url(url, **arguments))
+        elif not self._is_local:
+            self._adopt(Node.from_env(**arguments))
+        elif (cluster := _settings(arguments).get("cluster")) not in (None, "default"):
+            self._use_own_port(ARGUMENTS["cluster"].checked(cluster, "cluster"))
+        else:
+            self._has_default_port = True
+            self._adopt(Node.from_env(**{**arguments, "peers": "localhost"}))
+
+    def _adopt(self, node: Node[Any, Any]) -> None:
+        self.node = node
+        self._assembly = assembly_of(node)
+        # No replica can run under gevent. As for an adapter, the node then follows one in a process of its own.
+        self._assembly.roles.adapted = self._arguments.get("one_copy_per_host") is not False
+        self._assembly.lifecycle.on_resume = self._wait_in_child
+
+    def _use_own_port(self, cluster: str) -> None:
+        """Meet the processes of this machine at a port that other clusters leave free."""
+        address = f"localhost:{own_port(cluster)}"
+        self._has_default_port = False
+        self._adopt(Node.from_env(**{**self._arguments, "peers": address, "listen": address}))
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the application has closed the node."""
+        return self._assembly.lifecycle.is_closed
+
+    def close_if_replaced(self) -> None:
+        """Close the node if only the `__mp_main__` copy of the calling module has it. Its handlers would run twice."""
+        if self._callers == 1:
+            close_former(self._assembly.lifecycle)
+
+    def open(self) -> Node[Any, Any]:
+        """Start the node and wait for it, unless that was done. A failure leaves nothing running."""
+        if self._is_local:
+            _say_once_that_it_is_local()
+        try:
+            if forks_unsafely():
+                self._assembly.lifecycle.start_later(self._start_in_worker)
+            else:
+                self._start()
+        except Exception:
+            self._give_up()
+            _connections.pop(id(self), None)
+            raise
+        self._callers += 1
+        if self._callers == 2:
+            # The first caller may still use the node, so a `with connect():` elsewhere must not close it.
+            self._assembly.lifecycle.begin_block()
+        return self.node
+
+    def _start(self) -> None:
+        self.node.start()
+        try:
+            self._wait()
+        except JoinRefused:
+            if not self._has_default_port:
+                raise
+            self._give_up()  # another service of this machine has the port
+            self._use_own_port("default")
+            self._deadlines.clear()
+            self._start()
+
+    def _give_up(self) -> None:
+        self._assembly.lifecycle.close(TIMEOUTS.port_release_s)
+
+    def _start_in_worker(self) -> None:
+        """The first use under uWSGI. Until the workers are forked, the node works without a network."""
+        if forks_unsafely():
+            self._assembly.state.await_use(self._start_in_worker, may_follow=self._assembly.roles.may_follow)
+        else:
+            self.node.start()
+            self._wait_in_child()
+
+    def _wait_in_child(self) -> None:
+        try:
+            self._wait()
+        except JoinRefused as refusal:  # the caller is a lookup or a write, which a cache should not fail
+            text = "this process serves from a cache of its own, and its writes and deletes reach no other: %s"
+            _log.error(text, refusal)
+
+    def _wait(self) -> None:
+        """Wait until the node is ready. All threads of a process share one deadline, and later calls do not wait.
+
+        If the parent has waited in vain, its children wait only briefly, or an outage would delay each forked job.
+        """
+        pid = os.getpid()
+        wait_s = min(_PROGRESS_S, TIMEOUTS.connect_s) if self._has_timed_out else TIMEOUTS.connect_s
+        end_s = self._deadlines.setdefault(pid, now() + wait_s)
+        if now() >= end_s:
+            return
+        is_ready = self._is_ready_within(end_s - now())
+        former_count = 0
+        while not is_ready and now() < end_s + TIMEOUTS.connect_s:
+            count = len(self.node)
+            if count <= former_count:
+                break
+            former_count = count
+            is_ready = self._is_ready_within(_PROGRESS_S)
+        self._deadlines[pid] = 0.0
+        self._has_timed_out = not is_ready
+        if not is_ready:
+            _log.warning("the cache is not ready yet, so this process begins without some entries of its peers")
+
+    def _is_ready_within(self, seconds: float) -> bool:
+        """As `Node.wait_ready`, which would refuse to block an event loop."""
+        ready = self._assembly.state.cluster.ready(None, 1.0)
+        return self._assembly.waiting.wait(ready, seconds, "wait_ready")
+
+
+# The connections of this process by their `id`, the oldest first. There is no lock, which a fork could find taken.
+_connections: Final[dict[int, _Connection]] = {}
+_said: Final[set[str]] = set()
+
+
+def _connection(url: str | None, arguments: Mapping[str, Any]) -> _Connection:
+    """The connection of an earlier equal call, or a new one. If two threads race, both take the older one."""
+    call = _call(url, arguments)
+    if (known := _find(call)) is not None:
+        known.close_if_replaced()
+        if not known.is_closed:
+            return known
+    made = _Connection(url, arguments)
+    _connections[id(made)] = made
+    return _find(call) or made
+
+
+def _call(url: str | None, arguments: Mapping[str, Any]) -> tuple[object, ...]:
+    return url, arguments, own_variables()
+
+
+def _find(call: tuple[object, ...]) -> _Connection | None:
+    for key, each in _connections.copy().items():
+        if each.is_closed:
+            _connections.pop(key, None)
+        elif each.call == call:
+            return each
+    return None
+
+
+def _settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    given = with_privacy(dict(arguments))
+    return {**from_env(PREFIX, os.environ, given), **given}
+
+
+def _names_no_place(arguments: Mapping[str, Any]) -> bool:
+    """Whether neither the variables nor `arguments` say whom to call or where to listen."""
+    return f"{PREFIX}URL" not in os.environ and _settings(arguments).keys().isdisjoint(("peers", "listen"))
+
+
+def _say_once_that_it_is_local() -> None:
+    """In production a forgotten variable would leave each host with a cache of its own, so this is a warning."""
+    if not _said:
+        _said.add("local")
+        _log.warning(
+            "CRDTCACHE_URL is not set, so only the processes of this machine share this cache. "
+            "`crdtcache init` prints a URL for several hosts; CRDTCACHE_PEERS=localhost ends this message"
+        )
