@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from math import inf
+from types import FrameType
 from typing import TypeVar
 
 from crdtcache.errors import WouldBlock
@@ -36,11 +37,25 @@ def event_loop() -> str | None:
 def refuse_loop(blocking: str, async_version: str) -> None:
     """Raise `WouldBlock` if the call named `blocking` is made in an event loop. The message suggests `async_version`.
 
-    A notebook cell may block, although it runs in the loop of its kernel: that loop has nothing else to do.
+    A notebook cell may block, although it runs in the loop of its kernel: that loop has nothing else to do. So may
+    the top level of a module that a task imports, as in a worker of uvicorn: it cannot await, and blocks the loop.
     """
     loop = event_loop()
-    if loop is not None and not (loop == "asyncio" and _in_a_notebook()):
+    if loop is not None and not (loop == "asyncio" and (_in_a_notebook() or _in_an_import())):
         raise WouldBlock(f"{blocking} would block the {loop} loop that it is called in; use `{async_version}`")
+
+
+def _in_an_import() -> bool:
+    """Whether the innermost coroutine is running the top level of a module."""
+    from inspect import CO_COROUTINE  # asyncio has imported it
+
+    has_module = False
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001
+    while frame is not None and not frame.f_code.co_flags & CO_COROUTINE:
+        has_module = has_module or frame.f_code.co_name == "<module>"
+        frame = frame.f_back
+    # Without a coroutine, this is a callback of the loop, and the module is the script that runs that loop.
+    return has_module and frame is not None
 
 
 def _in_a_notebook() -> bool:
