@@ -9,6 +9,7 @@ from typing import Final
 
 from crdtcache.admin.status import lag_conditions
 from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core import shares
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.process.wait import now
 from crdtcache.runtime.lifecycle import Lifecycle
@@ -41,6 +42,7 @@ class NodeConditions:
             *self._state.use_after_close.conditions(),
             *self._state.subscriptions.thread.conditions(),
             *self._of_machine(),
+            *self._of_default_maxsize(),
             *self._of_results(),
             *self._state.cluster.conditions(),
             *self._loads.partition.conditions(),
@@ -64,7 +66,8 @@ class NodeConditions:
         cluster = self._state.cluster
         # A follower does not log replication lag, because its upstream does.
         peers = cluster.peers(fresh=False) if self._roles.replica is not None else []
-        for kind, subject, text in [*cluster.conditions(), *self._loads.partition.conditions(), *lag_conditions(peers)]:
+        found = [*cluster.conditions(), *self._loads.partition.conditions(), *self._of_default_maxsize()]
+        for kind, subject, text in [*found, *lag_conditions(peers)]:
             if (kind, subject) not in self._logged:
                 _log.warning("%s", text)
             self._logged[kind, subject] = text, now_s
@@ -88,6 +91,23 @@ class NodeConditions:
             yield Condition("container", "", text)
         if failure := self._roles.sharing_failure:
             yield Condition("sharing", "", failure)
+
+    def _of_default_maxsize(self) -> list[Condition]:
+        """Warn if a limit that the user has never set evicts values, although they take under half of `max_bytes`."""
+        settings, replica = self._roles.settings, self._roles.replica
+        if replica is None or not settings.has_default_maxsize or settings.maxsize is None:
+            return []
+        with self._state.lock:
+            budget = replica.table.budget
+            is_at_limit = replica.report.journal.evicted > 0 and budget.live >= shares.FULL * settings.maxsize
+            has_room = settings.max_bytes is None or 2 * budget.value_bytes < settings.max_bytes
+        if not (is_at_limit and has_room):
+            return []
+        text = (
+            f"values are evicted at the default maxsize={settings.maxsize}, although max_bytes has room for more: "
+            "set maxsize= to none, or to the number that you want"
+        )
+        return [Condition("maxsize", "", text)]
 
     def _of_results(self) -> Iterator[Condition]:
         for name, fault in list(self._loads.faults.items()):

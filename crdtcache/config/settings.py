@@ -31,6 +31,16 @@ Peers: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 _REFUSED: Final[Any] = object()
 
 
+class _Default(int):
+    """A number in the signature of `Node` that can be told from the same number given by a caller."""
+
+
+MAXSIZE: Final[int] = _Default(100_000)
+"""The default of `maxsize`. It grows in proportion to a `max_bytes` above its own default, `_MAX_BYTES`."""
+
+_MAX_BYTES: Final = 256_000_000
+
+
 class Argument(NamedTuple):
     """How an argument of `Node` is checked, read and shown.
 
@@ -136,6 +146,8 @@ class Settings:
     http: PortAddress | None = argument(read_http, read=argument_checks.unless_off, none=None, show=_as_text)
     clock: Any = argument(argument_checks.clock, read=None, none=None, show=None)
     tuning: Tuning = argument(argument_checks.tuning, read=None, none=Tuning(), show=None)
+    #: Whether `maxsize` was left out. This field is no argument.
+    has_default_maxsize: bool = False
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Settings:
@@ -181,6 +193,8 @@ class Settings:
             given,
             cluster=own_cluster(given.cluster),
             name=given.name or default_name(),
+            maxsize=_default_maxsize(given.max_bytes) if given.maxsize is MAXSIZE else given.maxsize,
+            has_default_maxsize=given.maxsize is MAXSIZE,
             max_value_bytes=largest,
             join_timeout=tuning.join_ms / 1_000,
             sweep_interval=tuning.sweep_ms / 1_000,
@@ -206,8 +220,20 @@ class Settings:
         return {name: each.show(getattr(self, name)) for name, each in ARGUMENTS.items() if each.show is not None}
 
 
-ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] for each in fields(Settings)}
+ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] for each in fields(Settings) if each.metadata}
 """Every argument of `Node` by name, in the order of its signature."""
+
+
+def _default_maxsize(max_bytes: int | None) -> int:
+    """The limit on the number of values for a user who has set only `max_bytes`.
+
+    Refused: no limit. CPython does not reuse the memory of small values for large ones. A cache that small values can
+    fill therefore needs more memory than the containers of its users were planned for (docs/memory.md).
+
+    >>> _default_maxsize(64_000_000), _default_maxsize(2_560_000_000)
+    (100000, 1000000)
+    """
+    return MAXSIZE * max(max_bytes or 0, _MAX_BYTES) // _MAX_BYTES
 
 
 def digest_seed(cluster: str, secret: bytes | None) -> int:

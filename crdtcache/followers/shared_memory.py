@@ -29,8 +29,10 @@ from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.timeouts import TIMEOUTS
 
-_BYTES_OF_A_VALUE: Final = 500  # the assumed size of a value, to size the index if there is no `maxsize`
+# Without a `maxsize`, the index has room for one value in so many bytes. An entry with a value of 100 bytes takes 370.
+_BYTES_OF_A_VALUE: Final = 250
 _UNLIMITED_BYTES: Final = 1 << 32
+_UNLIMITED_VALUES: Final = 1 << 23
 
 _log = logging.getLogger("crdtcache")
 
@@ -56,7 +58,10 @@ def _new_writer(table: Table, traceless: int) -> compiled.SharedMemoryWriter:
     max_bytes = table.budget.max_bytes or _UNLIMITED_BYTES
     # The index gets room for twice the values. A key whose bucket is full evicts another copy, which followers must
     # then ask for.
-    values = 2 * min(maxsize, max_bytes // 100) if maxsize else max_bytes // _BYTES_OF_A_VALUE
+    if maxsize:
+        values = 2 * min(maxsize, max_bytes // 100)
+    else:
+        values = max_bytes // _BYTES_OF_A_VALUE if table.budget.max_bytes else _UNLIMITED_VALUES
     descriptor = compiled.new_memory_file()
     try:
         return compiled.SharedMemoryWriter(

@@ -18,6 +18,7 @@ KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "disk": ("disk", "aside", "disk-loss"),
     "overflow": ("overflow", "overflow-loss"),
     "memory": (
+        "maxsize",
         "evicted-keys",
         "disk-keys",
         "python-table",
