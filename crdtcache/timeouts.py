@@ -154,6 +154,9 @@ class Timeouts:
     Both together stay below the 30 s after which gunicorn kills a worker that has not finished its import.
     """
 
+    foreign_port_s: float = 600.0
+    """A node leaves a port to the owner that has refused it, until that owner has been away for this long."""
+
     port_release_s: float = 0.5
     """A node that ends does not answer any more, and frees its port within this time."""
 

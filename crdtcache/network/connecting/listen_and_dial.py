@@ -9,7 +9,7 @@ Connections that have not completed the handshake are limited in number, time an
 
 All workers of one service want the same port. The first one gets it. The others listen at free ports and call the
 first. When it ends, another worker inherits the port, so that a seed with this port always finds a node.
-The port of another service is not inherited, or that service would lose it at its next restart.
+The port of an owner that refuses this node is not inherited, or that service would lose it at its next restart.
 
 Without `listen=`, a node also opens the port at which `peers=` names its own machine, if nothing listens there. It
 keeps the default port, at which others may call it.
@@ -23,6 +23,7 @@ import copy
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from math import inf
 from typing import TypeAlias
 
 import trio
@@ -94,7 +95,7 @@ class Listener:
         self._compress = compress
         self._parent = parent
         self._awaits_port = awaits_port
-        self._has_foreign_owner = False  # whether the taken port is known to be that of another service
+        self._foreign_until_s = -inf  # until this time of trio, the taken port counts as that of another service
         self._tuning = tuning
         self._given = str(parse(replica.profile.advertise, "advertise=")) if replica.profile.advertise else ""
         if self._given and parse(self._given, "advertise=").wildcard:
@@ -234,9 +235,8 @@ class Listener:
         inherited: Sequence[trio.abc.Listener[trio.abc.Stream]] = ()
         while not inherited:
             await trio.sleep(_INHERIT_S * rng.uniform(0.8, 1.2))
-            if self._has_foreign_owner:
-                return
-            inherited = tcp_sockets.inherit(listening.hosts, taken)
+            if trio.current_time() > self._foreign_until_s:
+                inherited = tcp_sockets.inherit(listening.hosts, taken)
         self._add_listeners(nursery, inherited)
         _log.info("listening at port %d too, which is free now", taken.port)
         self.address = str(self._as_advertised(listening).address)
@@ -253,7 +253,8 @@ class Listener:
         if self._listen != "auto" or self._listening is None or self._nursery is None:
             return
         seed = parse(address, "peers")
-        if seed.port != self._port_of_seeds() or not tcp_sockets.is_own_host(seed):
+        is_own_name = self._listening.address.wildcard and self._seeds.is_own_name(address)
+        if seed.port != self._port_of_seeds() or not (is_own_name or tcp_sockets.is_own_host(seed)):
             return
         with self._lock:
             advertised = [member.record.advertise for member in self._replica.members.known.values()]
@@ -274,7 +275,7 @@ class Listener:
             return
         other = await self._admission.probe(stream, str(taken), quietly=True)
         if other is None:
-            self._has_foreign_owner = True
+            self._foreign_until_s = inf
         elif not self._links:
             self.conditions.begin(
                 "apart",
@@ -430,9 +431,10 @@ class Listener:
         """Note that the node at `address` refuses this one. Returns advice if it is the owner of the taken port."""
         port = self._port_of_seeds()
         advice = tcp_sockets.advice(self._listening, address, port)
-        # If the seeds have the taken port, its owner may be an old worker of this service, with a former secret.
-        if advice and port is not None:
-            self._has_foreign_owner = True
+        if advice:
+            # If the seeds have the taken port, its owner may be an old worker of this service, with a former secret.
+            # The port is then needed, so it is inherited once the owner has been away for longer than a restart takes.
+            self._foreign_until_s = trio.current_time() + (TIMEOUTS.foreign_port_s if port is None else inf)
         return advice
 
     def _port_of_seeds(self) -> int | None:

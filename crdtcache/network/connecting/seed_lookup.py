@@ -20,7 +20,7 @@ from typing import TypeAlias, TypeVar
 
 import trio
 
-from crdtcache.config.addresses import Address, parse_peers
+from crdtcache.config.addresses import Address, parse, parse_peers
 from crdtcache.timeouts import TIMEOUTS
 
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
@@ -62,6 +62,11 @@ class Seeds:
     def changing(self) -> bool:
         """Whether another lookup can give another result."""
         return self._ask is not None or any(seed.ip is None for seed in self.given)
+
+    def is_own_name(self, address: str) -> bool:
+        """Whether the loopback `address` stands for a seed with this machine's name. Debian gives that 127.0.1.1."""
+        names = [str(seed) for seed in self.given if not seed.loopback]
+        return parse(address, "peers").loopback and any(address in self._addresses.get(name, ()) for name in names)
 
     async def resolve(self, limiter: trio.CapacityLimiter) -> tuple[list[str], dict[str, str]]:
         """All addresses of all seeds as "ip:port", and the reason for each seed without an answer.

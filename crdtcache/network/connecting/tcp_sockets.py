@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import ipaddress
+import logging
 import socket
 from collections.abc import Sequence
 from contextvars import ContextVar
@@ -26,6 +27,8 @@ _UNSENT_BYTES = 131_072  # with more unsent bytes in the kernel, the link counts
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 CONNECTION_REFUSED = "Connection refused"
 """The result of `call` if the host is there, and no process listens."""
+
+_log = logging.getLogger("crdtcache")
 
 
 async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
@@ -160,6 +163,9 @@ async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -
         hosts = [wanted.host]
         if wanted.ip is None and not wanted.wildcard:
             hosts = await _own_addresses(wanted, what)
+            if not wanted.loopback and all(Address(host, 0).loopback for host in hosts):
+                text = "%s is %s here, as in Debian's /etc/hosts, so no other host can call it: write listen='*:%d'"
+                _log.warning(text, what, hosts[0], wanted.port)
     if exposed and not all(Address(host, 0).loopback for host in hosts):
         exposes = "this node" if listen == "auto" else what
         raise ConfigError(f"{exposes} can be reached from other machines, and {exposed}, or listen='127.0.0.1'")

@@ -13,6 +13,8 @@ import pytest
 
 from crdtcache import JoinRefused, Node
 from crdtcache.network.connecting import listen_and_dial, tcp_sockets
+from crdtcache.config import addresses
+from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -60,6 +62,25 @@ def test_replicas_and_followers_work_behind_the_smallest_mtu_of_ipv6():
 
 def test_a_link_that_keeps_breaking_is_a_condition_on_both_sides():
     behind_tunnel(1_000, both_report_the_link)
+
+
+@pytest.mark.parametrize("differs", [{"cluster": "second"}, {"secret": "another one"}])
+def test_a_neighbour_with_the_same_seeds_takes_the_port_only_if_its_owner_stays_away(monkeypatch, caplog, differs):
+    caplog.set_level("INFO", "crdtcache")
+    default_port = free_port()
+    monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", default_port)
+    monkeypatch.setattr(addresses, "DEFAULT_PORT", default_port)
+    monkeypatch.setattr(listen_and_dial, "_INHERIT_S", 0.01)
+    seeds = [f"127.0.0.1:{default_port}"]
+    with Node(seeds) as first, Node(seeds, **differs) as second:
+        eventually(lambda: any(each["kind"] == "refused" for each in second.status()["condition_records"]))
+        first.close()
+        time.sleep(0.3)  # many chances to inherit
+        monkeypatch.setattr(TIMEOUTS, "foreign_port_s", 0.0)
+        with Node(seeds) as restarted:
+            assert restarted.status()["address"] == seeds[0]
+            eventually(lambda: any(each["kind"] == "strangers" for each in restarted.status()["condition_records"]))
+        eventually(lambda: "which is free now" in caplog.text)
 
 
 def test_a_second_service_leaves_the_default_port_to_the_first(monkeypatch):

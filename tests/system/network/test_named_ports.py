@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+import trio
+
 from crdtcache import Node
-from crdtcache.network.connecting import tcp_sockets
+from crdtcache.network.connecting import seed_lookup, tcp_sockets
 from tests.ports import free_port
 
 
@@ -22,3 +25,18 @@ def test_a_node_opens_the_port_at_which_its_peers_name_its_machine(monkeypatch):
         assert other.wait_ready(60, min_peers=1)
         assert named.wait_replicated(timeout=60)
         assert other["key"] == 1
+
+
+@pytest.mark.parametrize(("name", "is_own"), [("web1", True), ("web2", False), ("localhost", False)])
+def test_a_seed_whose_name_resolves_to_loopback_is_this_machine(monkeypatch, name, is_own):
+    hosts = {"web1": "127.0.1.1", "web2": "192.0.2.2", "localhost": "127.0.0.1"}
+    monkeypatch.setattr(seed_lookup, "hosts_of", lambda name: [hosts[name]])
+    seeds = seed_lookup.Seeds([f"{each}:7000" for each in hosts])
+    trio.run(seeds.resolve, trio.CapacityLimiter(1))
+    assert seeds.is_own_name(f"{hosts[name]}:7000") == is_own
+
+
+def test_listening_at_such_a_name_is_warned_of(monkeypatch, caplog):
+    monkeypatch.setattr(tcp_sockets, "hosts_of", lambda _: ["127.0.0.1"])
+    with Node(listen="web1:0"):
+        assert "no other host can call it" in caplog.text
