@@ -80,6 +80,11 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     return Address(host, int(port))
 
 
+def has_port(text: str) -> bool:
+    """Whether the address in `text` names a port. Raises `ConfigError` if it is malformed."""
+    return bool(_host_and_port(text, "peers")[1])
+
+
 def _host_and_port(text: str, what: str) -> tuple[str, str]:
     host = without_scheme(text)
     port = ""

@@ -193,7 +193,7 @@ class Settings:
             given,
             cluster=own_cluster(given.cluster),
             name=given.name or default_name(),
-            maxsize=_default_maxsize(given.max_bytes) if given.maxsize is MAXSIZE else given.maxsize,
+            maxsize=default_maxsize(given.max_bytes) if given.maxsize is MAXSIZE else given.maxsize,
             has_default_maxsize=given.maxsize is MAXSIZE,
             max_value_bytes=largest,
             join_timeout=tuning.join_ms / 1_000,
@@ -220,17 +220,19 @@ class Settings:
         return {name: each.show(getattr(self, name)) for name, each in ARGUMENTS.items() if each.show is not None}
 
 
-ARGUMENTS: Final[dict[str, Argument]] = {each.name: each.metadata["argument"] for each in fields(Settings) if each.metadata}
+ARGUMENTS: Final[dict[str, Argument]] = {
+    each.name: each.metadata["argument"] for each in fields(Settings) if each.metadata
+}
 """Every argument of `Node` by name, in the order of its signature."""
 
 
-def _default_maxsize(max_bytes: int | None) -> int:
+def default_maxsize(max_bytes: int | None) -> int:
     """The limit on the number of values for a user who has set only `max_bytes`.
 
     Refused: no limit. CPython does not reuse the memory of small values for large ones. A cache that small values can
     fill therefore needs more memory than the containers of its users were planned for (docs/memory.md).
 
-    >>> _default_maxsize(64_000_000), _default_maxsize(2_560_000_000)
+    >>> default_maxsize(64_000_000), default_maxsize(2_560_000_000)
     (100000, 1000000)
     """
     return MAXSIZE * max(max_bytes or 0, _MAX_BYTES) // _MAX_BYTES

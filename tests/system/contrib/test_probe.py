@@ -14,11 +14,11 @@ import pytest
 import trio
 
 from crdtcache import ConfigError, Node
+from crdtcache.cli import recipes
 from crdtcache.contrib._shared import served_nodes
 from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.contrib.probe import ProbeASGI, ProbeWSGI
 from tests.extras import needed
-from tests.pages import PAGES
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -106,20 +106,11 @@ def test_an_alias_of_django_with_wrong_settings_fails_it(options, status):
     assert done.stdout.startswith(status)
 
 
-def test_the_recipes_of_the_manual_share_one_set_up():
-    page = PAGES["docs/production.md"]
-    variables = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]  # the units of systemd read these very lines
-    recipes = [each for each in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL) if "kind: Job" not in each]
-    assert len(recipes) == page.count("EnvironmentFile=/etc/shop.env") == 2
-    for recipe in recipes:
-        assert re.search(r"ONE_COPY_PER_HOST(: |, value: )process", recipe)
-        assert "/readyz" in recipe
-        assert {*re.findall(r"CRDTCACHE_(\w+)", recipe)} >= set(re.findall(r"CRDTCACHE_(\w+)", variables))
-
-
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 def test_the_health_check_of_compose_follows_the_probe(adapted):
-    [script] = re.findall(r"\[CMD, bash, -c, '(.*)']", PAGES["docs/production.md"])
+    [script] = re.findall(
+        r"\[CMD, bash, -c, '(.*)']", recipes.compose(recipes.Service("shop", [], 7000, "/data", "1MB"))
+    )
     with make_server("127.0.0.1", 0, ProbeWSGI(None)) as server:
 
         def check():
@@ -130,16 +121,3 @@ def test_the_health_check_of_compose_follows_the_probe(adapted):
         assert check() == 1
         adapted.append(Node(listen=None, control=False).start())
         assert check() == 0
-
-
-@pytest.mark.parametrize(
-    ("typed", "printed"), [("'10.0.0.2, 10.0.0.3'", "10.0.0.2, 10.0.0.3\n"), ("10.0.0.2, 10.0.0.3", "")]
-)
-def test_the_script_for_shells_runs_no_command_without_a_line_of_the_variables(tmp_path, typed, printed):
-    script = re.search(r"(#!/bin/sh\n.*?)```", PAGES["docs/production.md"], re.DOTALL)[1]
-    script = script.replace("/etc/", "./").replace("/opt/shop", ".")
-    (tmp_path / "shop.env").write_text(f"CRDTCACHE_PEERS={typed}\nCRDTCACHE_CLUSTER=shop\n")
-    command = ["sh", "-c", script, "shop-run", "sh", "-c", 'echo "$CRDTCACHE_PEERS"']
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert done.stdout == printed
-    assert (done.returncode == 0) == bool(printed)

@@ -7,7 +7,6 @@ and all of it ends with the drill.
 from __future__ import annotations
 
 import os
-import secrets
 import signal
 import stat
 import subprocess
@@ -16,6 +15,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from crdtcache.config.env_and_url import from_url
 from tests.system.drill.users import request
 
 USER = 65_534
@@ -56,9 +56,9 @@ class Site:
         self.has_pods = has_pods
         self.hosts = []
         self.directory = Path("/run")
+        self.settings = from_url(recipe.variables["CRDTCACHE_URL"])
         self.variables = {
             **recipe.variables,
-            "CRDTCACHE_SECRET": secrets.token_hex(32),
             "CRDTCACHE_MAXSIZE": str(MAXSIZE),
             "PYTHONPATH": str(checkout),
             "PATH": os.environ["PATH"],
@@ -73,10 +73,11 @@ class Site:
         _ip("link set switch up")
 
     def publish(self):
-        """Give the name in CRDTCACHE_PEERS the addresses of all pods, ready or not."""
+        """Give the name in the URL the addresses of all pods, ready or not."""
         lines = ["127.0.0.1 localhost", *(f"{host.address} {host.name}" for host in self.hosts)]
         if self.has_pods:
-            lines += [f"{host.address} {self.variables['CRDTCACHE_PEERS']}" for host in self.hosts if host.server]
+            name = self.settings["peers"].partition(":")[0]
+            lines += [f"{host.address} {name}" for host in self.hosts if host.server]
         with (self.directory / "hosts").open("r+") as file:  # in one write, so that no lookup finds it empty
             file.write("\n".join(lines).ljust(2_000, "\n"))
 
@@ -91,7 +92,7 @@ class Host:
         self.server = None
         self._site = site
         self._root = site.directory / self.name
-        self._state = f"{self._root}{site.variables['CRDTCACHE_PATH']}"
+        self._state = f"{self._root}{site.settings['path']}"
         self.log = self._root / "log"
         for directory in (Path(self._state), self._root / "tmp"):
             directory.mkdir(0o700, parents=True)

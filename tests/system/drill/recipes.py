@@ -1,9 +1,12 @@
-"""The commands, variables, time limits and start-up code of the production set-up, from the text of the manual."""
+"""The commands, variables, time limits and start-up code of production, from `crdtcache init` and the manual."""
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import subprocess
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -37,29 +40,48 @@ def _block(page, word):
     return next(block for block in re.findall(r"```\w+\n(.*?)```", page, re.DOTALL) if word in block)
 
 
+def _init(*arguments):
+    """The files that `crdtcache init` prints, and the line with the URL."""
+    command = [sys.executable, "-m", "crdtcache", "init", "shop", *arguments]
+    variables = {name: text for name, text in os.environ.items() if not name.startswith("CRDTCACHE_")}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+    return done.stdout, done.stderr
+
+
+def variables_in(file):
+    return dict(word.split("=", 1) for word in shlex.split(file, comments=True))
+
+
+def files_in(printed):
+    """The text of each file in the output of `crdtcache init --systemd`, by its name."""
+    _, *parts = re.split(r"(?m)^# /\S*/(\S+)\n", printed)
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
 def _command(page, framework):
-    pattern = r"ExecStart=\S*/(gunicorn [^\n]*)" if framework == "django" else r"`(uvicorn [^`]*)`"
-    return shlex.split(re.sub(r"--workers \d+", f"--workers {WORKERS}", _find(pattern, page)))
+    if framework == "django":
+        command = _find(r"ExecStart=\S*/(gunicorn [^\n]*)", _init("host2", "--systemd")[0])
+    else:
+        command = _find(r"`(uvicorn [^`]*)`", page)
+    return shlex.split(re.sub(r"--workers \d+", f"--workers {WORKERS}", command))
 
 
 def kubernetes(page, framework):
-    manifest = _block(page, "kind: Deployment")
-    variables = dict(re.findall(r"{name: (CRDTCACHE_\w+), value: ([^}]*)}", manifest))
+    manifest, file = _init("--kubernetes")
+    variables = variables_in(file) | dict(re.findall(r'{name: (CRDTCACHE_\w+), value: "([^}]*)"}', manifest))
     pre_stop_s = int(_find(r'preStop: .*?\[sleep, "(\d+)"]', manifest))
     grace_s = int(_find(r"terminationGracePeriodSeconds: (\d+)", manifest))
     return Recipe(_command(page, framework), variables, pre_stop_s, grace_s - pre_stop_s)
 
 
 def systemd(page, framework):
-    units = {
-        name: dict(re.findall(r"(?m)^(\w+)=(.*)", text))
-        for name, text in re.findall(r"# /etc/systemd/system/([\w-]+)\.service\n(.*?)```", page, re.DOTALL)
-    }
+    printed, file = _init("10.0.0.2,10.0.0.3", "--systemd")
+    files = files_in(printed)
+    wrapper = files.pop("shop-run")
+    units = {name.removesuffix(".service"): dict(re.findall(r"(?m)^(\w+)=(.*)", text)) for name, text in files.items()}
     units["shop-celery"] = {**units["shop"], "PartOf": _find(r"`PartOf=([\w.]+)`", page)}
-    file = _block(page, "CRDTCACHE_PEERS=")
-    variables = dict(re.findall(r"(?m)^(\w+)=(.*)", file))
     stop_s = min(int(unit["TimeoutStopSec"]) for unit in units.values())
-    return Recipe(_command(page, framework), variables, 0, stop_s, units, file, _block(page, "set -a"))
+    return Recipe(_command(page, framework), variables_in(file), 0, stop_s, units, file, wrapper)
 
 
 def write_service(page, framework, directory):

@@ -1,4 +1,4 @@
-"""A machine whose units and shell commands run as the manual's files for systemd say."""
+"""A machine whose units and shell commands run as the files of `crdtcache init --systemd` say."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.system.drill.hosts import START_S, Host, send_signal
+from tests.system.drill.recipes import variables_in
 from tests.waiting import eventually
 
 CACHE, WEB, JOBS = "shop-cache", "shop", "shop-celery"
@@ -44,13 +45,12 @@ class Machine(Host):
 
     def configure(self, **variables):
         with self._file.open("a") as file:
-            file.writelines(f"{name}={value}\n" for name, value in variables.items() if name != "PATH")
+            file.writelines(f"{name}='{value}'\n" for name, value in variables.items() if name != "PATH")
 
     def start_unit(self, name):
         unit = self._site.recipe.units[name]
         assert unit["EnvironmentFile"] == "/etc/shop.env"
-        # systemd keeps a comment after a value.
-        variables = dict(line.split("=", 1) for line in self._file.read_text().splitlines() if line[0] != "#")
+        variables = variables_in(self._file.read_text())
         variables |= {"UNIT": name, "PATH": self._site.variables["PATH"]}
         if unit.get("Type") == "notify":
             variables["NOTIFY_SOCKET"] = self._manager.getsockname()

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from crdtcache import JoinRefused, Node
-from crdtcache.network.connecting import listen_and_dial, tcp_sockets
 from crdtcache.config import addresses
+from crdtcache.network.connecting import listen_and_dial, tcp_sockets
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import eventually

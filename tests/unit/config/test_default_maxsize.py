@@ -30,7 +30,7 @@ def test_only_the_default_grows_with_max_bytes(arguments, maxsize):
     ids=["room is left", "nothing is evicted", "the user has chosen it", "most memory is used"],
 )
 def test_the_condition_names_a_default_that_wastes_room(monkeypatch, arguments, count, size, is_named):
-    monkeypatch.setattr(settings, "_default_maxsize", lambda _: 100)
+    monkeypatch.setattr(settings, "default_maxsize", lambda _: 100)
     node = Node(max_bytes="1MB", **arguments)
     node.set_many({number: bytes(size) for number in range(count)})
     kinds = [each["kind"] for each in node.status()["condition_records"]]

@@ -1,0 +1,194 @@
+"""The files that deploy a service with Kubernetes, Docker Compose or systemd, as `crdtcache init` prints them.
+
+This is their only copy: docs/production.md explains them, and tests/system/drill runs them. They assume a service on
+port 8000 with the probe at /readyz. None of them has the secret.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from math import ceil
+from typing import Final, NamedTuple
+
+from crdtcache.config.addresses import Address
+from crdtcache.config.times_and_sizes import byte_count
+
+# The memory of a full replica process in multiples of `max_bytes`, if small values can fill it (docs/memory.md).
+_MEMORY_FACTOR: Final = 3
+_WORKER_BYTES: Final = 400_000_000  # what a container gets beside that, for about four small workers
+_STEP_MIB: Final = 64
+
+
+class Service(NamedTuple):
+    """What the recipes need to know. `app` is a result of `app_name`, and `port` the one at which the nodes listen."""
+
+    app: str
+    seeds: Sequence[Address]
+    port: int
+    path: str
+    max_bytes: str
+
+    @property
+    def memory_mib(self) -> int:
+        """The memory limit of its container."""
+        needed = _MEMORY_FACTOR * byte_count(self.max_bytes, "max_bytes") + _WORKER_BYTES
+        return ceil(needed / (_STEP_MIB << 20)) * _STEP_MIB
+
+
+def app_name(cluster: str) -> str:
+    """A name for a cluster's service that Kubernetes, systemd and `useradd` all accept.
+
+    >>> app_name("Shop_Production"), app_name("24/7"), app_name("日本")
+    ('shop-production', 'app-24-7', 'app')
+    """
+    name = re.sub("[^a-z0-9]+", "-", cluster.lower()).strip("-")
+    return (name if name[:1].isalpha() else f"app-{name}")[:31].rstrip("-")
+
+
+def kubernetes(service: Service) -> str:
+    """The manifest of a Deployment, with the headless service by which its pods find each other."""
+    app, path = service.app, json.dumps(service.path)
+    own_name = re.match(r"([a-z][a-z0-9-]*)($|\.[a-z0-9-]+\.svc\b)", service.seeds[0].host)
+    headless = own_name[1] if own_name and len(service.seeds) == 1 else f"{app}-cache"
+    label = json.dumps(app)  # YAML would read a name such as "no" as a flag
+    return f"""\
+# Save the line with CRDTCACHE_URL of this region as {app}.env, and run:
+#   kubectl create secret generic {app}-cache --from-env-file={app}.env
+apiVersion: v1
+kind: Service
+metadata: {{name: {headless}}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true      # pods find each other before they are ready
+  selector: {{app: {label}}}
+  ports: [{{name: tcp-crdtcache, port: {service.port}}}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{name: {label}}}
+spec:
+  replicas: 3                         # at least two, because an emptyDir ends with its pod
+  strategy: {{rollingUpdate: {{maxSurge: 1, maxUnavailable: 0}}}}
+  selector: {{matchLabels: {{app: {label}}}}}
+  template:
+    metadata: {{labels: {{app: {label}}}}}
+    spec:
+      terminationGracePeriodSeconds: 65
+      containers:
+        - name: web
+          image: {app}/web      # your image, which serves at port 8000
+          resources:                  # {_MEMORY_FACTOR} times CRDTCACHE_MAX_BYTES, plus your workers
+            requests: {{cpu: 500m}}
+            limits: {{memory: {service.memory_mib}Mi}}
+          envFrom: [{{secretRef: {{name: {app}-cache}}}}]
+          env: [{{name: CRDTCACHE_MAX_BYTES, value: "{service.max_bytes}"}}]
+          readinessProbe: {{httpGet: {{path: /readyz, port: 8000}}, periodSeconds: 5, timeoutSeconds: 5}}
+          lifecycle: {{preStop: {{exec: {{command: [sleep, "5"]}}}}}}    # until no more requests come
+          volumeMounts: [{{name: cache, mountPath: {path}}}, {{name: tmp, mountPath: /tmp}}]
+      volumes: [{{name: cache, emptyDir: {{}}}}, {{name: tmp, emptyDir: {{}}}}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{name: {label}}}
+spec: {{maxUnavailable: 1, selector: {{matchLabels: {{app: {label}}}}}}}
+"""
+
+
+def compose(service: Service) -> str:
+    """The Compose file of one host."""
+    port, volume = service.port, json.dumps(f"cache:{service.path}".replace("$", "$$"))
+    check = r'exec 3<>/dev/tcp/127.0.0.1/8000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep -q ^ready <&3'
+    return f"""\
+# On each host, put the line with CRDTCACHE_URL of its region into .env, and its own address as HOST_IP.
+# Then run `docker compose up --wait` on one host after the other.
+services:
+  web:
+    image: {service.app}/web      # your image, which serves at port 8000
+    init: true
+    mem_limit: {service.memory_mib}m      # {_MEMORY_FACTOR} times CRDTCACHE_MAX_BYTES, plus your workers
+    ports: ["8000:8000", "${{HOST_IP:?}}:{port}:{port}"]
+    environment:
+      CRDTCACHE_URL: "${{CRDTCACHE_URL:?}}"
+      CRDTCACHE_ADVERTISE: "${{HOST_IP:?}}:{port}"
+      CRDTCACHE_MAX_BYTES: "{service.max_bytes}"
+    volumes: [{volume}]      # the image must have this folder, owned by its user
+    healthcheck:      # in bash, because Python's slim images have no curl
+      test: [CMD, bash, -c, '{check}']
+      interval: 5s
+      start_period: 60s
+    stop_grace_period: 60s
+volumes: {{cache: }}
+"""
+
+
+def systemd(service: Service) -> str:
+    """The units of the replica and of the service, and a script that gives a shell the same settings."""
+    app = service.app
+    # `printenv` would do, but it writes the secret into the journal.
+    check = """ExecStartPre=/bin/sh -c 'test -n "$$CRDTCACHE_URL"'"""
+    if state := re.fullmatch(r"/var/lib/([\w./-]+)", service.path, re.ASCII):
+        folder = f"StateDirectory={state[1]}\nStateDirectoryMode=0700"
+    else:
+        folder = f"# Create the folder {json.dumps(service.path)} with the owner {app} and mode 700."
+    return f"""\
+# Put the line with CRDTCACHE_URL of this region into /etc/{app}.env, with the owner root:{app} and mode 640.
+# Save these three files, and run `systemctl enable --now {app}` on all hosts together.
+
+# /etc/systemd/system/{app}-cache.service
+[Unit]
+Wants=network-online.target
+After=network-online.target
+
+[Service]
+Type=notify
+User={app}
+EnvironmentFile=/etc/{app}.env
+{check}
+ExecStart=/opt/{app}/.venv/bin/crdtcache serve
+{folder}
+TimeoutStartSec=infinity
+TimeoutStopSec=60
+WatchdogSec=10
+WatchdogSignal=SIGKILL
+Restart=always
+RestartSec=2
+
+# /etc/systemd/system/{app}.service
+[Unit]
+Wants={app}-cache.service
+After={app}-cache.service
+
+[Service]
+User={app}
+EnvironmentFile=/etc/{app}.env
+{check}
+WorkingDirectory=/opt/{app}
+ExecStart=/opt/{app}/.venv/bin/gunicorn --workers 4 --bind :8000 {app.replace("-", "_")}.wsgi
+ExecStartPost=/usr/bin/curl -fs --retry 80 --retry-delay 1 --retry-all-errors http://127.0.0.1:8000/readyz
+ExecReload=/bin/kill -HUP $MAINPID
+TimeoutStopSec=60
+OOMPolicy=continue
+Restart=on-failure
+
+[Install]
+WantedBy=multi-user.target
+
+# /usr/local/bin/{app}-run
+#!/bin/sh
+# For shells and cron jobs, as in: sudo -u {app} {app}-run python manage.py shell
+unset TMPDIR
+set -ae
+. /etc/{app}.env
+: "${{CRDTCACHE_URL:?is not set: put single quotes around it in /etc/{app}.env}}"
+PATH=/opt/{app}/.venv/bin:$PATH
+cd /opt/{app} && exec "$@"
+"""
+
+
+RECIPES: Final[Mapping[str, Callable[[Service], str]]] = {
+    "kubernetes": kubernetes,
+    "compose": compose,
+    "systemd": systemd,
+}

@@ -1,0 +1,193 @@
+"""`crdtcache init` prints URLs that nodes read as they were meant, and files that their programs accept."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.cli.commands import main
+from crdtcache.config.host_defaults import own_cluster
+from crdtcache.node import assembly_of
+from tests.extras import needed
+from tests.system.drill.recipes import files_in
+
+SECRET = "k3/Vq8+example secret#of@the%41tests="
+SEVEN = {
+    "PEERS": "10.0.0.2, [2001:db8::3]",
+    "CLUSTER": "shop production/1",
+    "SECRET": f"{SECRET},the-next-one",
+    "ONE_COPY_PER_HOST": "process",
+    "PATH": "/var/lib/shop's cache & more",
+    "JOIN_TIMEOUT": "1d",
+    "CLOSE_TIMEOUT": "25s",
+}
+
+
+@pytest.fixture
+def init(capsys):
+    def run(line, status=0):
+        assert main(["init", *shlex.split(line)]) == status
+        return capsys.readouterr()
+
+    return run
+
+
+def urls_in(printed):
+    return [word.removeprefix("CRDTCACHE_URL=") for word in shlex.split(printed, comments=True)]
+
+
+def settings_of(node):
+    return replace(assembly_of(node).settings, name="", has_default_maxsize=False)
+
+
+def set_variables(monkeypatch, variables):
+    for name, text in variables.items():
+        monkeypatch.setenv(f"CRDTCACHE_{name}", text)
+
+
+def test_each_region_gets_the_same_cluster(init):
+    printed = init("shop eu=eu1, eu2 --path /var/lib/shop-cache us=2001:db8::1").out
+    eu, us = (settings_of(Node.from_url(url)) for url in urls_in(printed))
+    assert (eu.region, replace(us, region="eu")) == ("eu", eu)
+    port = eu.listen.removeprefix("*:")
+    assert 27_100 <= int(port) < 28_000
+    assert eu.peers == [f"eu1:{port}", f"eu2:{port}", f"[2001:db8::1]:{port}"]
+    assert (eu.cluster, eu.path, eu.one_copy_per_host) == (own_cluster("shop"), "/var/lib/shop-cache", "process")
+    assert not eu.exposed
+
+
+def test_each_run_has_a_new_secret_and_each_name_a_port(init):
+    first, again, other = (settings_of(Node.from_url(*urls_in(init(f"{name} a,b").out))) for name in "xxy")
+    assert first.secret != again.secret
+    assert first.listen == again.listen != other.listen
+
+
+def test_a_port_of_one_host_is_that_of_all(init):
+    assert "@a:7000,b:7000/" in init("shop a b:7000").out
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("", "name a new cluster and its hosts"),
+        ("shop", "name a new cluster and its hosts"),
+        ("eu=eu1 us=us1", "the name of the cluster comes first"),
+        ("shop eu=", "eu= names no host"),
+        ("shop a us=b", "of all hosts or of none"),
+        ("shop eu=a us=a", "a is in the regions eu and us"),
+        ("shop a:http", "is not a number"),
+    ],
+)
+def test_a_wrong_command_line_is_named(init, line, said):
+    out, error = init(line, status=2)
+    assert (out, said in error) == ("", True), error
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {},
+        {"PEERS": "a:7000;b:7000", "REGION": "eu", "MAX_BYTES": "1GB", "TTL": "1h", "COMPRESS": "off"},
+        {"LISTEN": "0.0.0.0:7000", "MAXSIZE": "none", "CLOSE_TIMEOUT": "40s", "SECRET": f'"{SECRET}"'},
+        {"LISTEN": "10.0.0.2:7000", "ADVERTISE": "192.0.2.1:7000", "ZONE": "a"},
+        {"SECRET": "none", "TLS": "ca.crt,tls.crt,tls.key,*.cache.example"},
+    ],
+)
+def test_the_url_of_a_running_cluster_has_the_very_same_settings(init, monkeypatch, more):
+    set_variables(monkeypatch, SEVEN | more)
+    before, printed = settings_of(Node.from_env()), init("").out
+    for variable in re.search(r"# The URL replaces (.*)\.", printed)[1].split(", "):
+        monkeypatch.delenv(variable)
+    [url] = urls_in(printed)
+    monkeypatch.setenv("CRDTCACHE_URL", url)
+    assert settings_of(Node.from_env()) == before
+    assert "preset=production" in url
+    assert "192.0.2.1" not in url
+    assert urls_in(init("").out) == [url]
+
+
+def test_a_secret_in_a_file_stays_there(init, monkeypatch, tmp_path):
+    (tmp_path / "secret").write_text("hush-hush")
+    set_variables(monkeypatch, {"PEERS": "a,b", "SECRET_FILE": str(tmp_path / "secret")})
+    printed = init("").out
+    assert "hush" not in printed
+    assert "# Keep CRDTCACHE_SECRET_FILE." in printed
+
+
+@pytest.mark.parametrize("variables", [{"SECRET": SECRET}, {"SECRET": SECRET, "PEERS": "a"}])
+def test_names_and_hosts_do_not_split_a_running_cluster(init, monkeypatch, variables):
+    set_variables(monkeypatch, variables)
+    before = settings_of(Node.from_env(peers="a"))
+    after = settings_of(Node.from_url(*urls_in(init("shop eu=a,b").out)))
+    assert (after.cluster, after.secret, after.listen) == (before.cluster, before.secret, "auto")
+
+
+def test_staging_does_not_get_the_secret_of_production(init, monkeypatch):
+    set_variables(monkeypatch, SEVEN)
+    assert "For a new cluster 'staging', unset them" in init("staging a,b", status=2).err
+
+
+def test_the_variable_of_a_laptop_names_no_cluster(init, monkeypatch):
+    set_variables(monkeypatch, {"PEERS": "localhost"})
+    assert not settings_of(Node.from_url(*urls_in(init("shop a,b").out))).exposed
+
+
+@pytest.mark.parametrize("recipe", ["kubernetes", "compose", "systemd"])
+def test_the_files_have_no_secret(init, recipe):
+    files, urls = init(f"shop eu=a us=b --{recipe}")
+    eu, _ = (settings_of(Node.from_url(url)) for url in urls_in(urls))
+    assert eu.secret[0].decode() not in files
+    assert eu.path == "/var/lib/shop-cache"
+    assert "/readyz" in files
+
+
+def test_the_manifest_fits_its_url(init):
+    manifest, urls = init("My_Shop --kubernetes")
+    service, deployment, _ = needed("yaml").safe_load_all(manifest)
+    settings = settings_of(Node.from_url(*urls_in(urls)))
+    assert settings.peers == [f"{service['metadata']['name']}:{service['spec']['ports'][0]['port']}"]
+    pod = deployment["spec"]["template"]
+    assert pod["metadata"]["labels"] == service["spec"]["selector"] == {"app": "my-shop"}
+    [container] = pod["spec"]["containers"]
+    assert container["volumeMounts"][0]["mountPath"] == settings.path
+    assert container["env"] == [{"name": "CRDTCACHE_MAX_BYTES", "value": "128MB"}]
+    assert container["resources"]["limits"] == {"memory": "768Mi"}
+
+
+def test_the_files_of_a_running_cluster_keep_its_name_port_and_size(init, monkeypatch):
+    set_variables(monkeypatch, SEVEN | {"PEERS": "web-cache", "MAX_BYTES": "1GB"})
+    service, *_ = needed("yaml").safe_load_all(init("--kubernetes").out)
+    assert service["metadata"]["name"] == "web-cache"
+    web = needed("yaml").safe_load(init("--compose").out)["services"]["web"]
+    assert (web["mem_limit"], web["volumes"]) == ("3264m", [f"cache:{SEVEN['PATH']}"])
+    assert web["ports"][1].endswith(f":{service['spec']['ports'][0]['port']}")
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+@pytest.mark.parametrize("path", ["/var/lib/shop-cache", "/srv/the cache"])
+def test_systemd_accepts_the_units(init, tmp_path, path):
+    files = files_in(init(f"shop a,b --systemd --path '{path}'").out)
+    units = [tmp_path / name for name in files if name.endswith(".service")]
+    for unit in units:  # it checks that the programs exist
+        unit.write_text(re.sub(r"/opt/shop/\.venv/bin/\w+|/usr/bin/curl|/bin/kill", sys.executable, files[unit.name]))
+    done = subprocess.run(["systemd-analyze", "verify", *units], capture_output=True, text=True, check=False)
+    assert (len(units), done.returncode) == (2, 0), done.stderr
+    assert "shop" not in done.stderr
+
+
+@pytest.mark.parametrize("quote", ["'", ""])
+def test_the_script_for_shells_runs_no_command_without_the_url(init, tmp_path, quote):
+    files, urls = init("shop a,b --systemd")
+    [url] = urls_in(urls)
+    script = files_in(files)["shop-run"].replace("/etc/", "./").replace("/opt/shop", ".")
+    (tmp_path / "shop.env").write_text(f"CRDTCACHE_URL={quote}{url}{quote}\n")
+    command = ["sh", "-c", script, "shop-run", "sh", "-c", 'echo "$CRDTCACHE_URL"']
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.stdout, done.returncode == 0) == ((f"{url}\n", True) if quote else ("", False))
