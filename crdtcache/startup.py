@@ -106,6 +106,7 @@ class _Connection:
             _say_once_that_it_is_local()
         try:
             if forks_unsafely():
+                self._assembly.lifecycle.starts_after_fork = True
                 self._assembly.lifecycle.start_later(self._start_in_worker)
             else:
                 self._start()

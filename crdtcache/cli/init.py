@@ -88,9 +88,9 @@ def _regions(words: Sequence[str]) -> dict[str, list[str]]:
     regions: dict[str, list[str]] = {}
     region = ""
     for word in words:
-        name, has_region, hosts = word.rpartition("=")
+        name, has_region, listed = word.rpartition("=")
         region = _checked("region", name) if has_region else region
-        regions.setdefault(region, []).extend(filter(None, split_peers(hosts)))
+        regions.setdefault(region, []).extend(filter(None, split_peers(listed)))
     if "" in regions and len(regions) > 1:
         raise ConfigError(f"name the region of all hosts or of none, {_USAGE}")
     region_of: dict[Address, str] = {}

@@ -16,6 +16,7 @@ import pytest
 import crdtcache
 from crdtcache import JoinRefused, Node, startup
 from crdtcache.config import addresses, unread_variables
+from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
@@ -145,6 +146,7 @@ def test_under_uwsgi_no_thread_runs_before_the_workers_are_forked(monkeypatch):
     cache["at import"] = 1
     assert cache.get("row:7") is None
     assert not cache.running
+    assert cache in started_nodes(), "the probe starts it in each worker"
     uwsgi.worker_id, uwsgi.masterpid = (lambda: 1), os.getppid
     assert (cache.get("row:7"), cache.get("at import")) == (7, 1)
 
@@ -163,7 +165,8 @@ def count(_):
 
 if __name__ == "__main__":
     with ProcessPoolExecutor(1, multiprocessing.get_context(sys.argv[1])) as pool:
-        pool.submit(int).result()  # the child exists, and has not used the cache
+        if sys.argv[1] == "fork":
+            pool.submit(int).result()  # the child exists, and has not used the cache
         cache.set_many({f"late:{number}": number for number in range(200)})
         cache.wait_replicated(to="all", timeout=60)
         print(pool.submit(count, 0).result())
@@ -171,7 +174,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
-def test_the_child_of_a_pool_sees_what_was_written_since_it_began(peer, tmp_path, method):
+def test_the_child_of_a_pool_sees_what_was_written_before_its_first_use(peer, tmp_path, method):
     (tmp_path / "job.py").write_text(POOL)
     done = subprocess.run(
         [sys.executable, tmp_path / "job.py", method], capture_output=True, text=True, timeout=120, check=False

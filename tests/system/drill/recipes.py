@@ -13,8 +13,13 @@ from pathlib import Path
 WORKERS = 2  # fewer than in the manual, to save the CPU of their starts
 _CACHES = {
     "django": "from shop.site_django import cache",
-    "fastapi": "from shop.web import cache\ncache.start().wait_ready()",
+    "fastapi": "from shop.web import cache",
 }
+_WSGI = """
+import shop.site_django
+from django.core.wsgi import get_wsgi_application
+application = get_wsgi_application()
+"""
 
 
 @dataclass(frozen=True)
@@ -90,7 +95,8 @@ def write_service(page, framework, directory):
     shop.mkdir()
     for site in Path(__file__).parent.glob("site_*.py"):
         (shop / site.name).write_text(site.read_text())
-    (shop / "wsgi.py").write_text("import shop.site_django\n" + _block(page, "ProbeWSGI"))
+    (shop / "settings.py").write_text(_block(page, "CrdtCacheMiddleware"))
+    (shop / "wsgi.py").write_text(_WSGI)
     views = "from shop.site_fastapi import add_views\nadd_views(app, cache)\n"
     (shop / "web.py").write_text(_block(page, "FastAPI(") + views)
     (directory / "manage.py").write_text(f"import sys\n{_CACHES[framework]}\ncache.delete(sys.argv[1])\n")

@@ -6,12 +6,13 @@ from django.conf import settings
 from django.core.cache import cache
 from django.http import HttpResponse
 from django.urls import path
+from shop.settings import MIDDLEWARE
 
 settings.configure(
     SECRET_KEY="k" * 50,
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF=__name__,
-    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    MIDDLEWARE=MIDDLEWARE,
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     CACHES={"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache", "OPTIONS": {"SLIDING": True}}},
 )

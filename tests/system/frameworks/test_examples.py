@@ -15,20 +15,28 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
-    ("docs/production.md", "ProbeWSGI"): """
-        said = []
-        assert application({"PATH_INFO": "/readyz"}, lambda status, _: said.append(status)) == [b"ready\\n"]
-        assert said == ["200 OK"] and cache.node["known"] == 1
+    ("docs/production.md", "CrdtCacheWSGI"): """
+        assert app.test_client().get("/readyz").text == "ready\\n" and cache["known"] == 1
     """,
-    ("docs/production.md", "ProbeASGI"): """
+    ("docs/production.md", "CrdtCacheMiddleware"): """
+        from django.conf import settings
+        from django.core.cache import cache
+        from django.core.wsgi import get_wsgi_application
+        from django.test import RequestFactory
+
+        urlpatterns = []
+        settings.configure(CACHES=CACHES, MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF=__name__, SECRET_KEY="k" * 50)
+        answer = get_wsgi_application().get_response(RequestFactory().get("/readyz"))
+        assert answer.content == b"ready\\n" and cache.node["known"] == 1
+    """,
+    ("docs/production.md", "CrdtCacheASGI"): """
         import asyncio
 
         said = []
         async def send(message):
             said.append(message.get("status") or message["body"])
         async def main():
-            async with app.router.lifespan_context(app) as state:
-                await app({"type": "http", "method": "GET", "path": "/readyz", "state": state}, None, send)
+            await app({"type": "http", "method": "GET", "path": "/readyz"}, None, send)
 
         asyncio.run(main())
         assert said == [200, b"ready\\n"]
@@ -291,10 +299,6 @@ BEFORE = {  # what the rest of the project would have done
             return User(authorization, authorization)
     """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
-    ("docs/production.md", "ProbeWSGI"): (
-        "from django.conf import settings\n"
-        "settings.configure(CACHES={'default': {'BACKEND': 'crdtcache.contrib.django.CrdtCache'}})\n"
-    ),
 }
 FOUND = [
     (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example
