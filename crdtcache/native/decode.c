@@ -198,12 +198,49 @@ PyObject *format_decode(Format *format, PyObject *packed)
     return NULL;
 }
 
+/* The key of a tag, or that of a result that a page shows: text, or a short tuple of text and whole numbers. */
+static PyObject *read_tag_key(Input *input)
+{
+    if (input->next == input->end || *input->next >> 4 != 9) {
+        PyObject *text = read_value(input, DEEPEST, true);
+        if (text != NULL && !PyUnicode_CheckExact(text))
+            Py_CLEAR(text);
+        return text;
+    }
+    Py_ssize_t count = *(const uint8_t *)take(input, 1) & 0x0f;
+    PyObject *parts[0x0f];
+    Py_ssize_t size = 0;
+    bool fits = true;
+    while (fits && size < count && (parts[size] = read_value(input, DEEPEST, true)) != NULL) {
+        fits = PyUnicode_CheckExact(parts[size]) || PyLong_CheckExact(parts[size]);
+        size++;
+    }
+    PyObject *key = fits && size == count ? PyTuple_New(count) : NULL;
+    for (Py_ssize_t i = 0; i < size; i++) {
+        if (key != NULL)
+            PyTuple_SET_ITEM(key, i, parts[i]);
+        else
+            Py_DECREF(parts[i]);
+    }
+    return key;
+}
+
+/* The length of an array of up to 65,535 items. */
+static bool read_length(Input *input, uint64_t *length)
+{
+    uint64_t head;
+    if (!read_number(input, 1, &head))
+        return false;
+    *length = head & 0x0f;
+    return head >> 4 == 9 || (head == 0xdc && read_number(input, 2, length));
+}
+
 /* [tag, stamp, origin]. Nearly always, both numbers take eight bytes. */
 static bool read_tag_version(Input *input, TagCheck is_valid, void *context)
 {
     uint64_t stamp, origin;
-    PyObject *tag = skip(input, 0x93) ? read_value(input, DEEPEST, true) : NULL;
-    bool holds = tag != NULL && PyUnicode_CheckExact(tag) && skip(input, 0xcf) && read_number(input, 8, &stamp)
+    PyObject *tag = skip(input, 0x93) ? read_tag_key(input) : NULL;
+    bool holds = tag != NULL && skip(input, 0xcf) && read_number(input, 8, &stamp)
                  && skip(input, 0xcf) && read_number(input, 8, &origin) && is_valid(context, tag, stamp, origin);
     Py_XDECREF(tag);
     return holds;
@@ -215,10 +252,10 @@ static PyObject *read_envelope(Format *format, PyObject *envelope, TagCheck is_v
     const uint8_t *bytes = (const uint8_t *)PyBytes_AS_STRING(envelope);
     Input input = {format, bytes, bytes + PyBytes_GET_SIZE(envelope), 0};
     PyObject *value = take(&input, 1) && skip(&input, 0x93) ? read_value(&input, DEEPEST, false) : NULL;
-    uint64_t head;
+    uint64_t count = 0;
     *is_packed = value != NULL && PyBytes_CheckExact(value) && skip(&input, 0xc3);
-    bool holds = value != NULL && (*is_packed || skip(&input, 0xc2)) && read_number(&input, 1, &head) && head >> 4 == 9;
-    for (uint64_t i = 0; holds && i < (head & 0x0f); i++)
+    bool holds = value != NULL && (*is_packed || skip(&input, 0xc2)) && read_length(&input, &count);
+    for (uint64_t i = 0; holds && i < count; i++)
         holds = read_tag_version(&input, is_valid, context);
     if (!holds && PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_UnicodeDecodeError))
         PyErr_Clear();
