@@ -39,6 +39,7 @@ from crdtcache.loading.keys.call_keys import Call, KeyOf, Tags, TagsOf, Variants
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.misses.awaited_changes import make
 from crdtcache.loading.results import Rule, encoded_result, invalidate, remove, suppress_not_saved
+from crdtcache.loading.routes.find_view import is_page
 from crdtcache.loading.runs import Run, learning
 from crdtcache.loading.transactions.after_commit import Saving
 from crdtcache.loading.transactions.django_hooks import follow_django
@@ -251,7 +252,18 @@ def _written(function: Any, key: str | Callable[..., Hashable]) -> KeyOf:
     # Refuse a cached function as the key. It would be called like a key function, and load the old data.
     if isinstance(key, Cached):
         raise ConfigError(f"writes({key!r}): give a key, such as `lambda user_id, name: load.key(user_id)`")
+    _refuse_page("writes", key)
     return explicit_key(function, key)
+
+
+def _refuse_page(decorator: str, target: object) -> None:
+    """Raises `ConfigError` for a cached route. It would be taken for a key function, and run."""
+    if is_page(target):
+        raise ConfigError(
+            f"{decorator}({getattr(target, '__name__', target)}): a route has a page for each user, and no single key; "
+            "give it a tag, as in tags=['item:{item}'], and write invalidates(tags=['item:{item}']), or invalidate "
+            "the cached function whose result the page shows"
+        )
 
 
 def _key_after(key_of: KeyOf, call: Call, begun: _Begun | None) -> Hashable:
@@ -463,6 +475,7 @@ def _aim(function: Any, target: Target) -> Callable[[Call, _Invalidations], None
     If `target` is a cached function, it gets the arguments of the same name. If it has an optional parameter that
     `function` lacks, its results for all values of that parameter are invalidated.
     """
+    _refuse_page("invalidates", target)
     if not isinstance(target, Cached):
         key_of = explicit_key(function, target)
         return lambda call, gone: gone.keys.append(key_of(*call))

@@ -5,9 +5,12 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 _MOST_LAYERS: Final = 50  # a proxy may answer `__wrapped__` without end
+_IS_PAGE: Final = "_crdtcache_is_page"
+
+F = TypeVar("F")
 
 
 class Declared(NamedTuple):
@@ -23,9 +26,29 @@ def layers_of(function: Any) -> list[Any]:
     layers: list[Any] = []
     while function is not None and len(layers) < _MOST_LAYERS:
         layers.append(function)
-        inner = function.func if isinstance(function, functools.partial) else None
-        function = getattr(function, "__wrapped__", inner)
+        # dishka's `inject` names the function that it wraps in an attribute of its own.
+        inner = getattr(function, "__dishka_orig_func__", None)
+        function = getattr(function, "__wrapped__", function.func if isinstance(function, functools.partial) else inner)
     return layers
+
+
+def as_page(view: F) -> F:
+    """Note that `view` is the result of `cached_response` or `cached_view`, and return it."""
+    setattr(view, _IS_PAGE, True)
+    return view
+
+
+def is_page(function: object) -> bool:
+    """Whether `function` is or wraps the result of `cached_response` or `cached_view`."""
+    return any(getattr(layer, _IS_PAGE, None) is True for layer in layers_of(function))
+
+
+def hidden_page(name: str, decorator: str) -> str:
+    """The warning for a cached page to which no route is known to lead."""
+    return (
+        f"{name} is not cached, because no route is known to lead to it; if a decorator above it lacks "
+        f"functools.wraps, add that, or put {decorator} above that decorator unless it checks permissions"
+    )
 
 
 def flask_request() -> Any:
