@@ -51,6 +51,10 @@ class RouteInputs:
         self._in_path = scope.get("path_params", ())
         self._overrides = getattr(scope.get("app"), "dependency_overrides", {})
 
+    def direct(self) -> dict[str, Input]:
+        """The input of each parameter that takes one without a dependency."""
+        return dict(self._fields(self._dependant))
+
     def by_parameter(self, known: Collection[object] = ()) -> dict[str, set[Input]]:
         """The inputs of each parameter, except those that reach it through the `known` dependencies."""
         inputs = {name: {each} for name, each in self._fields(self._dependant)}

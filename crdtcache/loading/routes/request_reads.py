@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final
 
 PARTS: Final = (
@@ -18,24 +19,74 @@ PARTS: Final = (
 )
 """The attributes, in either framework, that differ between requests for one path."""
 
+ALL_HEADERS: Final = "*"
+"""Stands for the name of a header if code has iterated over all of them."""
+
 _READS: Final = "_crdtcache_reads"
 
 
+class Reads:
+    """The attributes and headers of `request` that are read from now on."""
+
+    def __init__(self, request: Any) -> None:
+        self._headers = _counts_of(request.headers, _counting_headers)
+        self._attributes = reads_of(request)
+        self._headers_before = self._headers.copy()
+        self._attributes_before = self._attributes.copy()
+
+    def attributes(self) -> set[str]:
+        """The names of the attributes."""
+        return set(self._attributes - self._attributes_before)
+
+    def headers(self) -> set[str]:
+        """The names of the headers, in lower case."""
+        return set(self._headers - self._headers_before)
+
+
 def reads_of(request: Any) -> Counter[str]:
-    """How often each of the `PARTS` of `request` was read since the first call of this function for it."""
-    if _READS not in vars(request):
-        kind: type = type(request)
-        vars(request)[_READS] = Counter()
-        request.__class__ = _counting(kind)
-    reads: Counter[str] = vars(request)[_READS]
+    """How often each attribute of `request` was read since the first call of this function for it."""
+    return _counts_of(request, _counting)
+
+
+def _counts_of(target: Any, subclass_of: Callable[[type], type]) -> Counter[str]:
+    if _READS not in vars(target):
+        vars(target)[_READS] = Counter()
+        object.__setattr__(target, "__class__", subclass_of(type(target)))
+    reads: Counter[str] = vars(target)[_READS]
     return reads
 
 
 @functools.lru_cache(maxsize=64)
 def _counting(kind: Any) -> type:
     def read(request: object, name: str) -> Any:
-        if name in PARTS and _READS in vars(request):
+        if not name.startswith("__") and _READS in vars(request):
             vars(request)[_READS][name] += 1
         return kind.__getattribute__(request, name)
 
     return type(kind.__name__, (kind,), {"__getattribute__": read, "__slots__": ()})
+
+
+@functools.lru_cache(maxsize=64)
+def _counting_headers(kind: Any) -> type:
+    def by_name(method: str) -> Callable[..., Any]:
+        def read(headers: object, key: Any, *args: Any, **kwargs: Any) -> Any:
+            reads = vars(headers).get(_READS, Counter())
+            reads[str(key).lower().replace("_", "-")] += 1
+            iterations = reads[ALL_HEADERS]
+            try:
+                return getattr(kind, method)(headers, key, *args, **kwargs)
+            finally:
+                reads[ALL_HEADERS] = iterations  # the method's own search does not count
+
+        return read
+
+    def whole(method: str) -> Callable[..., Any]:
+        def read(headers: object, *args: Any, **kwargs: Any) -> Any:
+            vars(headers).get(_READS, Counter())[ALL_HEADERS] += 1
+            return getattr(kind, method)(headers, *args, **kwargs)
+
+        return read
+
+    methods = {name: by_name(name) for name in ("__getitem__", "get", "getlist")}
+    methods |= {name: whole(name) for name in ("__iter__", "items", "values")}
+    return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
