@@ -20,6 +20,8 @@ from typing import Any, Final, TypeAlias
 from crdtcache.cache.tags import VOID
 from crdtcache.context_variables import assign
 from crdtcache.loading.loader_api import LoaderApi, Moment
+from crdtcache.process import request_scope
+from crdtcache.process.request_scope import ResultsRead
 from crdtcache.process.steps import StepsTo
 from crdtcache.process.wait import Waiters, await_until, wait_until
 from crdtcache.telemetry.log import span
@@ -27,6 +29,9 @@ from crdtcache.telemetry.usage.span_names import span_name
 from crdtcache.values.tag_envelope import TagVersions
 
 _POLL_S: Final = 0.02  # a wait checks its condition at least this often, even if nothing wakes it
+
+MOST_RESULTS: Final = 10_000
+"""A request notes at most this many cached results. If it reads more, its page is not stored."""
 
 inside: Final[ContextVar[tuple[Run, ...]]] = ContextVar("crdtcache_runs", default=())
 """The runs that the caller is inside, the outermost first. Some may have ended: a task can outlive its parent's run."""
@@ -79,6 +84,8 @@ class Run:
     #: The latest expiry of the result in Unix ms: the lowest `Load.until_ms` of the cached values that the run has
     #: used.
     until_ms = inf
+    #: If it renders a page: the cached results that it has read itself. None for all other runs.
+    results: ResultsRead | None = None
     #: Whether it runs in the background.
     is_detached = False
     #: The text of a `NeedsCaller` that was raised inside it. The run ends with that, even if the function caught it.
@@ -206,6 +213,19 @@ def end_refresh(reason: str) -> None:
 
 def _innermost(cache: LoaderApi) -> Run | None:
     return next((run for run in reversed(running()) if run.cache is cache), None)
+
+
+def results_read(cache: LoaderApi) -> ResultsRead | None:
+    """Where the caller notes a result of `cache` that it has read, so that a page can end with it. Mostly None.
+
+    What a cached function reads is noted nowhere, because a page shows only the result of that function.
+    """
+    if not request_scope.RequestScope.notes_results:
+        return None
+    if inside.get() and (run := _innermost(cache)) is not None:
+        return run.results
+    scope = request_scope.current()
+    return None if scope is None else scope.results
 
 
 def inherit(cache: LoaderApi, tag_versions: TagVersions, until_ms: float) -> None:

@@ -9,13 +9,13 @@
 #define LONGEST_FIELD 200
 
 enum { FUNCTION, MISSED, IS_DUE, MAPPING, FAST_PATH, ABSENT, TRANSACTIONS, RUNS, NAMES_OF, DEFAULTS, UUID_TYPE,
-       GET_NAME, LITERALS, PARAMETERS, SEPARATORS, ATTRIBUTES, PARTS };
+       REQUEST, SOURCE, GET_NAME, RESULTS_NAME, LITERALS, PARAMETERS, SEPARATORS, ATTRIBUTES, PARTS };
 
 typedef struct {
     PyObject_HEAD
     vectorcallfunc call;
     PyObject *parts[PARTS]; /* the last four are the `UsualKey`; they are NULL until that is known */
-    Py_ssize_t positional, room, hits;
+    Py_ssize_t positional, room, hits, most_results;
     long long stale_ms;
     double share;
     int is_async;
@@ -176,6 +176,32 @@ static int is_due(const CachedCall *cached, PyObject *key)
     return due;
 }
 
+/* `RequestScope.results` of the caller's request. NULL if it notes none, and with an exception. */
+static PyObject *results_read(const CachedCall *cached)
+{
+    PyObject *scope = NULL;
+    PyContextVar_Get(cached->parts[REQUEST], NULL, &scope);
+    PyObject *results = scope != NULL && scope != Py_None ? PyObject_GetAttr(scope, cached->parts[RESULTS_NAME]) : NULL;
+    Py_XDECREF(scope);
+    if (results != NULL && !PyDict_CheckExact(results))
+        Py_CLEAR(results);
+    return results;
+}
+
+/* Note a hit of `entry` in `results`, unless an earlier version is there. False with an exception. */
+static bool note_result(const CachedCall *cached, PyObject *results, PyObject *key, const Entry *entry)
+{
+    if (PyDict_GET_SIZE(results) >= cached->most_results)
+        return true;
+    PyObject *read = PyTuple_Pack(2, cached->parts[SOURCE], key);
+    PyObject *version = read != NULL ? Py_BuildValue("KK", (unsigned long long)entry->stamp,
+                                                     (unsigned long long)entry->origin) : NULL;
+    bool is_noted = version != NULL && PyDict_SetDefault(results, read, version) != NULL;
+    Py_XDECREF(read);
+    Py_XDECREF(version);
+    return is_noted;
+}
+
 /* missed(key, found, args, kwargs) */
 static PyObject *call_missed(const CachedCall *cached, PyObject *key, PyObject *found, PyObject *const *arguments,
                              Py_ssize_t count, PyObject *keywords)
@@ -203,18 +229,25 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
         key = parts[SEPARATORS] == Py_None ? tuple_key(cached, bound) : text_key(cached, bound);
     if (key != NULL && cached->is_async && !fast_is_local((FastPath *)parts[FAST_PATH], key))
         Py_CLEAR(key); /* the lookup could block the event loop, so Python awaits the upstream */
-    if (key == NULL)
+    PyObject *results = key != NULL ? results_read(cached) : NULL;
+    Entry entry;
+    if (key != NULL && (results != NULL ? !fast_version((FastPath *)parts[FAST_PATH], key, &entry) : !!PyErr_Occurred()))
+        Py_CLEAR(key); /* a page needs the version, and Python finds it */
+    if (key == NULL) {
+        Py_XDECREF(results);
         return PyErr_Occurred() ? NULL : PyObject_Vectorcall(parts[FUNCTION], arguments, flags, keywords);
+    }
     ((FastPath *)parts[FAST_PATH])->loaded_key = NULL; /* an earlier key may have had the same address */
     PyObject *lookup[] = {parts[MAPPING], key, parts[ABSENT]};
     PyObject *value = PyObject_VectorcallMethod(parts[GET_NAME], lookup, Py_ARRAY_LENGTH(lookup), NULL);
     int must_load = value == NULL ? -1 : value == parts[ABSENT] ? 1 : is_due(cached, key);
     if (must_load > 0)
         Py_SETREF(value, call_missed(cached, key, value, arguments, count, keywords));
-    else if (must_load < 0)
+    else if (must_load < 0 || (results != NULL && !note_result(cached, results, key, &entry)))
         Py_CLEAR(value);
     else
         cached->hits++;
+    Py_XDECREF(results);
     Py_DECREF(key);
     return value;
 }
@@ -222,20 +255,23 @@ static PyObject *cached_call(PyObject *self, PyObject *const *arguments, size_t 
 static PyObject *cached_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     static char *names[] = {"function", "missed", "is_due", "mapping", "fast_path", "missing", "transactions", "runs",
-                            "names", "defaults", "uuid", "positional", "stale_ms", "share", "is_async", NULL};
+                            "names", "defaults", "uuid", "request", "source", "positional", "most_results", "stale_ms",
+                            "share", "is_async", NULL};
     PyObject *given[GET_NAME];
     CachedCall *cached = (CachedCall *)type->tp_alloc(type, 0);
     bool is_made = cached != NULL && PyArg_ParseTupleAndKeywords(
-        arguments, keywords, "OOOOO!OO!O!O!O!OnLdp:CachedCall", names, &given[FUNCTION], &given[MISSED], &given[IS_DUE],
-        &given[MAPPING], &FastPathType, &given[FAST_PATH], &given[ABSENT], &PyContextVar_Type, &given[TRANSACTIONS],
-        &PyContextVar_Type, &given[RUNS], &PyTuple_Type, &given[NAMES_OF], &PyTuple_Type, &given[DEFAULTS],
-        &given[UUID_TYPE], &cached->positional, &cached->stale_ms, &cached->share, &cached->is_async);
+        arguments, keywords, "OOOOO!OO!O!O!O!OO!OnnLdp:CachedCall", names, &given[FUNCTION], &given[MISSED],
+        &given[IS_DUE], &given[MAPPING], &FastPathType, &given[FAST_PATH], &given[ABSENT], &PyContextVar_Type,
+        &given[TRANSACTIONS], &PyContextVar_Type, &given[RUNS], &PyTuple_Type, &given[NAMES_OF], &PyTuple_Type,
+        &given[DEFAULTS], &given[UUID_TYPE], &PyContextVar_Type, &given[REQUEST], &given[SOURCE], &cached->positional,
+        &cached->most_results, &cached->stale_ms, &cached->share, &cached->is_async);
     for (int i = 0; is_made && i < GET_NAME; i++)
         cached->parts[i] = Py_NewRef(given[i]);
     if (is_made && (PyTuple_GET_SIZE(given[NAMES_OF]) > MOST_PARAMETERS
                     || PyTuple_GET_SIZE(given[NAMES_OF]) != PyTuple_GET_SIZE(given[DEFAULTS])))
         is_made = PyErr_BadArgument();
-    if (!is_made || (cached->parts[GET_NAME] = PyUnicode_InternFromString("get")) == NULL)
+    if (!is_made || (cached->parts[GET_NAME] = PyUnicode_InternFromString("get")) == NULL
+        || (cached->parts[RESULTS_NAME] = PyUnicode_InternFromString("results")) == NULL)
         Py_CLEAR(cached);
     else
         cached->call = cached_call;

@@ -11,14 +11,17 @@ the context of the one before, whose background tasks still run.
 from __future__ import annotations
 
 import sys
-from collections.abc import MutableMapping
+from collections.abc import Hashable, MutableMapping
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias
 
 from crdtcache.context_variables import assign
 
 Request: TypeAlias = MutableMapping[str, Any]
 """The WSGI environ or the ASGI scope of a request."""
+
+ResultsRead: TypeAlias = dict[tuple[Any, Hashable], tuple[int, int] | None]
+"""The version of each result, by its function and key. None if the result is not stored."""
 
 _KEY: Final = "crdtcache.request"
 
@@ -26,7 +29,10 @@ _KEY: Final = "crdtcache.request"
 class RequestScope:
     """What the cache remembers for the length of one request. The tasks and threads of that request share it."""
 
-    __slots__ = ("caught_up_s", "is_over", "opener", "outer", "writes")
+    __slots__ = ("caught_up_s", "is_over", "opener", "outer", "results", "writes")
+
+    #: Whether this process caches pages. Only then do its requests note the cached results that they read.
+    notes_results: ClassVar[bool] = False
 
     def __init__(self, opener: object, outer: RequestScope | None) -> None:
         #: The party that has opened the scope, and will end it.
@@ -39,26 +45,29 @@ class RequestScope:
         self.caught_up_s: dict[object, float] = {}
         #: The middleware's wait for the writes of this request (`contrib._shared.request_writes`), if it has one.
         self.writes: Any = None
+        #: The cached results that the request has read so far (`loading.functions.shown_results`).
+        self.results: ResultsRead | None = {} if self.notes_results else None
 
 
-_current: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
+variable: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
+"""Only the C code of cached functions reads it directly."""
 
 
 def current() -> RequestScope | None:
     """The scope of the caller's request; None outside a request."""
-    scope = _current.get()
+    scope = variable.get()
     return None if scope is None or scope.is_over else scope
 
 
 def begin(request: Request, opener: object) -> RequestScope:
     """Make the scope of `request` the current one. Open it for `opener`, unless another party has."""
-    inherited = _current.get()
+    inherited = variable.get()
     scope: RequestScope | None = request.get(_KEY)
     if scope is None or scope.is_over:
         outer = None if inherited is None or inherited.is_over else inherited
         request[_KEY] = scope = RequestScope(opener, outer)
     if scope is not inherited:
-        assign(_current, scope)
+        assign(variable, scope)
     return scope
 
 
@@ -68,9 +77,9 @@ def end(scope: RequestScope | None, opener: object) -> None:
         return
     outer = scope.outer
     scope.is_over = True
-    scope.opener = scope.outer = None
-    if outer is not None and _current.get() is scope:
-        assign(_current, outer)
+    scope.opener = scope.outer = scope.results = None
+    if outer is not None and variable.get() is scope:
+        assign(variable, outer)
 
 
 def follow_flask() -> None:

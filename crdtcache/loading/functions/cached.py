@@ -60,6 +60,7 @@ from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.transactions.after_commit import Saving
 from crdtcache.loading.transactions.tracking import Transaction, at_end, current, entered, is_changing, unseen
 from crdtcache.process.event_loops import aside
+from crdtcache.process.request_scope import RequestScope
 from crdtcache.process.steps import await_, block
 from crdtcache.values.registry import register_result
 
@@ -451,17 +452,22 @@ def _caller(
             key = _key_if_any(loader, key_of, args, kwargs)
         if key is MISSING or (gate.is_route and gate.refuses(key)):
             return function(*args, **kwargs)
-        value = cache.mapping.get(key, MISSING)
-        if (
-            value is MISSING
-            or ((checks_age or loader.checks_saves) and loader.is_due(key))
-            or in_run()
-            or (in_transaction() and is_changing())
-        ):
-            tags = tags_of(args, kwargs) if tags_of else ()
-            return loader.load(key, functools.partial(function, *args, **kwargs), value, tags)
-        loader.hits += 1
-        return value
+        if RequestScope.notes_results:
+            value, is_hit = loader.look_up(key)
+            if is_hit:
+                return value
+        else:
+            value = cache.mapping.get(key, MISSING)
+            if not (
+                value is MISSING
+                or ((checks_age or loader.checks_saves) and loader.is_due(key))
+                or in_run()
+                or (in_transaction() and is_changing())
+            ):
+                loader.hits += 1
+                return value
+        tags = tags_of(args, kwargs) if tags_of else ()
+        return loader.load(key, functools.partial(function, *args, **kwargs), value, tags)
 
     async def acall(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -472,7 +478,7 @@ def _caller(
             key = _key_if_any(loader, key_of, args, kwargs)
         if key is MISSING or (gate.is_route and gate.refuses(key)):
             return await function(*args, **kwargs)
-        if checks_age or loader.checks_saves:
+        if checks_age or loader.checks_saves or RequestScope.notes_results:
             value, is_hit = await loader.alook_up(key)
         else:
             value = await cache.aget(key)

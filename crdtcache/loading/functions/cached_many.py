@@ -117,13 +117,13 @@ class _BatchMiss(Miss):
 
     def lookups(self) -> Steps:
         """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
-        cache, found = self._cache, []
+        cache, look_up, found = self._cache, self._source.look_up, []
         with cache.prefetch(self._ids, to_read=True) as prefetch:
             yield prefetch
             with checking_lists_once():
                 for key in cache.reader.prefetched(self._ids):
-                    value = cache.mapping.get(key, MISSING)
-                    if not self._tracks_hits and self._source.is_hit(key, value):
+                    value, is_hit = (cache.mapping.get(key, MISSING), False) if self._tracks_hits else look_up(key)
+                    if is_hit:
                         self._hits[key] = value
                     else:
                         self._add_load(key)

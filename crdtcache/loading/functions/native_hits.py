@@ -15,9 +15,10 @@ from uuid import UUID
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.keys.call_keys import KeyOf, TagsOf
 from crdtcache.loading.misses.loader import Loader
-from crdtcache.loading.runs import inside
+from crdtcache.loading.runs import MOST_RESULTS, inside
 from crdtcache.loading.transactions.tracking import entered
 from crdtcache.native import compiled
+from crdtcache.process import request_scope
 
 _MOST_PARAMETERS: Final = 16
 
@@ -68,6 +69,10 @@ def native_call(
         missing=MISSING,
         transactions=entered,
         runs=inside,
+        # In a request that notes its results, the C code notes a hit as `Source.look_up` does.
+        request=request_scope.variable,
+        source=loader,
+        most_results=MOST_RESULTS,
         names=tuple(None if each.kind is each.POSITIONAL_ONLY else each.name for each in parameters),
         defaults=tuple(MISSING if each.default is each.empty else each.default for each in parameters),
         positional=sum(each.kind is not each.KEYWORD_ONLY for each in parameters),

@@ -18,9 +18,10 @@ from crdtcache.loading.misses.regional_keys import regional_keys
 from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.routes.side_effects import probes_of
-from crdtcache.loading.runs import Run, inherit
+from crdtcache.loading.runs import Run, inherit, results_read
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.transactions.tracking import current, unseen
+from crdtcache.process.request_scope import RequestScope
 from crdtcache.process.steps import await_, block
 
 
@@ -34,8 +35,12 @@ class Loader(Source):
 
     def get(self, key: Hashable, produce: Callable[[], Any], tags: Sequence[str] = ()) -> Any:
         """The value of `key`, else what `produce` returns, run once for all callers that miss it meanwhile."""
-        value = self.cache.mapping.get(key, MISSING)
-        return value if self.is_hit(key, value) else self.load(key, produce, value, tags)
+        if RequestScope.notes_results:
+            value, is_hit = self.look_up(key)
+        else:  # the same with fewer calls
+            value = self.cache.mapping.get(key, MISSING)
+            is_hit = self.is_hit(key, value)
+        return value if is_hit else self.load(key, produce, value, tags)
 
     async def aget(self, key: Hashable, produce: Callable[[], Awaitable[Any]], tags: Sequence[str] = ()) -> Any:
         """As `get`, in trio or asyncio."""
@@ -47,7 +52,7 @@ class Loader(Source):
 
         Both are computed in one `aread`, because `is_hit` may read the entry again, and a follower must still have it.
         """
-        return self.cache.aread(key, lambda: (value := self.cache.mapping.get(key, MISSING), self.is_hit(key, value)))
+        return self.cache.aread(key, partial(self.look_up, key))
 
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:
         """Load `key` after a lookup that was no plain hit. `found` is the value that the lookup gave, or MISSING."""
@@ -100,7 +105,7 @@ class Loader(Source):
         cache, rule, key = self.cache, self.rule, load.key
         self.check_place()
         pace = self.pace_of(produce)
-        if load.tags or pace.took_s >= SLOW_S or rule.region is not None or not rule.single_flight:
+        if rule.is_page or load.tags or pace.took_s >= SLOW_S or rule.region is not None or not rule.single_flight:
             return None
         arguments = arguments_of(produce)
         if cache.interrupts() or Flights.interrupts() or current(arguments):
@@ -133,7 +138,8 @@ class Loader(Source):
                 self.note_return()
                 load.value, run.result = run.result, None
                 self.pace.outages.succeeded(load.key)
-                if not store_natively(self.cache, self.rule, load):
+                # A page needs the version of the result, which the C code does not tell.
+                if results_read(self.cache) is not None or not store_natively(self.cache, self.rule, load):
                     store(self.cache, self.rule, load, run.began[0])
                 return None
             execution = Execution(self, [load], produce)
@@ -142,6 +148,7 @@ class Loader(Source):
             return execution
         finally:
             self._end_flight(load)
+            self.note_loads((load,))
 
     def _end_flight(self, load: Load) -> None:
         if load.flight is not None:

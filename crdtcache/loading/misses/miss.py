@@ -33,7 +33,7 @@ from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.refresh.background import Refresh
 from crdtcache.loading.refresh.failure_backoff import is_outage
 from crdtcache.loading.results import Load
-from crdtcache.loading.runs import Steps, inherit, running
+from crdtcache.loading.runs import Steps, inherit, results_read, running
 from crdtcache.loading.single_flight import Flight, Flights, FlightWait
 from crdtcache.loading.transactions.tracking import Transaction, current, has_changed
 from crdtcache.process.event_loops import event_loop
@@ -90,6 +90,8 @@ class Miss(Execution):
             for load in self.loads:
                 self._end(load)
             self._pass_tags_on()
+            if not self._is_detached:
+                self._source.note_loads(self.loads)
 
     def _load(self, loads: list[Load]) -> Steps:
         """Get a value for each of `loads`, unless the function fails."""
@@ -157,7 +159,7 @@ class Miss(Execution):
         tags = [*self._cache.converter.guards(load.key, load.tags), *(tag_version[0] for tag_version in tag_versions)]
         if has_changed(self._cache, (load.key, self._source, *tags)) or self._shared.has_changed(tag_versions):
             load.value = load.old = MISSING
-            load.stamp = 0
+            load.stamp, load.version = 0, None
             load.tag_versions = ()
             load.is_stale = load.is_early = False
         load.is_private = load.value is MISSING and self._is_private([load.key, *tags], transactions)
@@ -185,9 +187,11 @@ class Miss(Execution):
             if cache.partition.rejects(load.key, limit_ms):
                 return
             found = MISSING  # the entry that has passed may have replaced the found one just now
+        if results_read(cache) is not None:
+            found = MISSING  # the version that is noted for a page must be that of the value
         if found is MISSING:
             self._expect_classes()
-        value, tag_versions, stamp, is_valid = cache.value_with_tag_versions(load.key, found, self._shared.checked)
+        value, tag_versions, version, is_valid = cache.value_with_tag_versions(load.key, found, self._shared.checked)
         if value is not MISSING and source.rejects(load.key):
             return
         if VOID in tag_versions and cache.partition.applies(limit_ms):
@@ -195,11 +199,11 @@ class Miss(Execution):
         until_ms = cache.trusted_until_ms(load.key, tag_versions, source.rule.lag_ms) if is_valid else inf
         if is_valid and not source.needs_refresh(load.key):
             load.value, load.tag_versions, load.until_ms = value, tag_versions, until_ms
-            load.stamp = stamp
+            load.stamp, load.version = version[0], version
             return
         load.old, load.old_tag_versions, load.old_until_ms, load.is_stale = value, tag_versions, until_ms, is_valid
-        load.old_stamp = stamp
-        load.is_early = is_valid and bool(source.rule.refresh_ahead) and cache.is_fresh(load.key, source.rule.stale_ms)
+        load.old_stamp = version[0]
+        load.is_early = is_valid and bool(source.rule.refresh_ahead) and source.is_fresh(load.key)
 
     def _expect_classes(self) -> None:
         """Let this process read another's result if its class is an argument, as in `ask(prompt, schema=Answer)`."""
@@ -281,6 +285,7 @@ class Miss(Execution):
             learned = self._shared.checked(flight.learned)
             if flight.began_s > load.joined_s or all(cache.reader.accepts(*tag_version) for tag_version in learned):
                 load.value, load.tag_versions = flight.read(), (*(flight.tag_versions or ()), *flight.learned)
+                load.version = flight.version
         elif (error := flight.error()) is None:
             self._read_cached(load)
             if load.value is MISSING and load.old is not MISSING:
@@ -352,7 +357,9 @@ class Miss(Execution):
         if not (is_slow or any(load.is_stale for load in loads)):
             return False
         waits = is_slow and may_wait
-        is_inside_a_load = any(run.flights for run in running())  # then it must wait for no other process's load
+        # A load inside another one must not wait for another process, whose load may be waiting for the outer one.
+        # But no cached function waits for a page.
+        is_inside_a_load = any(run.flights and run.results is None for run in running())
         joins = waits and not is_inside_a_load
         announced = [load for load in loads if load.leads and (joins or load.is_stale)]
         pauses = self._pauses_s(loads) if waits else (0.0, 0.0)
@@ -505,7 +512,7 @@ class Miss(Execution):
                         refreshed.is_overdue,
                     )
                     load.until_ms = refreshed.until_ms
-                    load.stamp = refreshed.stamp
+                    load.stamp, load.version = refreshed.stamp, refreshed.version
 
     def _background_steps(self) -> Steps:
         """Refresh the loads, if the arguments still give the same keys in the background.

@@ -18,10 +18,11 @@ from crdtcache.cache.special_tag_versions import PROVISIONAL, is_shared, with_le
 from crdtcache.cache.tags import ANY, VOID
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING
 from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import EXPIRES, Entry
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.loading.keys.call_keys import KeyOf
-from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.loader_api import LoaderApi, fresh_until_ms
 from crdtcache.loading.misses import cluster_single_flight
 from crdtcache.loading.misses.awaited_changes import saved
 from crdtcache.loading.misses.cluster_single_flight import SourceStats
@@ -31,7 +32,7 @@ from crdtcache.loading.refresh.failure_backoff import is_outage, is_unreachable
 from crdtcache.loading.results import Load, Rule, invalidate, store, suppress_not_saved
 from crdtcache.loading.routes.gate import RouteGate
 from crdtcache.loading.routes.side_effects import RouteWatch, probes_of, warn_if_key_lacks_request
-from crdtcache.loading.runs import Run, Steps, end_refresh, inside, running
+from crdtcache.loading.runs import MOST_RESULTS, Run, Steps, end_refresh, inside, results_read, running
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.transactions.django_hooks import follow_django
 from crdtcache.loading.transactions.tracking import (
@@ -45,6 +46,7 @@ from crdtcache.loading.transactions.tracking import (
 )
 from crdtcache.native import compiled
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.request_scope import ResultsRead
 from crdtcache.process.wait import now
 from crdtcache.values.second_attempt import unless_failing
 from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
@@ -159,8 +161,8 @@ class Source:
         if saved is None:
             self.learn_from(key)
             return False
-        if running():
-            return True  # the result of the calling function would outlive the unknown tags
+        if running() or results_read(self.cache) is not None:
+            return True  # the result of the calling function, or the page, would outlive the unknown tags
         return self.cache.may_predate_an_invalidation(saved)
 
     def _must_await_trust(self, key: Hashable) -> bool:
@@ -176,6 +178,30 @@ class Source:
         """
         if self.rule.background is False:
             end_refresh(f"it calls {self.rule.name}, which has background=False")
+
+    def look_up(self, key: Hashable) -> tuple[Any, bool]:
+        """The value of `key` or MISSING, and whether that is a hit that needs nothing more. Counts and notes a hit."""
+        cache = self.cache
+        if (results := results_read(cache)) is None:
+            value = cache.mapping.get(key, MISSING)
+            return value, self.is_hit(key, value)
+        # Read the version first. If the value is replaced in between, the page is only not stored.
+        version = cache.version_here(key)
+        value = cache.mapping.get(key, MISSING)
+        if version is None or not self.is_hit(key, value):
+            return value, False
+        self._note(results, key, version)
+        return value, True
+
+    def note_loads(self, loads: Iterable[Load]) -> None:
+        """Note that the caller has read the values of `loads`, for a page that may show them."""
+        if (results := results_read(self.cache)) is not None:
+            for load in loads:
+                self._note(results, load.key, load.version)
+
+    def _note(self, results: ResultsRead, key: Hashable, version: tuple[int, int] | None) -> None:
+        if len(results) < MOST_RESULTS and results.setdefault((self, key), version) != version:
+            results[self, key] = None  # the request has read two different values
 
     def is_hit(self, key: Hashable, value: object) -> bool:
         """Whether `value`, which a lookup of `key` has just returned, is a hit that needs nothing more. Counts it."""
@@ -210,7 +236,19 @@ class Source:
 
     def needs_refresh(self, key: Hashable) -> bool:
         """Whether the value of `key` is stale, or due for `refresh_ahead`."""
-        return self.refreshes and not self.cache.is_fresh(key, self.rule.stale_ms, self.rule.refresh_ahead or 1.0)
+        return self.refreshes and not self.is_fresh(key, self.rule.refresh_ahead or 1.0)
+
+    def is_fresh(self, key: Hashable, share: float = 1.0) -> bool:
+        """Whether the value of `key` is younger than `share` of its fresh time."""
+        rule = self.rule
+        # The results that a page shows may have moved its expiry, so that this no longer tells when it is stale.
+        ttl_ms = self.cache.converter.expiry(rule.ttl, None, 0) if rule.is_page and not callable(rule.ttl) else 0
+        return self.cache.is_fresh(key, rule.stale_ms, share, ttl_ms or inf)
+
+    def due_ms(self, entry: Entry) -> float:
+        """The Unix ms at which the result in `entry` expires, or is due for a refresh."""
+        rule = self.rule
+        return min(entry[EXPIRES] or inf, fresh_until_ms(entry, rule.stale_ms, rule.refresh_ahead or 1.0))
 
 
 class Execution:
@@ -334,6 +372,7 @@ class Execution:
         )
         run.know(tuple(expected))
         run.is_detached = self._is_detached
+        run.results = {} if source.rule.is_page else None
         if any(load.old is not MISSING for load in loads):
             run.failures = Failures(arguments_of(self.produce))
         self._let_go()
@@ -409,7 +448,8 @@ class Execution:
             # Replace the tag versions by one shared tag version, but keep one regional guard beside it. `store` needs
             # the guard to see that the result used a regional value, and must not be sent to other regions.
             tag_versions = (self._shared.share(rule.name, tag_versions), *guards[:1])
-        return (*tag_versions, *cache.tag_versions_now([PROVISIONAL])) if 0 < run.until_ms < inf else tag_versions
+        is_provisional = 0 < run.until_ms < inf and not rule.is_page  # no function uses a page
+        return (*tag_versions, *cache.tag_versions_now([PROVISIONAL])) if is_provisional else tag_versions
 
     def _begin(self, load: Load, transactions: tuple[Transaction, ...]) -> TagVersions:
         """Record the start time of `load` and the versions of its declared tags.
@@ -427,12 +467,9 @@ class Execution:
         )
         if load.leads and load.flight is not None:
             load.flight.as_of, load.flight.tag_versions = load.as_of, load.tag_versions
-        further = [
-            tag_version
-            for tag_version in load.old_tag_versions
-            if tag_version != VOID and not is_shared(tag_version) and tag_version[0] not in tags
-        ]
-        return cache.tag_versions_now([tag_version[0] for tag_version in further])
+        # Only tags are read. The other keys are those of results or guards, under which no entry must be created.
+        further = [key for key, _, _ in load.old_tag_versions if is_tag(key) and key != VOID[0] and key not in tags]
+        return cache.tag_versions_now(further)
 
     def _lasting_ms(self) -> int | None:
         """For how long a regional result will probably be kept; None for ever."""
