@@ -7,15 +7,21 @@
 Decision: a decorator directly above the function, and no middleware. A middleware would answer before authentication.
 Here middleware, dependencies and hooks also run before a hit, and nothing that they add to the answer is stored.
 
-`request_keys` says which requests share a page, and `pages` which answers may be stored. `page_cache` loads them
-through a cached function, and `miss_causes` explains a route that never hits. `fastapi_routes` (with
-`fastapi_rendering`) and `flask_views` fit these to the frameworks.
+    options, request_keys, known_names      which requests share a page
+    visits, pages                           which answers may be stored, and their headers
+    page_cache                              loads pages through a cached function
+    miss_causes                             explains a route that rarely hits
+    fastapi_routes, fastapi_visits,         fit these to FastAPI
+    fastapi_rendering
+    flask_views, flask_visits               fit them to Flask
+
+`loading.functions.shown_results` ends a page together with the cached results that it shows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 try:
     import werkzeug  # noqa: F401
@@ -23,7 +29,11 @@ except ImportError as error:
     raise ImportError(f"{__name__} needs Werkzeug ({error}): pip install 'crdtcache[responses]'") from error
 
 from crdtcache import Node
-from crdtcache.contrib.responses.page_cache import Options, check_options
+from crdtcache.contrib.responses.options import Options, check_options
+from crdtcache.errors import ConfigError
+
+if TYPE_CHECKING:
+    from flask_caching import Cache
 
 __all__ = ["cached_response", "cached_view"]
 
@@ -31,13 +41,16 @@ __all__ = ["cached_response", "cached_view"]
 def cached_response(
     cache: Node[Any, Any], **options: Unpack[Options]
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Decorator: cache the answers of a FastAPI route to GET and HEAD. The result is always a coroutine function.
+    """Decorator: cache the answers of a FastAPI route to GET and HEAD. A `def` stays a `def`.
 
-    Requests share an answer if they have the same method, URL, arguments, session and headers.
+    Requests share an answer if they have the same method, URL, arguments, session, cookies and headers. The headers
+    and cookies of the usual tracers, proxies and analytics do not count. A page ends as soon as one of the cached
+    results that its request has read does.
 
-    - `vary`: the only headers that matter. With `vary=[]`, all users who pass the dependencies and have the same
-      arguments and `tags` share an answer. The session counts only if "Cookie" is named.
-    - `ignore`: the parameters that do not matter. A plain database session needs no mention.
+    - `vary`: the only headers that count besides the credentials. The session, the cookies and `Authorization` always
+      count, so with `vary=[]` only visitors without them share an answer.
+    - `ignore`: the parameters, headers, cookies and query parameters that do not count, such as "utm_*". A plain
+      database session needs no mention. With "Cookie", a page that reads the session is not stored.
     - `ttl`, `tags`, `stale_ttl`, `stale_on`, `refresh_ahead`, `single_flight`, `version`, `regional`, `source_lag` and
       `partition_ttl`: as in `Node.cached`. A refresh runs in a request, and never in the background.
 
@@ -45,15 +58,21 @@ def cached_response(
     """
     from crdtcache.contrib.responses.fastapi_routes import CachedRoute
 
-    check_options("cached_response", cache, options)
+    if not isinstance(cache, Node):
+        kind = type(cache).__name__
+        raise ConfigError(f"cached_response needs a Node, and got a {kind}: write @cached_response(node, ...)")
+    check_options("cached_response", options)
     return lambda function: CachedRoute(cache, function, options).endpoint()
 
 
 def cached_view(
-    cache: Node[Any, Any], **options: Unpack[Options]
+    cache: Node[Any, Any] | Cache, **options: Unpack[Options]
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Decorator: as `cached_response`, for a view of Flask. Put it below `login_required` and all other checks."""
-    from crdtcache.contrib.responses.flask_views import CachedView
+    """Decorator: as `cached_response`, for a view of Flask. Put it below `login_required` and all other checks.
 
-    check_options("cached_view", cache, options)
-    return lambda function: CachedView(cache, function, options).view()
+    `cache` may also be a `Cache` of Flask-Caching. Pages then have its key prefix, and by default its timeout.
+    """
+    from crdtcache.contrib.responses.flask_views import view_decorator
+
+    check_options("cached_view", options)
+    return view_decorator(cache, options)

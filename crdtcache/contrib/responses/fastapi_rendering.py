@@ -6,6 +6,7 @@ releases, and a copy that missed a setting could show a field that `response_mod
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -25,12 +26,12 @@ _SETTINGS: Final = (
 
 
 class Renderer:
-    """Renders the results of one `route` of `app`. Those of a plain function are validated in a thread."""
+    """Renders the results of one `route` of `app`."""
 
-    def __init__(self, app: object, route: APIRoute, *, is_async: bool) -> None:
+    def __init__(self, app: object, route: APIRoute) -> None:
         # A router may be included several times, each with its own default class of responses.
         inclusions = [each for each in included_routes(app) if getattr(each, "original_route", each) is route]
-        self._handlers = [(each, _handler(each, is_async=is_async)) for each in inclusions or [route]]
+        self._handlers = [(each, _handler(each)) for each in inclusions or [route]]
 
     async def render(self, scope: Scope, result: object, status: int | None) -> Response:
         """The response for `result`. `status` is what the route has set on its `Response` argument."""
@@ -38,18 +39,29 @@ class Renderer:
         handler = next(matching, self._handlers[0][1])
         return await handler(Request({**scope, _RESULT: (result, status)}))
 
+    def render_in_thread(self, scope: Scope, result: object, status: int | None) -> Response:
+        """As `render`, in the thread of a plain route, where validation may load attributes from a database.
 
-def _handler(route: Any, *, is_async: bool) -> Callable[[Request], Awaitable[Response]]:
+        The stand-in route awaits nothing, so it needs no event loop. Handing it to the app's loop and from there to a
+        second thread could deadlock: all threads of the pool may be waiting for this very page.
+        """
+        rendering = self.render(scope, result, status)
+        try:
+            rendering.send(None)
+        except StopIteration as end:
+            response: Response = end.value
+            return response
+        rendering.close()  # other code has patched FastAPI, and does await something
+        return asyncio.run(self.render(scope, result, status))
+
+
+def _handler(route: Any) -> Callable[[Request], Awaitable[Response]]:
     settings = {name: getattr(route, name) for name in _SETTINGS}
-    stand_in = APIRoute(route.path, _aresult if is_async else _result, **settings)
+    stand_in = APIRoute(route.path, _result, **settings)
     handler: Callable[[Request], Awaitable[Response]] = stand_in.get_route_handler()
     return handler
 
 
-def _result(_request: Request, _response: Response) -> object:
+async def _result(_request: Request, _response: Response) -> object:
     result, _response.status_code = _request.scope[_RESULT]
     return result
-
-
-async def _aresult(_request: Request, _response: Response) -> object:
-    return _result(_request, _response)

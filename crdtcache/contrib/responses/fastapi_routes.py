@@ -4,30 +4,34 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Iterable
+import json
+import re
+from base64 import b64encode
+from collections.abc import Callable, Iterable
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
 
 from fastapi import Request, Response, params
 from fastapi.dependencies.utils import get_typed_return_annotation, get_typed_signature
 from starlette.background import BackgroundTasks
-from starlette.concurrency import run_in_threadpool
-from starlette.exceptions import HTTPException
 from starlette.types import Scope
 
 from crdtcache import Node
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
-from crdtcache.contrib.responses.page_cache import Options, PageCache, Visit
-from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Headers, Page, may_use_cache
-from crdtcache.contrib.responses.request_keys import RequestKey
+from crdtcache.contrib.responses.fastapi_visits import RequestObjects, RouteVisit, decoded
+from crdtcache.contrib.responses.options import Options, RouteOptions
+from crdtcache.contrib.responses.page_cache import PageCache
+from crdtcache.contrib.responses.pages import may_use_cache
+from crdtcache.contrib.responses.request_keys import Headers, KeyRule, RequestKey
 from crdtcache.loading.functions.cached import check_function, is_async
 from crdtcache.loading.refresh.caller_state import is_connection
-from crdtcache.loading.routes.find_view import layers_of
-from crdtcache.loading.routes.inputs import RouteInputs
-from crdtcache.loading.transactions import tracking
+from crdtcache.loading.routes.find_view import as_page, hidden_page, included_routes, layers_of
+from crdtcache.loading.routes.inputs import Input, RouteInputs
 
 #: FastAPI gives each of these to one parameter only. So the endpoint adds a parameter if the function has none.
 _NEEDED: Final = (Request, Response, BackgroundTasks)
-_URL: Final = ("method", "scheme", "root_path", "path", "raw_path", "query_string")
+_URL: Final = ("method", "scheme", "root_path", "path", "raw_path")
+#: A cookie of Starlette's `SessionMiddleware`: its name and content, the time of signing, and the signature.
+_SIGNED_COOKIE: Final = re.compile(r"([^=]+=(ey[\w+/]+=*))\.[\w-]+\.[\w-]+")
 
 
 class _RouteFacts(NamedTuple):
@@ -35,8 +39,19 @@ class _RouteFacts(NamedTuple):
 
     app: object
     renderer: Renderer
+    rule: KeyRule
     #: The parameters whose dependencies take nothing from the request.
     plain: set[str]
+    #: The parameters that take a header, cookie or query parameter which `ignore=` names.
+    ignored: set[str]
+
+
+class _Lookup(NamedTuple):
+    """A request that may use the cache."""
+
+    key: RequestKey
+    visit: RouteVisit
+    if_none_match: str | None
 
 
 class CachedRoute:
@@ -46,27 +61,38 @@ class CachedRoute:
         check_function(function, "cached_response")
         self._function = function
         self._is_async = any(map(is_async, layers_of(function)))
-        self._run = function if self._is_async else functools.partial(_in_a_thread, function)
-        self._pages = PageCache(cache, function, options, is_async=True)
+        self._route = RouteOptions(function, options)
+        self._pages = PageCache(cache, self._route, is_async=self._is_async)
         self._declared = get_typed_signature(function).parameters
         self._needed = {_parameter_for(kind, self._declared.values()): kind for kind in _NEEDED}
-        self._added = [name for name in self._needed if name not in self._declared]
+        self._added = {name: kind for name, kind in self._needed.items() if name not in self._declared}
+        self._has_sought_route = False
 
     def endpoint(self) -> Callable[..., Any]:
-        """The function to give to FastAPI."""
+        """The function to give to FastAPI. It is async if the route's function is."""
 
-        @functools.wraps(self._function)
-        async def endpoint(*args: Any, **kwargs: Any) -> Any:
-            return await self._serve(args, kwargs)
+        def serve(*args: Any, **kwargs: Any) -> Any:
+            if (lookup := self._lookup(args, kwargs)) is None:
+                return self._function(*args, **kwargs)
+            return lookup.visit.response(self._pages.get(lookup.key, lookup.visit), lookup.if_none_match)
 
+        async def aserve(*args: Any, **kwargs: Any) -> Any:
+            if (lookup := self._lookup(args, kwargs)) is None:
+                return await self._function(*args, **kwargs)
+            return lookup.visit.response(await self._pages.aget(lookup.key, lookup.visit), lookup.if_none_match)
+
+        endpoint = functools.update_wrapper(aserve if self._is_async else serve, self._function)
         by_name = inspect.Parameter.KEYWORD_ONLY
-        added = [inspect.Parameter(name, by_name, annotation=self._needed[name]) for name in self._added]
+        added = [inspect.Parameter(name, by_name, annotation=kind) for name, kind in self._added.items()]
         parameters = sorted([*self._declared.values(), *added], key=lambda parameter: parameter.kind)
         result = get_typed_return_annotation(self._function)
         vars(endpoint)["__signature__"] = inspect.Signature(parameters, return_annotation=result)
-        return endpoint
+        # A decorator above, such as dishka's, adds a parameter for the request unless the annotations show one.
+        endpoint.__annotations__ = {**endpoint.__annotations__, **self._added}
+        return as_page(endpoint)
 
-    async def _serve(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def _lookup(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _Lookup | None:
+        """Take the added parameters out of `kwargs`. Returns None if the call must run without the cache."""
         needed: list[Any] = [kwargs.get(name) for name in self._needed]
         request, additions, tasks = needed
         for name in self._added:
@@ -74,19 +100,16 @@ class CachedRoute:
         is_direct_call = request is None or additions is None or tasks is None
         placement = None if is_direct_call else self._placement(request.scope)
         if placement is None or additions.status_code:
-            return await self._run(*args, **kwargs)
-        headers = _decoded(request.scope["headers"])
+            return None
+        headers = decoded(request.scope["headers"])
         by_name = dict(headers)
-        key = None
-        if may_use_cache(request.scope["method"], by_name):
-            key = self._key(request, headers, self._arguments(placement, args, kwargs))
-        if key is None:
-            return await self._run(*args, **kwargs)
-        visit = _RouteVisit(self._run, args, kwargs, placement.renderer, _RequestObjects(request, additions, tasks))
-        page = await self._pages.aget(key, visit)
-        if page is None:
-            return visit.own_response()
-        return visit.response_from(page.answering(by_name.get("if-none-match")))
+        if not may_use_cache(request.scope["method"], by_name):
+            return None
+        if (items := self._pages.argument_items(self._arguments(placement, args, kwargs))) is None:
+            return None
+        exchange = RequestObjects(request, additions, tasks)
+        visit = RouteVisit(self._function, args, kwargs, exchange, placement.rule, placement.renderer)
+        return _Lookup(_key(request, headers, items, placement.rule), visit, by_name.get("if-none-match"))
 
     def _placement(self, scope: Scope) -> _RouteFacts | None:
         """None if the request has another route, which calls the function or depends on it, and wants its data."""
@@ -96,118 +119,67 @@ class CachedRoute:
         app = scope.get("app")
         if self not in known or known[self].app is not app:
             if self._function not in layers_of(route.endpoint):
+                self._warn_if_hidden(app)
                 return None
-            plain = {name for name, inputs in RouteInputs(route, scope).by_parameter().items() if not inputs}
-            known[self] = _RouteFacts(app, Renderer(app, route, is_async=self._is_async), plain)
+            known[self] = self._place(route, scope)
         return known[self]
+
+    def _place(self, route: Any, scope: Scope) -> _RouteFacts:
+        inputs = RouteInputs(route, scope)
+        plain = {name for name, taken in inputs.by_parameter().items() if not taken}
+        direct = inputs.direct()
+        rule = self._route.rule
+        named = self._route.parameters.ignored
+        if query := [each.name for name, each in direct.items() if name in named and each.part == "query"]:
+            rule = KeyRule(rule.vary, rule.ignore, query)
+        ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
+        app = scope.get("app")
+        return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
+
+    def _warn_if_hidden(self, app: object) -> None:
+        if self._has_sought_route:
+            return
+        self._has_sought_route = True
+        if not any(self._function in layers_of(getattr(route, "endpoint", None)) for route in included_routes(app)):
+            self._pages.warn_once("hidden", hidden_page(self._route.name, "cached_response"))
 
     def _arguments(self, placement: _RouteFacts, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """The arguments that the answer may depend on."""
-        arguments = dict(self._pages.parameters.bound(args, kwargs) if args else kwargs)
-        for name in self._needed:
+        arguments = dict(self._route.parameters.bound(args, kwargs) if args else kwargs)
+        for name in (*self._needed, *placement.ignored):
             arguments.pop(name, None)
         for name in placement.plain.intersection(arguments):
             if isinstance(arguments[name], Node) or is_connection(arguments[name]):
                 del arguments[name]
         return arguments
 
-    def _key(self, request: Request, headers: Headers, arguments: dict[str, Any]) -> RequestKey | None:
-        scope = request.scope
-        target = (*map(scope.get, _URL), *[value for name, value in headers if name == "host"])
-        session = ""
-        if "session" in scope and self._pages.vary.holds("cookie"):
-            session = repr(request.session)
-        return self._pages.key(target, headers, arguments, session)
+
+def _is_ignored(taken: Input, rule: KeyRule) -> bool:
+    tests = {"header": rule.ignores_header, "cookie": rule.ignores_cookie, "query": rule.ignores_query}
+    return taken.part in tests and tests[taken.part](taken.name)
 
 
-class _RequestObjects(NamedTuple):
-    """The objects that FastAPI gives to a route and to all of its dependencies."""
-
-    request: Request
-    #: The `Response` argument, whose status and headers FastAPI adds to the answer.
-    additions: Response
-    tasks: BackgroundTasks
-
-
-class _RouteVisit(Visit):
-    def __init__(
-        self,
-        run: Callable[..., Awaitable[Any]],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        renderer: Renderer,
-        exchange: _RequestObjects,
-    ) -> None:
-        super().__init__(args, kwargs)
-        self._run = run
-        self._renderer = renderer
-        self._exchange = exchange
-        self._of_dependencies = list(exchange.additions.raw_headers)
-
-    async def render(self) -> Page | None:
-        self.has_run = True
-        request, additions, _ = self._exchange
-        before = self._state()
-        try:
-            result = await self._run(*self.args, **self.kwargs)
-        except HTTPException as error:
-            if error.status_code >= 500:
-                raise
-            self.refusal = error
-            return None
-        self.note_changes(before, self._state())
-        if isinstance(result, Response):
-            self.response = result
-            return self._page(result.raw_headers, is_from_data=False)
-        self.response = await self._renderer.render(request.scope, result, additions.status_code)
-        of_route = self.response.raw_headers + additions.raw_headers[len(self._of_dependencies) :]
-        self.response.raw_headers += additions.raw_headers
-        return self._page(of_route, is_from_data=True)
-
-    def _state(self) -> dict[str, object]:
-        request, additions, tasks = self._exchange
-        return {
-            "changes the session": repr(request.scope.get("session")),
-            "adds a background task": len(tasks.tasks),
-            "changes a header that a dependency has set": additions.raw_headers[: len(self._of_dependencies)],
-        }
-
-    def _page(self, headers: list[tuple[bytes, bytes]], *, is_from_data: bool) -> Page | None:
-        response = self.response
-        if response.background is not None:
-            self.side_effect = "adds a background task"
-        if not hasattr(response, "body"):
-            return None
-        return Page(response.status_code, _decoded(headers), bytes(response.body), is_from_data)
-
-    def own_response(self) -> Any:
-        """The response that suits only this request."""
-        self.response.headers.setdefault(*self.cache_status())
-        return self.response
-
-    def response_from(self, page: Page) -> Response:
-        """The response with `page`, and with the headers that the dependencies have set for this request."""
-        headers = [*page.headers, self.cache_status()]
-        if page.is_from_data and self._of_dependencies:
-            added = _decoded(self._of_dependencies)
-            if ASK_EACH_TIME in headers and "cache-control" in dict(added):
-                headers.remove(ASK_EACH_TIME)
-            headers = added + headers
-        response = Response(page.body, page.status)
-        response.raw_headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
-        return response
+def _key(request: Request, headers: Headers, arguments: list[tuple[str, object]], rule: KeyRule) -> RequestKey:
+    scope = request.scope
+    target = (*map(scope.get, _URL), *[value for name, value in headers if name == "host"])
+    held, address = rule.headers(headers)
+    content = ""
+    if "session" in scope and not rule.ignores_session():
+        session = request.session
+        content = repr(session)
+        held = [(name, _without_time_of_signing(value, session) if name == "cookie" else value) for name, value in held]
+    return RequestKey(target, rule.query(scope["query_string"]), held, arguments, content, address)
 
 
-def _decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:
-    return [(name.lower().decode("latin-1"), value.decode("latin-1")) for name, value in headers]
+def _without_time_of_signing(cookie: str, session: object) -> str:
+    """Cut the time and the signature from the cookie of `session`, which Starlette before 1.0 renews in each response.
 
-
-async def _in_a_thread(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Run a plain function, and join the transactions that it leaves open, because its result may be uncommitted."""
-    result, left_open = await run_in_threadpool(lambda: (function(*args, **kwargs), tracking.still_open()))
-    for transaction in left_open:
-        transaction.enter()
-    return result
+    A forged or expired cookie still gets another key, because its session is empty.
+    """
+    signed = _SIGNED_COOKIE.fullmatch(cookie.replace('"', ""))
+    if signed is None or not isinstance(session, dict):
+        return cookie
+    return signed[1] if b64encode(json.dumps(session, default=repr).encode()).decode() == signed[2] else cookie
 
 
 def _parameter_for(kind: type, parameters: Iterable[inspect.Parameter]) -> str:

@@ -3,102 +3,167 @@
 from __future__ import annotations
 
 import functools
+import inspect
+import logging
 import re
+import sys
 from collections.abc import Callable
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from flask import current_app, request, session
+from flask import current_app, session
 from flask.sessions import SecureCookieSessionInterface
 from flask.views import View
-from werkzeug.exceptions import HTTPException
 
 from crdtcache import Node
-from crdtcache.contrib.responses.page_cache import Options, PageCache, Visit
-from crdtcache.contrib.responses.pages import Page, may_use_cache
-from crdtcache.contrib.responses.request_keys import RequestKey
-from crdtcache.loading.functions.cached import check_function
-from crdtcache.loading.routes.find_view import flask_view
-from crdtcache.loading.routes.side_effects import flask_effects
+from crdtcache.contrib.responses.flask_visits import ViewVisit
+from crdtcache.contrib.responses.options import Options, RouteOptions
+from crdtcache.contrib.responses.page_cache import PageCache
+from crdtcache.contrib.responses.pages import may_use_cache
+from crdtcache.contrib.responses.request_keys import SESSION, RequestKey
+from crdtcache.errors import ConfigError
+from crdtcache.loading.functions.cached import check_function, is_async
+from crdtcache.loading.functions.shown_results import note_results_of_requests
+from crdtcache.loading.routes.find_view import as_page, flask_request, flask_routes, flask_view, hidden_page, layers_of
+
+log = logging.getLogger("crdtcache")
+
+
+def view_decorator(cache: Any, options: Options) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """The decorator of `cached_view`. Raises `ConfigError` unless `cache` is a node or a `Cache` of Flask-Caching."""
+    if not isinstance(cache, Node | getattr(sys.modules.get("flask_caching"), "Cache", Node)):
+        raise ConfigError(
+            f"cached_view needs a Node or a Cache of Flask-Caching, and got a {type(cache).__name__}: "
+            "write @cached_view(cache, ...)"
+        )
+    note_results_of_requests()
+    of_methods: dict[object, CachedView] = {}
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        check_function(function, "cached_view")
+        # In each request, Flask-RESTful and Flask-RESTX apply their `method_decorators` anew, to a bound method.
+        method = next((layer.__func__ for layer in layers_of(function) if inspect.ismethod(layer)), None)
+        if method is None or flask_request() is None:
+            return CachedView(cache, function, options).view(function)
+        if method not in of_methods:
+            of_methods[method] = CachedView(cache, function, options)
+        return of_methods[method].view(function, routed_as=method)
+
+    return decorate
 
 
 class CachedView:
-    """The cache around the view `function`."""
+    """The cache around the view `function`. It keeps no reference to that, which may be a method of one request."""
 
-    def __init__(self, cache: Node[Any, Any], function: Callable[..., Any], options: Options) -> None:
-        check_function(function, "cached_view")
-        self._function = function
-        self._pages = PageCache(cache, function, options, is_async=False)
+    def __init__(self, cache: Any, function: Callable[..., Any], options: Options) -> None:
+        self._cache = cache
+        self._is_async = is_async(function)
+        self._route = RouteOptions(function, options)
+        self._of_node = PageCache(cache, self._route, is_async=self._is_async) if isinstance(cache, Node) else None
+        #: A `Cache` has a backend for each app.
+        self._of_backends: WeakKeyDictionary[object, PageCache | None] = WeakKeyDictionary()
+        self._has_sought_route = False
 
-    def view(self) -> Callable[..., Any]:
-        """The function to give to Flask."""
+    def view(self, function: Callable[..., Any], routed_as: object = None) -> Callable[..., Any]:
+        """The function to give to Flask. It is async if `function` is.
 
-        @functools.wraps(self._function)
-        def view(*args: Any, **kwargs: Any) -> Any:
-            if view not in flask_view():  # other code calls the view, and wants its result as it is
-                return self._function(*args, **kwargs)
-            return self._serve(args, kwargs)
+        `routed_as` is what stands for it among the layers of a route, if not the result itself.
+        """
 
+        def serve(*args: Any, **kwargs: Any) -> Any:
+            if (lookup := self._lookup(routed_as or view, function, args, kwargs)) is None:
+                return function(*args, **kwargs)
+            pages, key, visit = lookup
+            return visit.result(pages.get(key, visit))
+
+        async def aserve(*args: Any, **kwargs: Any) -> Any:
+            if (lookup := self._lookup(routed_as or view, function, args, kwargs)) is None:
+                return await function(*args, **kwargs)
+            pages, key, visit = lookup
+            return visit.result(await pages.aget(key, visit))
+
+        view = as_page(functools.update_wrapper(aserve if self._is_async else serve, function))
         return view
 
-    def _serve(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        run = current_app.ensure_sync(self._function)
-        if (key := self._key(args, kwargs)) is None:
-            return run(*args, **kwargs)
-        visit = _ViewVisit(run, args, kwargs)
-        page = self._pages.get(key, visit)
-        if page is None:
-            visit.response.headers.setdefault(*visit.cache_status())
-            return visit.response
-        page = page.answering(request.headers.get("If-None-Match"))
-        return current_app.response_class([page.body], page.status, [*page.headers, visit.cache_status()])
-
-    def _key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RequestKey | None:
+    def _lookup(
+        self, view: object, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[PageCache, RequestKey, ViewVisit] | None:
+        """All that a lookup needs. None if the call must run without the cache."""
+        if (request := flask_request()) is None or (pages := self._pages()) is None:
+            return None
+        layers = flask_view()
+        if view not in layers:  # other code calls the view, and wants its result as it is
+            self._warn_if_hidden(view, pages)
+            return None
         headers = {name.lower(): value for name, value in request.headers}
         if not may_use_cache(request.method, headers):
             return None
-        target = (request.method, request.scheme, request.host, request.root_path, request.path, request.query_string)
-        given = self._pages.parameters.bound(args, kwargs) if args else kwargs
+        if _has_etag_of_smorest(layers) and not _has_etag_of_smorest([function]):
+            pages.warn_once("etag", f"the view {self._route.name} is not cached: put cached_view above its blp.etag")
+            return None
+        given = self._route.parameters.bound(args, kwargs) if args else kwargs
         arguments = {name: argument for name, argument in given.items() if not isinstance(argument, View)}
-        if self._pages.vary.is_default:
-            arguments["REMOTE_USER"] = request.remote_user  # whom the web server has authenticated
-        content = ""
-        if self._pages.vary.holds("cookie"):
-            content = repr(sorted(map(repr, session.items())))
-            headers["cookie"] = _without_time_of_signing(headers.get("cookie", ""))
-        return self._pages.key(target, headers.items(), arguments, content)
+        arguments["REMOTE_USER"] = request.remote_user  # whom the web server has authenticated
+        if (items := pages.argument_items(arguments)) is None:
+            return None
+        visit = ViewVisit(function, args, kwargs, request, self._route.rule)
+        visit.is_outermost = layers[0] is view
+        visit.session_cookie = _session_cookie()
+        return pages, _key(visit, headers, items), visit
+
+    def _pages(self) -> PageCache | None:
+        """The pages of the current app. None if its `Cache` has another backend, as it often has in tests."""
+        if self._of_node is not None:
+            return self._of_node
+        backend = self._cache.cache
+        if backend not in self._of_backends:
+            self._of_backends[backend] = self._pages_in(backend)
+        return self._of_backends[backend]
+
+    def _pages_in(self, backend: Any) -> PageCache | None:
+        from crdtcache.contrib.flask import CrdtCache
+
+        if not isinstance(backend, CrdtCache):
+            text = "the view %s is not cached, because its Cache has the backend %s, and not %s.CrdtCache"
+            log.warning(text, self._route.name, type(backend).__name__, CrdtCache.__module__)
+            return None
+        prefix, ttl = backend._key("response"), backend._ttl(None)  # noqa: SLF001 - of this package
+        return PageCache(backend.node, self._route, is_async=self._is_async, prefix=prefix, ttl=ttl)
+
+    def _warn_if_hidden(self, view: object, pages: PageCache) -> None:
+        if self._has_sought_route:
+            return
+        self._has_sought_route = True
+        if not any(view in route.layers for route in flask_routes()):
+            pages.warn_once("hidden", hidden_page(self._route.name, "cached_view"))
 
 
-def _without_time_of_signing(cookies: str) -> str:
+def _has_etag_of_smorest(layers: list[Any]) -> bool:
+    """Whether one of `layers` has `blp.etag`. That makes the ETag from what the code below it has left in `g`."""
+    return "flask_smorest" in sys.modules and any(getattr(layer, "_apidoc", {}).get("etag") for layer in layers)
+
+
+def _session_cookie() -> str:
+    interface = current_app.session_interface
+    return str(interface.get_cookie_name(current_app)) if hasattr(interface, "get_cookie_name") else SESSION
+
+
+def _key(visit: ViewVisit, headers: dict[str, str], arguments: list[tuple[str, object]]) -> RequestKey:
+    request, rule = visit.request, visit.rule
+    target = (request.method, request.scheme, request.host, request.root_path, request.path, visit.is_outermost)
+    content = ""
+    if not rule.ignores_session(visit.session_cookie):
+        content = repr(sorted(map(repr, session.items())))
+        headers["cookie"] = _without_time_of_signing(headers.get("cookie", ""), visit.session_cookie)
+    held, address = rule.headers(list(headers.items()), visit.session_cookie)
+    return RequestKey(target, rule.query(request.query_string), held, arguments, content, address)
+
+
+def _without_time_of_signing(cookies: str, name: str) -> str:
     """Cut the time and the signature from the cookie of a permanent session, which Flask renews in each response.
 
     A forged or expired cookie still gets another key, because its session is empty.
     """
-    interface = current_app.session_interface
-    if not (session.permanent and type(interface) is SecureCookieSessionInterface):
+    if not (session.permanent and type(current_app.session_interface) is SecureCookieSessionInterface):
         return cookies
-    name = re.escape(interface.get_cookie_name(current_app))
-    return re.sub(rf"((?:^|; ){name}=\.?[\w-]+)\.[\w-]+\.[\w-]+(?=;|$)", r"\1", cookies, count=1)
-
-
-class _ViewVisit(Visit):
-    def __init__(self, run: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        super().__init__(args, kwargs)
-        self._run = run
-
-    def render(self) -> Page | None:
-        self.has_run = True
-        before = flask_effects()
-        try:
-            self.response = response = current_app.make_response(self._run(*self.args, **self.kwargs))
-        except HTTPException as error:
-            if (error.code or 0) >= 500:
-                raise
-            self.refusal = error
-            return None
-        self.note_changes(before, flask_effects())
-        if vars(response).get("_on_close"):
-            self.side_effect = "calls call_on_close"
-        if response.is_streamed or response.direct_passthrough:
-            return None
-        headers = [(name.lower(), value) for name, value in response.headers]
-        return Page(response.status_code, headers, response.get_data())
+    return re.sub(rf"((?:^|; ){re.escape(name)}=\.?[\w-]+)\.[\w-]+\.[\w-]+(?=;|$)", r"\1", cookies, count=1)

@@ -1,55 +1,126 @@
-"""Finds out why a route never hits, by comparing each miss with the previous one of its URL."""
+"""Finds out why a route rarely hits, by comparing each miss with the previous request for its path."""
 
 from __future__ import annotations
 
 import threading
 from collections import Counter
-from typing import Final
+from typing import Final, NamedTuple
 
-from crdtcache.contrib.responses.request_keys import RequestKey
+from crdtcache.contrib.responses.known_names import is_credential_header
+from crdtcache.contrib.responses.request_keys import SESSION, RequestKey, name_in_query
 
-#: After this many repeated requests that differ, and no hit, the route is reported.
-_ENOUGH_REPEATS: Final = 10
-_MOST_URLS: Final = 256
+#: A route is reported once this many misses with a known cause are not made up for by hits.
+_ENOUGH_MISSES: Final = 20
+#: One hit makes up for this many misses. So a route is reported if less than a fifth of its recent requests hit.
+_MISSES_PER_HIT: Final = 4
+#: Visitors choose the names in a report, so their number needs a limit.
+_MOST_REPORTS: Final = 3
+_MOST_PATHS: Final = 256
+_MOST_PARTS: Final = 200
 _MOST_NAMED: Final = 5
 _LONGEST_NAME: Final = 60
 
+_COOKIE: Final = "cookie"
+_HEADER: Final = "header"
+_RESULT: Final = "result"
+
+
+class Cause(NamedTuple):
+    """A part in which two requests differ, or a cached function whose result has kept a page from being stored."""
+
+    kind: str
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"the {self.kind} {self.name!r}" if self.name else f"the {self.kind}"
+
+    def is_credential(self) -> bool:
+        """Whether this part is known to tell users apart."""
+        if self.kind == _HEADER:
+            return bool(is_credential_header(self.name))
+        return self.kind == SESSION or self == (_COOKIE, SESSION)
+
 
 class MissCauses:
-    """The differences between the misses of one route in this process. It keeps only hashes of their values."""
+    """The causes of the recent misses of one route in this process. It keeps only hashes of the values in requests."""
 
     def __init__(self) -> None:
-        #: Whether the route has had a hit, or has been reported.
-        self.is_settled = False
         self._lock = threading.Lock()
-        self._latest: dict[int, set[tuple[str, int]]] = {}
-        self._differences: Counter[str] = Counter()
-        self._repeats = 0
+        self._latest: dict[int, set[tuple[Cause, int]]] = {}
+        self._causes: Counter[Cause] = Counter()
+        #: The misses that `_causes` has counted, and those of them that no hit has made up for.
+        self._misses = self._surplus = 0
+        self._reported: set[str] = set()
 
-    def note(self, key: RequestKey) -> list[str]:
-        """Note a miss. Once there are enough, this returns the parts of the requests that differ most often."""
-        if self.is_settled or not self._lock.acquire(blocking=False):
-            return []
+    def note_hit(self) -> None:
+        """Note a hit. It takes no lock, because a race only miscounts."""
+        if self._surplus:
+            self._surplus = max(0, self._surplus - _MISSES_PER_HIT)
+
+    def note_miss(self, key: RequestKey, unstored_result: str = "") -> str:
+        """Note a miss. Once there are enough, this returns their causes and the cure, and else "".
+
+        `unstored_result` is the cached function whose result has kept the page from being stored.
+        """
+        if len(self._reported) >= _MOST_REPORTS or not self._lock.acquire(blocking=False):
+            return ""
         try:
-            self._compare(hash(key.target), _parts_of(key))
-            if self._repeats < _ENOUGH_REPEATS:
-                return []
-            self.is_settled = True
-            most = max(self._differences.values())
-            return sorted(part for part, count in self._differences.items() if count == most)[:_MOST_NAMED]
+            causes = {Cause(_RESULT, unstored_result)} if unstored_result else self._differences(key)
+            return self._count(causes) if causes else ""
         finally:
             self._lock.release()
 
-    def _compare(self, url: int, parts: set[tuple[str, int]]) -> None:
-        if differing := parts ^ self._latest.pop(url, parts):
-            self._differences.update({part for part, _ in differing})
-            self._repeats += 1
-        self._latest[url] = parts
-        if len(self._latest) > _MOST_URLS:
+    def _differences(self, key: RequestKey) -> set[Cause]:
+        path, parts = hash(key.target), _parts_of(key)
+        differing = parts ^ self._latest.pop(path, parts)
+        self._latest[path] = parts
+        if len(self._latest) > _MOST_PATHS:
             del self._latest[next(iter(self._latest))]
+        return {cause for cause, _ in differing}
+
+    def _count(self, causes: set[Cause]) -> str:
+        if not self._surplus or len(self._causes) > _ENOUGH_MISSES * _MOST_PARTS:
+            self._causes.clear()
+            self._misses = 0
+        self._causes.update(causes)
+        self._misses += 1
+        self._surplus += 1
+        if self._surplus < _ENOUGH_MISSES:
+            return ""
+        self._surplus = 0
+        usual = [cause for cause, count in self._causes.most_common() if 2 * count >= self._misses]
+        report = _report(sorted(usual[:_MOST_NAMED])) if usual else ""
+        if report:
+            self._reported.add(report)
+        return report
 
 
-def _parts_of(key: RequestKey) -> set[tuple[str, int]]:
-    headers = {(f"the header {name[:_LONGEST_NAME]!r}", hash(value)) for name, value in key.headers}
-    arguments = {(f"the argument {name}", hash(ascii(item))) for name, item in key.arguments}
-    return {*headers, *arguments, ("the session", hash(key.session))}
+def _report(causes: list[Cause]) -> str:
+    if functions := [cause.name for cause in causes if cause.kind == _RESULT]:
+        return (
+            f"a page lasts only as long as the cached results that it shows, and that of {functions[0]} is usually "
+            "stale or not stored; see to it that this result is stored, or do not cache that function"
+        )
+    fault = f"requests for one path differ in {' and '.join(map(str, causes))}"
+    if any(cause.is_credential() for cause in causes):
+        names = sorted({"Cookie" if cause.kind != _HEADER else cause.name for cause in causes if cause.is_credential()})
+        return (
+            f"{fault}; each user has pages of their own, which is right unless all users see the very same page, "
+            f"layout included; only then write ignore={names}"
+        )
+    names = sorted({cause.name for cause in causes if cause.name})
+    return f"{fault}; name in ignore= those of {names} that neither identify a user nor change the answer"
+
+
+def _parts_of(key: RequestKey) -> set[tuple[Cause, int]]:
+    """Each part of `key`, with the hash of its value. Text without a "=" is taken for a value, which may be secret."""
+    parts = [(SESSION, "", key.session)]
+    parts += [("argument", name, ascii(item)) for name, item in key.arguments]
+    for name, value in key.headers:
+        if name == _COOKIE:
+            parts.append((_COOKIE, value.partition("=")[0] if "=" in value else "", value))
+        else:
+            parts.append((_HEADER, name, value))
+    for each in filter(None, key.query.split("&")):
+        parts.append(("query parameter", name_in_query(each) if "=" in each else "", each))
+    return {(Cause(kind, name[:_LONGEST_NAME]), hash(value)) for kind, name, value in parts[:_MOST_PARTS]}

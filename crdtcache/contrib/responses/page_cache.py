@@ -2,213 +2,183 @@
 
 Only a page passes from one request to another. Any other answer, and any error, stays with the request that got it, and
 those that have waited for it run the route themselves.
+
+A page that has read its client's address records a digest of it. A client with another address then looks a second
+time, under a key that holds the address. So the first request needs no knowledge of what the route will read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, TypedDict
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from crdtcache import Node
-from crdtcache.config.times_and_sizes import MISSING, Seconds
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.responses.miss_causes import MissCauses
+from crdtcache.contrib.responses.options import RouteOptions
 from crdtcache.contrib.responses.pages import Page
-from crdtcache.contrib.responses.request_keys import RequestKey, Vary, argument_item
-from crdtcache.errors import ConfigError, EncodeError
-from crdtcache.loading.keys.call_keys import KeyOf, Tags, tag_maker
-from crdtcache.loading.refresh.failure_backoff import Errors
-from crdtcache.loading.routes.side_effects import State
-from crdtcache.loading.transactions import tracking
-from crdtcache.values.registry import register_result
+from crdtcache.contrib.responses.request_keys import RequestKey, argument_item
+from crdtcache.contrib.responses.visits import STREAMS, Visit
+from crdtcache.errors import EncodeError
+from crdtcache.loading.functions.shown_results import ShownResults
 from crdtcache.values.second_attempt import unless_failing
 
 
-class Options(TypedDict, total=False):
-    """The arguments of `cached_response`, which documents them."""
-
-    ttl: Seconds | None
-    vary: Collection[str] | None
-    ignore: Collection[str]
-    tags: Tags
-    stale_ttl: Seconds
-    stale_on: Errors
-    refresh_ahead: float | None
-    single_flight: bool
-    version: int
-    regional: bool
-    source_lag: Seconds
-    partition_ttl: Seconds | None
-
-
-def check_options(decorator: str, cache: object, options: Mapping[str, object]) -> None:
-    """Raises `ConfigError` for a mistake that `Node.cached` would not notice."""
-    if not isinstance(cache, Node):
-        raise ConfigError(f"{decorator} needs a Node, and got a {type(cache).__name__}: write @{decorator}(node, ...)")
-    if unknown := options.keys() - Options.__annotations__.keys():
-        raise ConfigError(f"{decorator} has no {min(unknown)}=; its options are {', '.join(Options.__annotations__)}")
-    if callable(options.get("ttl")):
-        raise ConfigError(f"ttl= of {decorator} is a time such as '1m', and no function")
-    if isinstance(ignore := options.get("ignore"), str):
-        raise ConfigError(f"ignore={ignore!r}: a list of parameter names, such as [{ignore!r}]")
-
-
-class Visit:
-    """One request to a cached route. Each framework has a subclass, which runs the route."""
-
-    has_run = False
-    #: The response that the route has given to this request.
-    response: Any = None
-    #: The HTTP error below 500 that it has raised instead. That is no outage, so no stale page may stand in for it.
-    refusal: Exception | None = None
-    #: What the route has done that a hit would not do.
-    side_effect = ""
-
-    def __init__(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        self.args = args
-        self.kwargs = kwargs
-
-    def render(self) -> Any:
-        """Run the route. Returns its `Page`, or None if it gives no whole body. For FastAPI, this is async."""
-        raise NotImplementedError
-
-    def note_changes(self, before: State, after: State) -> None:
-        """Compare the state of the request before and after the run."""
-        self.side_effect = next((effect for effect in before if before[effect] != after[effect]), "")
-
-    def join_transactions(self) -> None:
-        """Let the cache see the transactions of the sessions among the arguments, which other threads have begun."""
-        tracking.current((*self.args, *self.kwargs.values()))
-
-    def cache_status(self) -> tuple[str, str]:
-        """The header of RFC 9211 that says whether the route has run."""
-        if not self.has_run:
-            return "cache-status", "crdtcache; hit"
-        if self.response is None:  # the route has failed, and an old page stands in
-            return "cache-status", "crdtcache; fwd=stale"
-        return "cache-status", "crdtcache; fwd=miss"
-
-
 class PageCache:
-    """The stored pages of the route `function`."""
+    """The stored pages of one `route` on the node `cache`. `defaults` are those of `Node.cached` for this node."""
 
     def __init__(
-        self, cache: Node[Any, Any], function: Callable[..., Any], options: Options, *, is_async: bool
+        self, cache: Node[Any, Any], route: RouteOptions, *, is_async: bool, prefix: str = "response", **defaults: Any
     ) -> None:
-        passed_on: dict[str, Any] = dict(options)
-        self.vary = Vary(passed_on.pop("vary", None))
-        self.parameters = KeyOf(function, passed_on.pop("ignore", ()))
-        self._name = self.parameters.name
-        self._warn_once = Internals(cache).warn_once
+        self._route = route
+        self._name = route.name
+        self._internals = Internals(cache)
         self._causes = MissCauses()
+        options = defaults | route.passed_on
         self._refreshes = bool(options.get("stale_ttl") or options.get("refresh_ahead"))
-        register_result(function)
-        self._tags_of = tag_maker(function, options.get("tags", ()))
-        if self._tags_of is not None:
-            passed_on["tags"] = lambda _digest, visit: self._tags(visit)
+        if route.tags_of is not None:
+            options["tags"] = lambda _digest, _key, visit: self._tags(visit)
+        literal = f"{prefix}:{self._name}".replace("{", "{{").replace("}", "}}")
         # No refresh runs in the background, because the sessions of dependencies end with their request.
-        cached = cache.cached(key=f"response:{self._name}:{{digest}}", cache_if=bool, background=False, **passed_on)
+        cached = cache.cached(key=f"{literal}:{{digest}}", cache_if=bool, background=False, **options)
         self._load: Any = cached(self._loader(is_async=is_async))
+        self._shown = ShownResults(self._load)
+
+    def warn_once(self, case: str, text: str) -> None:
+        """Log a warning the first time that `case` happens to this route."""
+        self._internals.warn_once(f"{case} {self._name}", text)
 
     def _tags(self, visit: Visit) -> list[str]:
-        return self._tags_of(visit.args, visit.kwargs) if self._tags_of else []
+        tags_of = self._route.tags_of
+        return tags_of(visit.args, visit.kwargs) if tags_of else []
 
     def _digest(self, key: RequestKey, visit: Visit) -> str:
-        """With `vary=`, the tags may name a user whom `key` lacks. Requests with different tags share no page."""
-        if self.vary.is_default:
-            return key.digest()
-        return key.digest(self._tags(visit))
+        """If an option shortens `key`, the tags may name a user whom it lacks. Other tags then mean another page."""
+        return key.digest() if visit.rule.is_default else key.digest(self._tags(visit))
 
     def _loader(self, *, is_async: bool) -> Callable[..., Any]:
         """The function to cache. It has the name of the route, for logs and statistics."""
 
-        def load(digest: str, visit: Visit) -> object:
-            return self._to_store(digest, visit, visit.render())
+        def load(digest: str, key: RequestKey, visit: Visit) -> object:
+            visit.render()
+            return self._to_store(digest, key, visit)
 
-        async def aload(digest: str, visit: Visit) -> object:
-            return self._to_store(digest, visit, await visit.render())
+        async def aload(digest: str, key: RequestKey, visit: Visit) -> object:
+            await visit.arender()
+            with self._shown.prefetch() as prefetch:
+                await prefetch.await_()
+                return self._to_store(digest, key, visit)
 
         loader = aload if is_async else load
         loader.__module__, _, loader.__qualname__ = self._name.rpartition(".")
         return loader
 
-    def key(
-        self,
-        target: tuple[object, ...],
-        headers: Iterable[tuple[str, str]],
-        arguments: Mapping[str, object],
-        session: str,
-    ) -> RequestKey | None:
-        """The key of a request, or None if one of its arguments cannot be part of a key."""
+    def argument_items(self, arguments: Mapping[str, object]) -> list[tuple[str, object]] | None:
+        """What stands for the route's `arguments` in a key, or None if one of them cannot be part of a key."""
         items = []
-        for name in sorted(arguments.keys() - self.parameters.ignored):
+        for name in sorted(arguments.keys() - self._route.parameters.ignored):
             try:
                 items.append((name, argument_item(arguments[name])))
             except EncodeError as error:
-                self._warn_once(
-                    f"argument {name} {self._name}",
+                self.warn_once(
+                    f"argument {name}",
                     f"an answer of {self._name} is not cached, because its argument {name} cannot be part of a key: "
                     f"{error}; give its class a __cache_key__, or write ignore=[{name!r}] if it is alike for all users",
                 )
                 return None
-        return RequestKey(target, self.vary.select(headers), items, session)
+        return items
 
     def get(self, key: RequestKey, visit: Visit) -> Page | None:
-        """The page for `visit`. None if it has a response of its own instead. Raises what its route raises."""
+        """The page for `visit`. None if it has an answer of its own instead. Raises what its route raises."""
         visit.join_transactions()
-        stored = None
-        try:
-            stored = self._load(self._digest(key, visit), visit)
-        except Exception:
-            if self._is_at_fault(visit):
-                raise
-        if stored is None and not visit.has_run:
+        page = self._look_up(key, visit)
+        if _is_for_another_address(page, key):
+            key = key.with_address()
+            page = None if visit.has_run else self._look_up(key, visit)
+        if not (visit.has_run or self._may_serve(page)):
+            page = None
+        if page is None and not (visit.status or visit.refusal):
             visit.render()
-        return self._outcome(key, visit, stored)
+        return self._outcome(key, visit, page)
 
     async def aget(self, key: RequestKey, visit: Visit) -> Page | None:
         """As `get`, in trio or asyncio."""
         visit.join_transactions()
-        stored = None
+        page = await self._alook_up(key, visit)
+        if _is_for_another_address(page, key):
+            key = key.with_address()
+            page = None if visit.has_run else await self._alook_up(key, visit)
+        if not (visit.has_run or self._may_serve(page)):
+            page = None
+        if page is None and not (visit.status or visit.refusal):
+            await visit.arender()
+        return self._outcome(key, visit, page)
+
+    def _look_up(self, key: RequestKey, visit: Visit) -> Page | None:
         try:
-            stored = await self._load(self._digest(key, visit), visit)
+            stored = self._load(self._digest(key, visit), key, visit)
         except Exception:
             if self._is_at_fault(visit):
                 raise
-        if stored is None and not visit.has_run:
-            await visit.render()
-        return self._outcome(key, visit, stored)
+            return None
+        return None if stored is None else Page.from_stored(stored)
+
+    async def _alook_up(self, key: RequestKey, visit: Visit) -> Page | None:
+        try:
+            stored = await self._load(self._digest(key, visit), key, visit)
+        except Exception:
+            if self._is_at_fault(visit):
+                raise
+            return None
+        return None if stored is None else Page.from_stored(stored)
 
     def _is_at_fault(self, visit: Visit) -> bool:
         """Whether an error comes from the run or the tags of `visit`, and not from a run that it has waited for."""
         return visit.has_run or unless_failing(self._tags, visit) is None
 
-    def _to_store(self, digest: str, visit: Visit, page: Page | None) -> list[object] | None:
-        """The stored form of a `page` that `visit` has rendered. None if it suits only that request."""
+    def _may_serve(self, page: Page | None) -> bool:
+        """In a partition, a page must not stand in for a result whose `partition_ttl` applies."""
+        return page is not None and not (page.partition_ms and self._internals.partition.applies(page.partition_ms))
+
+    def _to_store(self, digest: str, key: RequestKey, visit: Visit) -> list[object] | None:
+        """The stored form of the page that `visit` has rendered. None if it suits only that request."""
         visit.join_transactions()
-        status = getattr(visit.response, "status_code", 0)
-        if status == 200:
-            obstacle = "streams its body" if page is None else visit.side_effect or page.obstacle(self.vary)
-            if page is not None and not obstacle:
-                return page.completed(self.vary).stored()
-            self._warn_once(f"unstored {self._name}", f"an answer of {self._name} is not cached: it {obstacle}")
+        if visit.status == 200 and (page := self._page_for_others(key, visit)) is not None:
+            return page.stored()
         # A former page is no longer the route's answer, so it must not be served stale.
-        if self._refreshes and status < 500 and self._load.peek(digest, visit) is not MISSING:
-            self._load.invalidate(digest, visit)
+        if self._refreshes and visit.status < 500 and self._load.peek(digest, key, visit) is not MISSING:
+            self._load.invalidate(digest, key, visit)
         return None
 
-    def _outcome(self, key: RequestKey, visit: Visit, stored: list[Any] | None) -> Page | None:
+    def _page_for_others(self, key: RequestKey, visit: Visit) -> Page | None:
+        page = visit.page
+        obstacle = visit.obstacle or (STREAMS if page is None else page.obstacle(visit.rule))
+        if obstacle or page is None:
+            self.warn_once("unstored", f"an answer of {self._name} is not cached: it {obstacle}")
+            return None
+        visit.unstored_result, partition_ms = self._shown.tie_page()
+        if visit.unstored_result:
+            return None
+        address = key.address_digest() if visit.has_read_address else ""
+        page = page.completed(visit.rule) if page.is_rendered else page
+        return page._replace(made_s=self._internals.now(), address=address, partition_ms=partition_ms)
+
+    def _outcome(self, key: RequestKey, visit: Visit, page: Page | None) -> Page | None:
         if visit.refusal is not None:
             raise visit.refusal
-        if stored is None:
-            return None
+        if page is not None:
+            visit.age_s = max(0, int(self._internals.now() - page.made_s))
         if not visit.has_run:
-            self._causes.is_settled = True
-        elif differing := self._causes.note(key):
-            self._warn_once(
-                f"never hits {self._name}",
-                f"the route {self._name} has never had a hit, because requests for one URL differ in "
-                f"{' and '.join(differing)}; if the answer does not depend on that, let vary= name all the headers "
-                "that it does depend on, including those that identify the user, or put the argument in ignore=",
-            )
-        return Page.from_stored(stored)
+            self._causes.note_hit()
+        elif page is not None or visit.unstored_result:
+            self._note_miss(key, visit)
+        return page
+
+    def _note_miss(self, key: RequestKey, visit: Visit) -> None:
+        if report := self._causes.note_miss(key, visit.unstored_result):
+            self.warn_once(report, f"the route {self._name} rarely hits, because {report}")
+
+
+def _is_for_another_address(page: Page | None, key: RequestKey) -> bool:
+    return page is not None and bool(page.address) and page.address != key.address_digest()

@@ -1,50 +1,60 @@
-"""The rules of HTTP for a stored answer: whether it may serve others, its ETag, and when it becomes a 304."""
+"""The rules of HTTP for a stored answer: whether it may serve others, its ETag and age, and when it becomes a 304."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from werkzeug.http import parse_dict_header, parse_etags, parse_list_header, unquote_etag
 
-from crdtcache.contrib.responses.request_keys import Vary, digest_of
-
-Headers: TypeAlias = list[tuple[str, str]]
-"""Headers, with their names in lower case."""
+from crdtcache.contrib.responses.request_keys import Headers, KeyRule, digest_of
 
 #: No purge reaches a browser or a proxy. So the first must ask each time, and the second must keep no copy.
 ASK_EACH_TIME: Final = ("cache-control", "private, no-cache")
 _FORBIDDING: Final = frozenset({"private", "no-store", "no-cache"})
 _ABOUT_THE_BODY: Final = ("content-length", "content-type", "content-encoding")
+#: A longer `If-None-Match` gets the whole page. Before 3.1.9, Werkzeug takes quadratic time to parse that header.
+_LONGEST_IF_NONE_MATCH: Final = 512
 
 
 class Page(NamedTuple):
-    """The rendered answer of a route."""
+    """The answer of a route."""
 
     status: int
     headers: Headers
-    body: bytes
+    #: The rendered bytes. Without `is_rendered`, the result of a Flask view as it is (`flask_visits`).
+    body: Any
     #: Whether the route has returned data, and no response. FastAPI then adds the headers that dependencies have set.
     is_from_data: bool = False
+    is_rendered: bool = True
+    #: When it was rendered, in Unix seconds.
+    made_s: float = 0.0
+    #: If the route has read its client's address: `RequestKey.address_digest`. The page then suits no other address.
+    address: str = ""
+    #: The shortest `partition_ttl` of the cached results that it shows, or 0.
+    partition_ms: int = 0
 
     def header(self, wanted: str) -> str:
         """All values of one header."""
         return ", ".join(value for name, value in self.headers if name == wanted)
 
-    def obstacle(self, vary: Vary) -> str:
+    def obstacle(self, rule: KeyRule) -> str:
         """What the route has done that keeps this page from other requests, or ""."""
         if self.header("set-cookie"):
             return "sets a cookie"
         if forbidding := _FORBIDDING.intersection(parse_dict_header(self.header("cache-control").lower())):
             return f"sends Cache-Control: {min(forbidding)}"
-        if self.header("content-encoding") and not vary.holds("accept-encoding"):
+        if self.header("content-encoding") and not rule.holds("accept-encoding"):
             return "compresses its body, which is better left to middleware"
-        for name in parse_list_header(self.header("vary").lower()):
-            if name == "*" or not vary.holds(name):
-                return f"varies by the header {name!r}, which vary= does not name"
+        for name in self._varies_by():
+            if name == "*" or not rule.holds(name):
+                return f"varies by the header {name!r}, which its key lacks"
         return ""
 
-    def completed(self, vary: Vary) -> Page:
+    def _varies_by(self) -> list[str]:
+        return list(parse_list_header(self.header("vary").lower()))
+
+    def completed(self, rule: KeyRule) -> Page:
         """This page with the headers that let a browser keep and validate it."""
         headers = list(self.headers)
         if not self.header("etag"):
@@ -52,15 +62,15 @@ class Page(NamedTuple):
             headers.append(("etag", f'W/"{digest_of(content)}"'))  # weak, because middleware may compress the body
         if not self.header("cache-control"):
             headers.append(ASK_EACH_TIME)
-        if vary.names:
-            # One line, because middleware that adds a name reads only the first. It covers the route's own names.
+        if rule.vary:
+            # One line, because middleware that adds a name reads only the first.
             headers = [header for header in headers if header[0] != "vary"]
-            headers.append(("vary", ", ".join(vary.names)))
+            headers.append(("vary", ", ".join(sorted({*rule.vary, *self._varies_by()}))))
         return self._replace(headers=headers)
 
     def answering(self, if_none_match: str | None) -> Page:
         """This page, or a 304 if the client has it."""
-        if not if_none_match:
+        if not if_none_match or len(if_none_match) > _LONGEST_IF_NONE_MATCH:
             return self
         etag, _ = unquote_etag(self.header("etag"))
         if not parse_etags(if_none_match).contains_weak(etag or ""):
@@ -70,13 +80,13 @@ class Page(NamedTuple):
 
     def stored(self) -> list[object]:
         """The page as plain data, which any process can read."""
-        return [self.status, [text for header in self.headers for text in header], self.body, self.is_from_data]
+        return [self.status, [text for header in self.headers for text in header], *self[2:]]
 
     @classmethod
     def from_stored(cls, stored: list[Any]) -> Page:
         """The reverse of `stored`."""
-        status, texts, body, is_from_data = stored
-        return cls(status, list(zip(texts[::2], texts[1::2], strict=True)), body, is_from_data)
+        status, texts, *rest = stored
+        return cls(status, list(zip(texts[::2], texts[1::2], strict=True)), *rest)
 
 
 def may_use_cache(method: str, headers: Mapping[str, str]) -> bool:

@@ -1,70 +1,185 @@
 """Says which requests share a page: those that agree in all that the route could learn a user from.
 
-Decision: by default the key holds all headers except a few. A header that this list lacks costs hits. With a list of
-the headers that matter, such as Cookie and Authorization, one that it lacked would show a page to the wrong user.
+Decision: by default the key holds all headers and cookies except the `known_names`. A name that those lists lack costs
+hits. With a list of the names that matter, one that it lacked would show a page to the wrong user.
+
+Decision: `vary=` never leaves out the credentials. Most public pages name their visitor in the layout, which the route
+does not mention. Only `ignore=` leaves one out, and only by its whole name.
 """
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import re
-from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Collection, Iterable
+from operator import itemgetter
+from typing import Final, NamedTuple, TypeAlias
+from urllib.parse import unquote_plus
 
+from crdtcache.contrib.responses import known_names
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.keys.call_keys import item_for
 from crdtcache.values.format import encode_tree
 from crdtcache.values.registry import learning_classes
 
-#: The headers that steer caches, the transport and tracing.
-_NEUTRAL: Final = frozenset(
-    {
-        *("if-none-match", "if-modified-since", "cache-control", "pragma"),
-        *("connection", "keep-alive", "accept-encoding", "priority"),
-        *("traceparent", "tracestate", "sentry-trace", "x-amzn-trace-id", "x-cloud-trace-context", "cf-ray"),
-        *("x-request-id", "x-request-start", "x-correlation-id"),
-    }
-)
+Headers: TypeAlias = list[tuple[str, str]]
+"""Headers, with their names in lower case."""
+
+SESSION: Final = "session"
+"""In `ignore=`, the name of the session. It is also the usual name of its cookie."""
+
+#: Part of each digest. Release 0.9.0 had none, so it neither reads these pages nor has its own served.
+_FORMAT: Final = 2
 _HEADER_NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
+_IGNORED_NAME: Final = re.compile(r"(?!\*+$)[^\s,;=&]+")
+#: Parsers disagree on where a cookie with other characters ends, so such a one might hide a second cookie.
+_PLAIN_COOKIE: Final = re.compile(r'[^\s",\\]+')
+_ADDRESS_IN_FORWARDED: Final = re.compile(r"(?<![^;, ])(?:for|by)=[^;,]*[;,]? *", re.IGNORECASE)
+_MOST_HEADER_NAMES: Final = 256
 
 
 class RequestKey(NamedTuple):
     """All of a request that its page may depend on."""
 
-    #: The method, the host and the rest of the URL.
+    #: The method, the host and the path.
     target: tuple[object, ...]
-    headers: list[tuple[str, str]]
+    query: str
+    headers: Headers
     arguments: list[tuple[str, object]]
     #: The content of the session. One that is kept on the server can change its user under the same cookie.
     session: str
+    #: The headers with the client's address. They are no part of the digest.
+    address: Headers
 
     def digest(self, tags: Iterable[str] = ()) -> str:
         """Text that is equal on all hosts, and that shows no credential."""
-        return digest_of(ascii((*self, *sorted(map(str, tags)))).encode())
+        return digest_of(ascii((_FORMAT, *self[:-1], *sorted(map(str, tags)))).encode())
+
+    def address_digest(self) -> str:
+        """As `digest`, for the client's address alone."""
+        return digest_of(ascii(sorted(self.address)).encode())
+
+    def with_address(self) -> RequestKey:
+        """The key of a page that suits only clients with this address."""
+        return self._replace(headers=[*self.headers, ("", ""), *sorted(self.address)])
 
 
-class Vary:
-    """The headers that tell the pages of one route apart. Without `names`, that is nearly all."""
+class KeyRule:
+    """Selects the headers, cookies and query parameters that tell the pages of one route apart.
 
-    def __init__(self, names: Collection[str] | None) -> None:
-        if names is not None and not _are_header_names(names):
-            raise ConfigError(f"vary={names!r}: a list of header names, such as ['Accept-Language']")
-        self.is_default = names is None
-        self.names = sorted({name.lower() for name in names or ()})
+    `vary` and `ignore` are the route's options, the latter without the names of the function's own parameters.
+    `ignored_query` has further query parameters.
+    """
 
-    def holds(self, name: str) -> bool:
+    def __init__(
+        self, vary: Collection[str] | None, ignore: Collection[str], ignored_query: Collection[str] = ()
+    ) -> None:
+        self.vary = None if vary is None else sorted({name.lower() for name in vary})
+        self.ignore = frozenset(ignore)
+        #: Whether no option has left anything out.
+        self.is_default = vary is None and not ignore and not ignored_query
+        self._ignored_headers = {name.lower() for name in ignore}
+        self._fits_header = known_names.matcher(self._ignored_headers)
+        self._fits = known_names.matcher(ignore)
+        self._ignored_query = frozenset(ignored_query)
+        self.holds: Callable[[str], bool] = functools.lru_cache(_MOST_HEADER_NAMES)(self._holds)
+        if both := sorted(filter(self.ignores_header, self.vary or ())):
+            raise ConfigError(f"vary= names the header {both[0]!r}, and ignore= leaves it out")
+
+    def ignores_header(self, name: str) -> bool:
+        """Whether `ignore=` leaves out the header with this lower-case name."""
+        if known_names.is_credential_header(name):
+            return name in self._ignored_headers
+        return bool(self._fits_header(name))
+
+    def ignores_cookie(self, name: str, session_cookie: str = SESSION) -> bool:
+        """Whether `ignore=` leaves out this cookie."""
+        if name in (session_cookie, SESSION):
+            return name in self.ignore or self.ignores_session(session_cookie)
+        return bool(self._fits(name))
+
+    def ignores_query(self, name: str) -> bool:
+        """Whether `ignore=` leaves out this query parameter."""
+        return name in self._ignored_query or bool(self._fits(name))
+
+    def ignores_session(self, session_cookie: str = SESSION) -> bool:
+        """Whether `ignore=` names the session, its cookie, or all cookies."""
+        return SESSION in self.ignore or session_cookie in self.ignore or "cookie" in self._ignored_headers
+
+    def _holds(self, name: str) -> bool:
         """Whether the header with this lower-case name is part of the key."""
-        return name not in _NEUTRAL if self.is_default else name in self.names
+        if self.ignores_header(name):
+            return False
+        if known_names.is_credential_header(name):
+            return True
+        if self.vary is not None:
+            return name in self.vary
+        return not (known_names.is_neutral_header(name) or name in known_names.ADDRESS_HEADERS)
 
-    def select(self, headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Those of `headers` that are part of the key. Only the values of one name keep their order."""
-        return sorted([header for header in headers if self.holds(header[0])], key=lambda header: header[0])
+    def headers(self, headers: Headers, session_cookie: str = SESSION) -> tuple[Headers, Headers]:
+        """The parts of `headers` that are in the key, and those with the client's address, which a page may read."""
+        held: Headers = []
+        address: Headers = []
+        for name, value in headers:
+            if not self.holds(name):
+                if name in known_names.ADDRESS_HEADERS and self.vary is None and not self.ignores_header(name):
+                    address.append((name, value))
+                    held += _host_and_scheme(value) if name == "forwarded" else ()
+            elif name == "cookie":
+                cookies = [each.lstrip(" ") for each in value.split(";")]
+                held += [(name, each) for each in cookies if self._holds_cookie(each, session_cookie)]
+            elif name == "baggage":
+                held += [(name, each) for each in map(str.strip, value.split(",")) if _holds_baggage(each)]
+            else:
+                held.append((name, value))
+        held.sort(key=itemgetter(0))  # only the values of one name keep their order
+        return held, address
+
+    def _holds_cookie(self, cookie: str, session_cookie: str) -> bool:
+        name = cookie.partition("=")[0]
+        if not cookie or (self.ignore and self.ignores_cookie(name, session_cookie)):
+            return False
+        return not (known_names.is_neutral_cookie(name) and _PLAIN_COOKIE.fullmatch(cookie))
+
+    def query(self, query: bytes) -> str:
+        """The part of a URL's query that is in the key."""
+        text = query.decode("latin-1")
+        if not (text and (self.ignore or self._ignored_query)):
+            return text
+        return "&".join(each for each in text.split("&") if not self.ignores_query(name_in_query(each)))
 
 
-def _are_header_names(names: object) -> bool:
+def name_in_query(parameter: str) -> str:
+    """The name of a query parameter such as "page=2"."""
+    return unquote_plus(parameter.partition("=")[0])
+
+
+def _holds_baggage(member: str) -> bool:
+    return bool(member) and not known_names.is_tracers_baggage(member)
+
+
+def _host_and_scheme(forwarded: str) -> Headers:
+    """The header `Forwarded` without its addresses, if anything is left."""
+    rest = _ADDRESS_IN_FORWARDED.sub("", forwarded)
+    return [("forwarded", rest)] if rest else []
+
+
+def check_names(vary: object, ignore: object) -> None:
+    """Raises `ConfigError` unless these options are lists of names."""
+    if vary is not None and not _are_names(vary, _HEADER_NAME):
+        raise ConfigError(f"vary={vary!r}: a list of header names, such as ['Accept-Language']")
+    if not _are_names(ignore, _IGNORED_NAME):
+        raise ConfigError(
+            f"ignore={ignore!r}: a list of names of parameters, headers, cookies or query parameters, "
+            "such as ['X-Edge-Id', 'utm_*']"
+        )
+
+
+def _are_names(names: object, form: re.Pattern[str]) -> bool:
     if isinstance(names, str) or not isinstance(names, Collection):
         return False
-    return all(isinstance(name, str) and _HEADER_NAME.fullmatch(name) for name in names)
+    return all(isinstance(name, str) and form.fullmatch(name) for name in names)
 
 
 def argument_item(argument: object) -> object:

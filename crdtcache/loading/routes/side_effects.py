@@ -73,7 +73,7 @@ class RouteWatch:
     def __init__(self, probes: list[Probe], *, clears_flag: bool) -> None:
         self._cleared_session: Any = None
         if clears_flag and _of_flask in probes:
-            self._clear_flag(_flask_session())
+            self._clear_flag(flask_session())
         self._before = [(probe, probe()) for probe in probes]
 
     def _clear_flag(self, session: Any) -> None:
@@ -164,7 +164,7 @@ def _flask_context() -> dict[str, Any]:
     return dict(vars(context))
 
 
-def _flask_session() -> Any:
+def flask_session() -> Any:
     """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
     context = _flask_context()
     return context.get("_session", context.get("session"))
@@ -172,7 +172,7 @@ def _flask_session() -> Any:
 
 def flask_effects() -> State:
     """The state that a Flask view can change besides its response."""
-    session = _flask_session()
+    session = flask_session()
     content = dict.__repr__(session) if isinstance(session, dict) else None
     return {
         "changes the session": (content, getattr(session, "modified", None)),
@@ -181,4 +181,4 @@ def flask_effects() -> State:
 
 
 def _of_flask() -> State:
-    return {**flask_effects(), "uses the session": getattr(_flask_session(), "accessed", None)}
+    return {**flask_effects(), "uses the session": getattr(flask_session(), "accessed", None)}

@@ -23,7 +23,7 @@ from starlette.middleware.sessions import SessionMiddleware
 from werkzeug.exceptions import Forbidden
 
 from crdtcache import ConfigError, Node
-from crdtcache.contrib.responses import cached_response, cached_view
+from crdtcache.contrib.responses import cached_response, cached_view, pages
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.extras import needed
 from tests.unit.loading.test_cached import waiters
@@ -97,15 +97,6 @@ def test_the_tag_of_a_row_purges_its_pages_in_all_regions(serve):
 
 
 @in_both
-def test_vary_names_the_only_headers_that_matter(serve):
-    web = serve(counting(), Node(), vary=["Accept-Language"])
-    asked = [("en", "ada"), ("de", "ada"), ("en", "bob")]
-    answers = [web.get("/", headers={"Accept-Language": language, "Cookie": user}) for language, user in asked]
-    assert [answer.json() for answer in answers] == [[1], [2], [1]]
-    assert answers[2].headers["vary"] == "accept-language"
-
-
-@in_both
 def test_users_with_tags_of_their_own_share_no_page(serve):
     users = []
     web = serve(lambda: users[-1:], Node(), vary=["Accept-Language"], tags=lambda: [f"inbox:{users[-1]}"])
@@ -122,14 +113,23 @@ def test_a_request_with_a_body_skips_the_cache(serve):
 
 
 @in_both
-@pytest.mark.parametrize("has_hit", [False, True])
-def test_a_route_that_never_hits_names_the_header_once(serve, has_hit, caplog):
-    web = serve(counting(), Node())
-    statuses(web, 2 * has_hit)
-    for number in range(24):
-        web.get("/", headers={"X-Edge-Id": f"secret {number}", "Cookie": str(number // 3)})
-    assert len(caplog.messages) == caplog.text.count("differ in the header 'x-edge-id';") == 1 - has_hit
-    assert "secret" not in caplog.text
+def test_a_stored_page_has_its_age(serve):
+    clock = FakeClock()
+    web = serve(counting(), Node(clock=clock))
+    first = web.get("/")
+    clock.tick(42)
+    known = {"If-None-Match": first.headers["etag"]}
+    assert [each.headers.get("age") for each in (first, web.get("/"), web.get("/", headers=known))] == [
+        None,
+        "42",
+        "42",
+    ]
+
+
+@in_both
+def test_a_long_if_none_match_is_not_parsed(serve, monkeypatch):
+    monkeypatch.setattr(pages, "parse_etags", None)
+    assert serve(counting(), Node()).get("/", headers={"If-None-Match": " " * 24_000 + "x"}).json() == [1]
 
 
 @in_both
@@ -165,7 +165,13 @@ def test_an_error_in_the_tags_is_raised(serve):
 @in_both
 @pytest.mark.parametrize(
     "options",
-    [{"vary": "Cookie"}, {"vary": ["*"]}, {"vary": ["a, b"]}, {"ignore": ["x"]}, {"tags": ["{x}"]}, {"key": "k"}],
+    [
+        *({"vary": names} for names in ("Cookie", ["*"], ["a, b"])),
+        *({"ignore": names} for names in ("utm_*", ["*"], ["a, b"], [""], [7], None)),
+        {"ignore": ["x-*"], "vary": ["X-Team"]},
+        {"tags": ["{x}"]},
+        {"key": "k"},
+    ],
     ids=str,
 )
 def test_a_bad_option_is_refused_at_once(serve, options):
@@ -181,7 +187,7 @@ def test_a_bad_option_is_refused_at_once(serve, options):
     [
         (lambda response, **_: response.set_cookie("a", "b"), "sets a cookie"),
         (lambda response, **_: response.headers.update({"Cache-Control": "No-Store"}), "no-store"),
-        (lambda response, **_: response.headers.update({"Vary": "Cookie"}), "'cookie'"),
+        (lambda response, **_: response.headers.update({"Vary": "Accept"}), "'accept'"),
         (lambda response, **_: response.headers.update({"X-Desk": "2"}), "that a dependency has set"),
         (lambda response, **_: setattr(response, "status_code", 204), ""),
         (lambda request, **_: request.session.update(n=request.session.get("n", 0) + 1), "changes the session"),
@@ -293,7 +299,7 @@ def test_other_code_gets_the_data_of_a_route():
 
     @app.get("/")
     async def both(first: Annotated[list, Depends(count)]):
-        return first + await count()
+        return first + count()
 
     assert TestClient(app).get("/").json() == [1, 2]
 

@@ -1,8 +1,12 @@
-"""The same seeded requests of several users go to an app with cached responses and to one without. None may differ."""
+"""The same seeded requests of several users go to an app with cached responses and to one without. None may differ.
+
+Each seed also draws the options of each route, whether its layout reads the session, and how its data changes.
+"""
 
 import gzip
 import os
 import random
+import re
 from collections import Counter
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -19,8 +23,11 @@ from starlette.middleware.sessions import SessionMiddleware
 
 from crdtcache import Node
 from crdtcache.contrib.responses import cached_response, cached_view
+from crdtcache.loading.functions.shown_results import ShownResults, Tie
+from crdtcache.testing import FakeClock
 
 SEEDS = range(int(os.environ.get("RESPONSE_SEEDS", "1")))
+CHANGES = ["invalidate", "invalidates", "writes", "refresh", "tag", "expiry"]
 METHODS = ["GET", "HEAD", "POST", "DELETE"]
 ORIGINS = ["http://one.test", "http://two.test"]
 COMPARED = ["set-cookie", "content-type", "content-encoding", "access-control-allow-origin", "x-visits"]
@@ -38,14 +45,23 @@ WAYS = {
     },
     "flask": {"g": "authorization", "proxy": "cookie", "header": "x-user", "session": "session"},
 }
+VARIED = [None, ["Accept-Language"], ["Accept-Language", "Origin"]]
+#: A page whose key lacks its user is the fault of the program, so a route never ignores the header of its own way.
+IGNORED = ["utm_*", "x-*", "seen", "cookie", "session", "authorization"]
+PRICE_TTL_S = 100
 asked = ContextVar("asked")
 
 
 class Site:
     """The data behind an app. Its pages show all that a request has said, and how often it was changed."""
 
-    def __init__(self, cache):
+    def __init__(self):
+        self.clock = FakeClock()
+        cache = Node(clock=self.clock)
         self.cache = cache
+        self.prices = Counter()
+        self.price = cache.cached(key="price:{item}", ttl=PRICE_TTL_S, tags=["prices"])(lambda item: self.prices[item])
+        self.has_layout = False
         self.changes = Counter()
         self.visits = 0
         self.banned = None
@@ -54,6 +70,7 @@ class Site:
         """Note a request before its route. Returns whether it may go on."""
         self.visits += 1
         asked.set(request)
+        self.offer = self.price("offer")  # as a hook loads the settings
         return self.banned not in request.headers.values()
 
     def page(self, user):
@@ -62,7 +79,24 @@ class Site:
         if request.method in ("POST", "DELETE"):
             self.changes[user] += 1
             self.cache.invalidate_tags(f"user:{user}")
-        return [user, self.changes[user], str(request.url), request.method, request.headers["accept-language"]]
+        session = getattr(request, "session", flask.session) if self.has_layout else {}
+        url = re.sub("[?&]utm_source=[a-z]*", "", str(request.url))
+        shown = [user, self.changes[user], url, request.method, request.headers["accept-language"]]
+        return [*shown, self.offer, self.price("tea"), session.get("user")]
+
+    def change(self, item, kind):
+        """Change the price of `item`, and tell the cache in one of its ways."""
+        cache, price = self.cache, self.price
+        self.prices[item] += 1
+        ways = {
+            "invalidate": price.invalidate,
+            "invalidates": cache.invalidates(price)(lambda item: None),
+            "writes": cache.writes("price:{item}")(lambda item: self.prices[item]),
+            "refresh": price.refresh,
+            "tag": lambda _: cache.invalidate_tags("prices"),
+            "expiry": lambda _: self.clock.tick(PRICE_TTL_S + 1),
+        }
+        ways[kind](item)
 
 
 @contextmanager
@@ -109,7 +143,7 @@ def fastapi_client(site, cached):
     app.add_middleware(GZipMiddleware, minimum_size=1)
     app.add_middleware(CORSMiddleware, allow_origins=ORIGINS)
     for way, route in routes.items():
-        app.api_route(f"/{way}", methods=METHODS, dependencies=[Depends(authenticate)])(cached(route))
+        app.api_route(f"/{way}", methods=METHODS, dependencies=[Depends(authenticate)])(cached(way)(route))
 
     @app.post("/login/{user}")
     def log_in(request: Request, user: str):
@@ -153,7 +187,7 @@ def flask_client(site, cached):
         "session": lambda: site.page(flask.session.get("user")),
     }
     for way, view in views.items():
-        app.add_url_rule(f"/{way}", way, cached(view), methods=METHODS)
+        app.add_url_rule(f"/{way}", way, cached(way)(view), methods=METHODS)
     app.post("/login/<user>")(lambda user: flask.session.update(user=user) or "")
     return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://one.test")
 
@@ -164,7 +198,9 @@ def requests_for(way, header, sessions, chance):
         "user": [*sessions, None],
         "method": ["GET"] * 6 + METHODS,
         "host": ORIGINS,
-        "query": ["", "page=2"],
+        "query": ["", "page=2", "utm_source=mail", "page=2&utm_source=ad"],
+        "visitor": [*sessions, None],
+        "seen": ["", "seen=1", "seen=2"],
         "origin": ORIGINS,
         "accept-language": ["en", "de"],
         "accept-encoding": ["gzip", "identity"],
@@ -175,44 +211,69 @@ def requests_for(way, header, sessions, chance):
         chosen[changed] = chance.choice(choices[changed])
         headers = {name: chosen[name] for name in ("origin", "accept-language", "accept-encoding")}
         headers["x-request-id"] = str(number)
-        if user := chosen["user"]:
-            cookies = {"cookie": {"cookie": f"user={user}"}, "session": {"cookie": f"session={sessions[user]}"}}
-            headers |= cookies.get(header, {header: user})
-        yield httpx.Request(chosen["method"], f"{chosen['host']}/{way}?{chosen['query']}", headers=headers)
+        user = chosen["user"]
+        # The layout shows the visitor in the session, who may be another one than the route's own user.
+        visitor = user if header == "session" else chosen["visitor"]
+        cookies = [f"_ga={number}", chosen["seen"], visitor and f"session={sessions[visitor]}"]
+        if user and header == "cookie":
+            cookies.append(f"user={user}")
+        elif user and header != "session":
+            headers[header] = user
+        headers["cookie"] = "; ".join(filter(None, cookies))
+        yield httpx.Request(chosen["method"], f"{chosen['host']}/{way}?{chosen['query']}".rstrip("?"), headers=headers)
 
 
 def seen(response):
     return response.status_code, response.content, [response.headers.get_list(name) for name in COMPARED]
 
 
-def compare(framework, seed, **options):
-    """For each way, how many answers have differed, and how many were hits."""
+def drawn_options(header, chance):
+    """Options for a route that learns its user from `header`. Without the session, it may be stored less."""
+    harmless = [name for name in IGNORED if name != header or name == "session"]
+    return {"vary": chance.choice(VARIED), "ignore": chance.sample(harmless, chance.choice([0, 1, 2]))}
+
+
+def compare(framework, seed, options_of=drawn_options):
+    """For each way, how many answers have differed. And the ways that had no hit, although they could have had one."""
     client, decorator = {"fastapi": (fastapi_client, cached_response), "flask": (flask_client, cached_view)}[framework]
     chance = random.Random(seed)
-    sites = [Site(Node()), Site(Node())]
+    sites = [Site(), Site()]
     differences = Counter()
-    hits = Counter()
-    decorate = decorator(sites[1].cache, ttl="1h", **options)
-    with client(sites[0], lambda route: route) as plain, client(sites[1], decorate) as cached:
+    options = {way: options_of(header, chance) for way, header in WAYS[framework].items()}
+    idle = {way for way in options if not {"cookie", "session"} & {*options[way]["ignore"]}}
+    with (
+        client(sites[0], lambda way: lambda route: route) as plain,
+        client(sites[1], lambda way: decorator(sites[1].cache, ttl="1h", **options[way])) as cached,
+    ):
         sessions = {user: plain.post(f"/login/{user}").cookies["session"] for user in ("ada", "bob", "eve")}
         sites[1].visits = sites[0].visits
         for way, header in WAYS[framework].items():
+            sites[0].has_layout = sites[1].has_layout = chance.random() < 0.5
             for request in requests_for(way, header, sessions, chance):
                 sites[0].banned = sites[1].banned = chance.choice([None, "eve"])
+                if chance.random() < 0.15:
+                    change = chance.choice(["tea", "offer"]), chance.choice(CHANGES)
+                    for site in sites:
+                        site.change(*change)
                 answer = cached.send(request)
                 differences[way] += seen(answer) != seen(plain.send(request))
-                hits[way] += answer.headers.get("cache-status") == "crdtcache; hit"
-    return +differences, +hits
+                if answer.headers.get("cache-status") == "crdtcache; hit":
+                    idle.discard(way)
+    return +differences, idle
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("framework", WAYS)
 def test_no_answer_differs_and_each_way_hits(framework, seed):
-    differences, hits = compare(framework, seed)
-    assert not differences
-    assert hits.keys() == WAYS[framework].keys()
+    assert compare(framework, seed) == ({}, set())
 
 
-def test_the_comparison_finds_each_user_whom_vary_leaves_out():
-    differences, _ = compare("flask", 0, vary=["Accept-Language"])
-    assert differences.keys() == WAYS["flask"].keys()
+def test_the_comparison_finds_a_user_whom_ignore_names():
+    differences, _ = compare("flask", 0, lambda header, _: {"ignore": [header]})
+    assert "g" in differences
+    assert not {"header", "session"} & differences.keys()  # they read the request themselves, and are not stored
+
+
+def test_the_comparison_finds_a_page_that_outlives_a_result(monkeypatch):
+    monkeypatch.setattr(ShownResults, "tie_page", lambda _: Tie())
+    assert compare("flask", 0)[0]

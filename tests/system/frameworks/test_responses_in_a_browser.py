@@ -1,4 +1,7 @@
-"""Chromium loads a cached page through nginx: a reload gets 304, a purge shows at once, and users stay apart."""
+"""Chromium loads a cached page through nginx: a reload gets 304, a purge shows at once, and users stay apart.
+
+Repeated views hit, although analytics change a cookie and a tracer changes its headers each time.
+"""
 
 import os
 import re
@@ -24,6 +27,7 @@ from tests.waiting import eventually
 
 CHROMIUM = shutil.which("chromium")
 NGINX = shutil.which("nginx")
+pytestmark = pytest.mark.skipif(not (CHROMIUM and NGINX), reason="needs chromium and nginx")
 FLAGS = [
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync", "--no-proxy-server"),
     *("--disable-background-networking", "--disable-component-update"),
@@ -66,6 +70,24 @@ for (const path of ["/fastapi", "/flask"]) {
     await look(() => frame.src = path);
     document.cookie = "user=bob";
     await look(() => frame.src = path);
+}
+</script>"""
+
+TRACED_VISITOR = """<!doctype html><iframe></iframe><pre></pre><script type="module">
+const frame = document.querySelector("iframe");
+document.cookie = "user=ada";
+for (const path of ["/fastapi", "/flask"]) {
+    for (let view = 0; view < 22; view++) {
+        const trace = crypto.randomUUID().replaceAll("-", "");
+        document.cookie = `_ga=GA1.1.${view}.1800000000`;
+        document.cookie = `_ga_SITE=GS2.1.s1800000000$o1$g1$t${1800000000 + view}`;
+        if (view < 11) {
+            await new Promise(loaded => { frame.onload = loaded; frame.src = path; });
+        } else {
+            const baggage = `sentry-environment=production,sentry-trace_id=${trace},sentry-sample_rand=0.${view}`;
+            await fetch(path, {headers: {"sentry-trace": `${trace}-${trace.slice(16)}-1`, baggage}});
+        }
+    }
 }
 </script>"""
 
@@ -116,6 +138,7 @@ def address(tmp_path):
     port = free_port()
     (tmp_path / "nginx.conf").write_text(CONFIGURATION % (port, listener.getsockname()[1], wsgi.port))
     (tmp_path / "index.html").write_text(VISITOR)
+    (tmp_path / "traced.html").write_text(TRACED_VISITOR)
     nginx = subprocess.Popen([NGINX, "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"])
     with (
         running(nginx.wait, nginx.terminate),
@@ -126,12 +149,23 @@ def address(tmp_path):
         yield f"http://127.0.0.1:{port}/"
 
 
-@pytest.mark.skipif(not (CHROMIUM and NGINX), reason="needs chromium and nginx")
-def test_a_reload_a_purge_and_a_second_user(address, tmp_path):
+def visit(address, tmp_path):
     command = [CHROMIUM, *FLAGS, f"--user-data-dir={tmp_path}/profile", "--virtual-time-budget=60000", "--dump-dom"]
     if os.geteuid() == 0:
         command.append("--no-sandbox")
-    shown = subprocess.run([*command, address], capture_output=True, text=True, timeout=120, check=True).stdout
+    return subprocess.run([*command, address], capture_output=True, text=True, timeout=120, check=True).stdout
+
+
+def test_repeated_views_hit_beside_analytics_and_a_tracer(address, tmp_path):
+    visit(f"{address}traced.html", tmp_path)
+    log = (tmp_path / "access.log").read_text()
+    for path in "/fastapi", "/flask":
+        # A navigation and a script send different headers, so each has a page.
+        assert re.findall(rf"GET {path} \d+ crdtcache; (.*)", log) == ["fwd=miss", *["hit"] * 10] * 2
+
+
+def test_a_reload_a_purge_and_a_second_user(address, tmp_path):
+    shown = visit(address, tmp_path)
     assert re.search("<pre>(.*?)</pre>", shown)[1] == "ada 0,ada 0,ada 0,ada 1,bob 1," * 2
     log = (tmp_path / "access.log").read_text()
     for path in "/fastapi", "/flask":

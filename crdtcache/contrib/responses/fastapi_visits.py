@@ -1,0 +1,126 @@
+"""One request to a route of FastAPI: from the route's result to a page, and from a page to the response."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+
+from fastapi import Request, Response
+from starlette.background import BackgroundTasks
+from starlette.exceptions import HTTPException
+
+from crdtcache.contrib.responses.fastapi_rendering import Renderer
+from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
+from crdtcache.contrib.responses.request_keys import Headers, KeyRule
+from crdtcache.contrib.responses.visits import READS_SESSION, Visit
+from crdtcache.loading.routes.request_reads import Reads
+from crdtcache.loading.routes.side_effects import State
+
+#: The attributes of a request in which middleware and dependencies leave what they have found.
+_LEFT_BY_OTHERS: Final = frozenset({"state", "user", "auth"})
+
+
+class RequestObjects(NamedTuple):
+    """The objects that FastAPI gives to a route and to all of its dependencies."""
+
+    request: Request
+    #: The `Response` argument, whose status and headers FastAPI adds to the answer.
+    additions: Response
+    tasks: BackgroundTasks
+
+
+class RouteVisit(Visit):
+    """A request to the route `function`, whose results `renderer` renders."""
+
+    #: The response that the route has given to this request.
+    _response: Any = None
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        exchange: RequestObjects,
+        rule: KeyRule,
+        renderer: Renderer,
+    ) -> None:
+        super().__init__(function, args, kwargs, exchange.request, rule)
+        self._renderer = renderer
+        self._exchange = exchange
+        self._of_dependencies = list(exchange.additions.raw_headers)
+
+    def take(self, result: Any) -> None:
+        """Render the result of a plain route, in its thread."""
+        if isinstance(result, Response):
+            self._take_response(result, result.raw_headers, is_from_data=False)
+        else:
+            status = self._exchange.additions.status_code
+            self._take_rendered(self._renderer.render_in_thread(self.request.scope, result, status))
+
+    async def atake(self, result: Any) -> None:
+        """Render the result of an async route."""
+        if isinstance(result, Response):
+            self.take(result)
+        else:
+            status = self._exchange.additions.status_code
+            self._take_rendered(await self._renderer.render(self.request.scope, result, status))
+
+    def _take_rendered(self, response: Response) -> None:
+        added = self._exchange.additions.raw_headers
+        of_route = response.raw_headers + added[len(self._of_dependencies) :]
+        response.raw_headers += added
+        self._take_response(response, of_route, is_from_data=True)
+
+    def _take_response(self, response: Response, headers: list[tuple[bytes, bytes]], *, is_from_data: bool) -> None:
+        self._response, self.status = response, response.status_code
+        if response.background is not None:
+            self.obstacle = "adds a background task"
+        if hasattr(response, "body"):
+            self.page = Page(response.status_code, decoded(headers), bytes(response.body), is_from_data)
+
+    def state(self) -> State:
+        """The session, the background tasks, and the headers of the dependencies."""
+        request, additions, tasks = self._exchange
+        return {
+            "changes the session": repr(request.scope.get("session")),
+            "adds a background task": len(tasks.tasks),
+            "changes a header that a dependency has set": additions.raw_headers[: len(self._of_dependencies)],
+        }
+
+    def is_refusal(self, error: Exception) -> bool:
+        """Whether `error` is an HTTP error of Starlette below 500."""
+        return isinstance(error, HTTPException) and error.status_code < 500
+
+    @contextmanager
+    def watching_session(self) -> Iterator[None]:
+        """Watch `request.session`. If other code has read that before, also watch `request.state` and the like."""
+        scope = self.request.scope
+        # Before Starlette 1.0, a session does not say whether it was read.
+        was_read = "session" in scope and getattr(scope["session"], "accessed", True)
+        reads = Reads(self.request)
+        yield
+        attributes = reads.attributes()
+        if "session" in attributes or (was_read and attributes & _LEFT_BY_OTHERS):
+            self.obstacle = READS_SESSION
+
+    def response(self, page: Page | None, if_none_match: str | None) -> Any:
+        """The response with `page` and the headers that dependencies have set, or else the route's own response."""
+        if page is None:
+            self._response.headers.setdefault(*self.cache_headers()[0])
+            return self._response
+        page = page.answering(if_none_match)
+        headers = page.headers + self.cache_headers()
+        if page.is_from_data and self._of_dependencies:
+            added = decoded(self._of_dependencies)
+            if ASK_EACH_TIME in headers and "cache-control" in dict(added):
+                headers.remove(ASK_EACH_TIME)
+            headers = added + headers
+        response = Response(page.body, page.status)
+        response.raw_headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
+        return response
+
+
+def decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:
+    """The headers of ASGI as text."""
+    return [(name.lower().decode("latin-1"), value.decode("latin-1")) for name, value in headers]

@@ -1,0 +1,160 @@
+"""One request to a view of Flask: from the view's result to a page, and from a page to what the view returns.
+
+Decision: a view with anything above it, such as a decorator or a `Resource`, has its result stored as it is, and not
+rendered. The code above may render or filter it, and Flask-RESTful and flask-smorest pass a finished response through
+unfiltered. The headers of the cache are then added to the final response, by `after_this_request`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http import HTTPStatus
+from typing import Any
+
+from flask import after_this_request, current_app, g
+from werkzeug.exceptions import HTTPException
+from werkzeug.wrappers import Response
+
+from crdtcache.contrib.responses.pages import Page
+from crdtcache.contrib.responses.request_keys import Headers
+from crdtcache.contrib.responses.visits import READS_SESSION, Visit
+from crdtcache.core.entry import Packed, Value
+from crdtcache.errors import EncodeError
+from crdtcache.loading.keys.call_keys import rows_in
+from crdtcache.loading.routes.request_reads import reads_of
+from crdtcache.loading.routes.side_effects import State, flask_effects, flask_session
+from crdtcache.values.format import decode, encode
+from crdtcache.values.registry import learning_classes
+
+
+class ViewVisit(Visit):
+    """A request to a view."""
+
+    #: Whether Flask itself gets the view's result.
+    is_outermost = True
+    #: What the view has returned to this request.
+    _result: Any = None
+
+    def take(self, result: Any) -> None:
+        """Render the result, unless the code above the view may have to."""
+        body, *rest = result if isinstance(result, tuple) and len(result) in (2, 3) else (result,)
+        if self.is_outermost or isinstance(body, Response):
+            self._take_response(current_app.make_response(result))
+        else:
+            self._take_data(result, body, rest)
+
+    def _take_response(self, response: Any) -> None:
+        self._result, self.status = response, response.status_code
+        if vars(response).get("_on_close"):
+            self.obstacle = "calls call_on_close"
+        self.page = _page_of(response)
+
+    def _take_data(self, result: Any, body: Any, rest: list[Any]) -> None:
+        """`rest` has the status, the headers, or both."""
+        self._result, self.status = result, 200
+        headers: Headers = []
+        if rest:
+            try:
+                head = current_app.make_response(("", *rest))
+            except (AttributeError, TypeError, ValueError):
+                self.obstacle = "returns a tuple that Flask cannot render; put cached_view above what renders it"
+                return
+            self.status, headers = head.status_code or 200, _headers_of(head)
+        if isinstance(body, Iterator):
+            return
+        if rest and isinstance(rest[0], HTTPStatus):
+            result = (body, int(rest[0]), *rest[1:])
+        if not _is_storable(result):
+            self.obstacle = (
+                f"returns a {type(body).__name__} with objects that cannot be stored; put cached_view above the "
+                "decorator that renders them, or return a response"
+            )
+        self.page = Page(self.status, headers, result, is_rendered=False)
+
+    def state(self) -> State:
+        """The session, and the functions of `after_this_request`."""
+        return flask_effects()
+
+    def is_refusal(self, error: Exception) -> bool:
+        """Whether `error` is an HTTP error of Werkzeug below 500."""
+        return isinstance(error, HTTPException) and (error.code or 0) < 500
+
+    @contextmanager
+    def watching_session(self) -> Iterator[None]:
+        """Watch the session. If a hook has read that before, also watch `g`, where Flask-Login leaves the user."""
+        session = flask_session()
+        if getattr(type(session), "accessed", True):  # this kind of session does not say whether it is read
+            yield
+            self.obstacle = READS_SESSION
+            return
+        was_read, session.accessed = session.accessed, False
+        reads = reads_of(g._get_current_object())  # noqa: SLF001 - public, by Flask's manual
+        before = reads.total()
+        try:
+            yield
+            if session.accessed or (was_read and reads.total() > before):
+                self.obstacle = READS_SESSION
+        finally:
+            session.accessed |= was_read  # the flag gives the response its "Vary: Cookie"
+
+    def result(self, page: Page | None) -> Any:
+        """What the view returns for `page`. Without a page, that is its own result."""
+        if page is None:
+            after_this_request(self._with_status)
+            return self._result
+        if not page.is_rendered:
+            after_this_request(self._completed)
+            return page.body
+        page = self._answering(page)
+        return current_app.response_class([page.body], page.status, page.headers + self.cache_headers())
+
+    def _answering(self, page: Page) -> Page:
+        return page.answering(self.request.headers.get("If-None-Match"))
+
+    def _with_status(self, response: Any) -> Any:
+        for name, value in self.cache_headers():
+            response.headers.setdefault(name, value)
+        return response
+
+    def _completed(self, response: Any) -> Any:
+        """Give the final response its ETag and the like, or make it a 304."""
+        if response.status_code == 200 and (page := _page_of(response)) is not None:
+            page = self._answering(page.completed(self.rule))
+            if page.status == 304:
+                response.status_code = 304
+                response.set_data(b"")
+            response.headers.clear()
+            response.headers.extend(page.headers)
+        return self._with_status(response)
+
+
+def _headers_of(response: Any) -> Headers:
+    return [(name.lower(), value) for name, value in response.headers]
+
+
+def _page_of(response: Any) -> Page | None:
+    if response.is_streamed or response.direct_passthrough:
+        return None
+    return Page(response.status_code, _headers_of(response), response.get_data())
+
+
+def _is_storable(result: object) -> bool:
+    """Whether a copy of `result` renders alike.
+
+    That of an ORM object could not load its other attributes, and that of an `HTTPStatus` would be a plain number.
+    """
+    try:
+        stored = _encoded(result)
+        return not rows_in([result]) and repr(decode(stored) if isinstance(stored, Packed) else stored) == repr(result)
+    except EncodeError:
+        return False
+
+
+def _encoded(result: object) -> Value:
+    """`result` as a cached function would store it. Raises `EncodeError`."""
+    try:
+        return encode(result)
+    except EncodeError:
+        with learning_classes():
+            return encode(result)

@@ -1,0 +1,61 @@
+"""The options of `cached_response` and `cached_view`, checked and applied to one route."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, TypedDict
+
+from crdtcache.config.times_and_sizes import Seconds
+from crdtcache.contrib.responses.request_keys import KeyRule, check_names
+from crdtcache.errors import ConfigError
+from crdtcache.loading.functions.cached import check_times
+from crdtcache.loading.keys.call_keys import KeyOf, Tags, tag_maker
+from crdtcache.loading.keys.function_names import outer_names
+from crdtcache.loading.refresh.failure_backoff import Errors
+from crdtcache.values.registry import register_result
+
+
+class Options(TypedDict, total=False):
+    """The arguments of `cached_response`, which documents them."""
+
+    ttl: Seconds | None
+    vary: Collection[str] | None
+    ignore: Collection[str]
+    tags: Tags
+    stale_ttl: Seconds
+    stale_on: Errors
+    refresh_ahead: float | None
+    single_flight: bool
+    version: int
+    regional: bool
+    source_lag: Seconds
+    partition_ttl: Seconds | None
+
+
+def check_options(decorator: str, options: Mapping[str, Any]) -> None:
+    """Raises `ConfigError` for a mistake that `Node.cached` would not notice, or only at the first request."""
+    if unknown := options.keys() - Options.__annotations__.keys():
+        raise ConfigError(f"{decorator} has no {min(unknown)}=; its options are {', '.join(Options.__annotations__)}")
+    if callable(options.get("ttl")):
+        raise ConfigError(f"ttl= of {decorator} is a time such as '1m', and no function")
+    check_times(ttl=options.get("ttl"))
+    check_names(options.get("vary"), options.get("ignore", ()))
+
+
+class RouteOptions:
+    """What `options` mean for the route `function`, on any node.
+
+    A name in `ignore=` that the function has as a parameter means that parameter alone. So `ignore=["session"]` for a
+    database session never leaves out the visitor's session.
+    """
+
+    def __init__(self, function: Callable[..., Any], options: Options) -> None:
+        #: The options that mean the same as in `Node.cached`.
+        self.passed_on: dict[str, Any] = dict(options)
+        ignore = set(self.passed_on.pop("ignore", ()))
+        own_names = {*KeyOf(function).names, *outer_names(function)}
+        self.parameters = KeyOf(function, ignore & own_names)
+        self.name = self.parameters.name
+        self.rule = KeyRule(self.passed_on.pop("vary", None), ignore - own_names)
+        self.tags_of = tag_maker(function, self.passed_on.pop("tags", ()))
+        register_result(function)

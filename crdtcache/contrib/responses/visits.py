@@ -1,0 +1,119 @@
+"""Runs a route for one request, and notes all that decides whether its answer may serve another request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any, Final
+
+from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_credential_header
+from crdtcache.contrib.responses.pages import Page
+from crdtcache.contrib.responses.request_keys import SESSION, Headers, KeyRule
+from crdtcache.loading.routes.request_reads import ALL_HEADERS, Reads
+from crdtcache.loading.routes.side_effects import State
+from crdtcache.loading.transactions import tracking
+
+READS_SESSION: Final = "reads the session, which ignore= leaves out of its key; without that, each user has a page"
+STREAMS: Final = "streams its body"
+
+#: The attributes of a request, in either framework, that show the client's address.
+_OF_ADDRESS: Final = frozenset({"client", "remote_addr", "access_route"})
+#: The headers behind other attributes.
+_HEADER_OF: Final = {"cookies": "cookie", "authorization": "authorization"}
+
+
+class Visit:
+    """One request to a cached route. Each framework has a subclass, which turns the route's result into a `Page`."""
+
+    has_run = False
+    #: The status that the route has answered with; 0 if it has raised.
+    status = 0
+    #: The route's answer, unless it has no whole body.
+    page: Page | None = None
+    #: The HTTP error below 500 that it has raised instead. That is no outage, so no stale page may stand in for it.
+    refusal: Exception | None = None
+    #: What the route has done that keeps its answer from other requests.
+    obstacle = ""
+    #: The cached function whose result keeps the page from being stored.
+    unstored_result = ""
+    has_read_address = False
+    #: The seconds since the page that answers this request was rendered.
+    age_s = 0
+    session_cookie = SESSION
+
+    def __init__(
+        self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], request: Any, rule: KeyRule
+    ) -> None:
+        self.function = function
+        self.args = args
+        self.kwargs = kwargs
+        self.request = request
+        self.rule = rule
+
+    def render(self) -> None:
+        """Run a plain route, and take its answer."""
+        with self._running():
+            self.take(self.function(*self.args, **self.kwargs))
+
+    async def arender(self) -> None:
+        """Run an async route, and take its answer."""
+        with self._running():
+            await self.atake(await self.function(*self.args, **self.kwargs))
+
+    def take(self, result: Any) -> None:
+        """Set `status` and `page` from the route's `result`."""
+        raise NotImplementedError
+
+    async def atake(self, result: Any) -> None:
+        """As `take`, in an event loop."""
+        self.take(result)
+
+    def state(self) -> State:
+        """The parts of the request's state that the route can change besides its answer."""
+        raise NotImplementedError
+
+    def is_refusal(self, error: Exception) -> bool:
+        """Whether `error` is an HTTP error below 500."""
+        raise NotImplementedError
+
+    def watching_session(self) -> AbstractContextManager[None]:
+        """A block that sets `obstacle` if the code in it reads the session, or what a hook may have taken from it."""
+        raise NotImplementedError
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        self.has_run = True
+        before = self.state()
+        reads = Reads(self.request)
+        try:
+            with self.watching_session() if self.rule.ignores_session(self.session_cookie) else nullcontext():
+                yield
+        except Exception as error:
+            if not self.is_refusal(error):
+                raise
+            self.refusal = error
+            return
+        self._note_reads(reads)
+        for effect, value in self.state().items():
+            if value != before[effect]:
+                self.obstacle = effect
+
+    def _note_reads(self, reads: Reads) -> None:
+        attributes, headers = reads.attributes(), reads.headers()
+        self.has_read_address = bool(attributes & _OF_ADDRESS or headers & {*ADDRESS_HEADERS, ALL_HEADERS})
+        headers.update(_HEADER_OF[name] for name in attributes & _HEADER_OF.keys())
+        for name in sorted(filter(is_credential_header, headers)):
+            if not (self.obstacle or self.rule.holds(name)):
+                self.obstacle = f"reads the header {name!r}, which ignore= leaves out of its key"
+
+    def join_transactions(self) -> None:
+        """Let the cache see the transactions of the sessions among the arguments, which other threads have begun."""
+        tracking.current((*self.args, *self.kwargs.values()))
+
+    def cache_headers(self) -> Headers:
+        """`Cache-Status` of RFC 9211, which says whether the route has run, and the `Age` of a stored page."""
+        if self.status:
+            return [("cache-status", "crdtcache; fwd=miss")]
+        # If the route has run without an answer, it has failed, and an old page stands in.
+        status = "crdtcache; fwd=stale" if self.has_run else "crdtcache; hit"
+        return [("cache-status", status), ("age", str(self.age_s))]

@@ -1,0 +1,301 @@
+"""A cached page lasts only as long as the cached results that its request has read, and leaves them single flight."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import flask
+import httpx
+import pytest
+from fastapi import Depends, FastAPI
+from fastapi.testclient import TestClient
+
+from crdtcache import ConfigError, Node
+from crdtcache.contrib.responses import cached_response, cached_view
+from crdtcache.loading.functions import shown_results
+from crdtcache.testing import FakeClock, LocalCluster
+from tests.system.frameworks.test_responses import HIT, MISS, api_with, flask_app, in_both, site_with, statuses
+from tests.waiting import eventually
+
+
+def after_hook(read, cache, **options):
+    """A site whose page shows what `before_request` has read."""
+    app = flask_app(cached_view(cache, **{"ttl": 60, **options})(lambda: flask.g.found))
+    app.before_request(lambda: setattr(flask.g, "found", read()))
+    return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://site.test")
+
+
+def after_dependency(read, cache, **options):
+    """An API whose page shows what a dependency has read in another thread."""
+    app = FastAPI()
+    found = []
+
+    @app.get("/", dependencies=[Depends(lambda: found.append(read()))])
+    @cached_response(cache, **{"ttl": 60, **options})
+    async def page():
+        return found[-1]
+
+    return TestClient(app)
+
+
+anywhere = pytest.mark.parametrize("serve", [api_with, site_with, after_hook, after_dependency])
+inside_and_before = pytest.mark.parametrize("serve", [site_with, after_hook])
+
+
+def shown(web):
+    answer = web.get("/")
+    return answer.json()[0], answer.headers["cache-status"]
+
+
+class Shop:
+    """One host. Its function `price` reads `database`."""
+
+    def __init__(self, cache, database, key="price:{item}", **options):
+        self.cache = cache
+        self.database = database
+        self.price = cache.cached(key=key, **{"ttl": "1h", **options})(lambda item: database[item])
+
+    def read(self):
+        return [self.price("tea")]
+
+
+CHANGES = {
+    "invalidate": lambda shop: shop.price.invalidate("tea"),
+    "keep_stale": lambda shop: shop.price.invalidate("tea", keep_stale=True),
+    "invalidates": lambda shop: shop.cache.invalidates(shop.price)(lambda item: None)("tea"),
+    "writes": lambda shop: shop.cache.writes("price:{item}")(lambda item: shop.database[item])("tea"),
+    "put": lambda shop: shop.price.put(shop.database["tea"], "tea"),
+    "refresh": lambda shop: shop.price.refresh("tea"),
+    "tag": lambda shop: shop.cache.invalidate_tags("prices"),
+    "cache_clear": lambda shop: shop.price.cache_clear(),
+}
+
+
+@anywhere
+@pytest.mark.parametrize("regional", [False, True])
+def test_each_change_of_a_result_ends_its_page_in_another_region(serve, regional):
+    database = {"tea": 0}
+    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+        eu, us = (Shop(node, database, tags=["prices"], regional=regional) for node in cluster)
+        web = serve(eu.read, eu.cache, regional=regional)
+        for name, change in CHANGES.items():
+            if regional and name == "refresh":
+                continue  # it replaces only the result of its own region
+            statuses(web)
+            assert shown(web) == (database["tea"], HIT), name
+            assert cluster.converged()
+            database["tea"] += 1
+            change(us)
+            assert cluster.converged()
+            assert shown(web) == (database["tea"], MISS), name
+
+
+@anywhere
+@pytest.mark.parametrize("is_warm", [False, True])
+@pytest.mark.parametrize("kind", ["template", "arguments", "function", "long", "batch", "get_or_set"])
+def test_each_kind_of_result_ends_its_page(serve, kind, is_warm):
+    cache = Node()
+    database = {"tea": 1}
+    if kind == "batch":
+        prices = cache.cached_many(key="price:{}")(lambda items: dict.fromkeys(items, database["tea"]))
+        read, invalidate = lambda: [prices(range(40))[39]], lambda: prices.invalidate(39)
+    elif kind == "get_or_set":
+        read, invalidate = lambda: [cache.get_or_set("tea", lambda: database["tea"])], lambda: cache.delete("tea")
+    else:
+        keys = {"template": "price:{item}", "arguments": None, "function": lambda item: (item, b"bytes")}
+        shop = Shop(cache, database, keys.get(kind, "p" * 5_000 + "{item}"))
+        read, invalidate = shop.read, lambda: shop.price.invalidate("tea")
+    for _ in range(2 * is_warm):
+        read()
+    web = serve(read, cache)
+    assert [shown(web), shown(web)] == [(1, MISS), (1, HIT)]
+    database["tea"] = 2
+    invalidate()
+    assert [shown(web), shown(web)] == [(2, MISS), (2, HIT)]
+
+
+def test_the_result_of_an_async_dependency_ends_its_page():
+    cache = Node()
+    app = FastAPI()
+    roles = ["admin"]
+    found = []
+
+    @cache.cached(key="role")
+    async def role():
+        return roles[-1]
+
+    async def authenticate():
+        found.append(await role())
+
+    app.get("/", dependencies=[Depends(authenticate)])(cached_response(cache)(lambda: found[-1:]))
+    web = TestClient(app)
+    web.get("/?warm")
+    assert [shown(web), shown(web)] == [("admin", MISS), ("admin", HIT)]
+    roles.append("guest")
+    role.invalidate()
+    assert shown(web) == ("guest", MISS)
+
+
+@inside_and_before
+@pytest.mark.parametrize("options", [{}, {"stale_ttl": "1h"}, {"refresh_ahead": 0.5, "ttl": 20, "background": False}])
+def test_a_page_ends_when_its_result_expires_or_is_due(serve, options):
+    clock = FakeClock()
+    shop = Shop(Node(clock=clock), {"tea": 1}, **{"ttl": 10, **options})
+    shop.read()
+    clock.tick(5)
+    web = serve(shop.read, shop.cache, stale_ttl="1h")
+    web.get("/")
+    shop.database["tea"] = 2
+    clock.tick(4)
+    assert shown(web) == (1, HIT)
+    clock.tick(2)
+    assert shown(web) == (2, MISS)
+
+
+def test_a_result_that_expires_in_the_stale_time_of_a_page_changes_neither_its_ttl_nor_its_fallback():
+    clock = FakeClock()
+    shop = Shop(Node(clock=clock), {"tea": 1}, ttl="30m")
+    divisors = [1]
+    web = site_with(lambda: [shop.read()[0] // divisors[-1]], shop.cache, stale_ttl="1h")
+    assert statuses(web) == [MISS, HIT]
+    clock.tick(61)
+    assert statuses(web) == [MISS, HIT]
+    clock.tick(61)
+    divisors.append(0)
+    assert shown(web) == (1, "crdtcache; fwd=stale")
+    shop.price.put(5, "tea")  # a number in a tag would mean keep_stale
+    with pytest.raises(ZeroDivisionError):
+        web.get("/")
+
+
+@inside_and_before
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_change_between_the_read_and_the_end_of_the_route_counts(serve, is_reloaded):
+    shop = Shop(Node(), {"tea": 1})
+
+    def read():
+        found = shop.read()
+        if found == [1]:
+            shop.database["tea"] = 2
+            shop.price.invalidate("tea")
+            if is_reloaded:
+                shop.read()
+        return found
+
+    shop.read()
+    web = serve(read, shop.cache)
+    assert [shown(web) for _ in range(3)] == [(1, MISS), (2, MISS), (2, HIT)]
+
+
+@inside_and_before
+@pytest.mark.parametrize("database", [{"tea": 0}, {}], ids=["refused", "failed"])
+def test_a_page_with_a_result_that_is_not_stored_is_not_stored_and_says_so(serve, database, caplog):
+    shop = Shop(Node(), database, cache_if=bool)
+
+    def read():
+        with suppress(KeyError):
+            return shop.read()
+        return [0]
+
+    web = serve(read, shop.cache)
+    assert set(statuses(web, 20)) == {MISS}
+    assert caplog.text.count(f"that of {shop.price.rule.name} is usually stale or not stored") == 1
+
+
+@inside_and_before
+def test_a_page_with_too_many_results_is_not_stored(serve, monkeypatch):
+    monkeypatch.setattr(shown_results, "MOST_RESULTS", 3)
+    shop = Shop(Node(), dict.fromkeys("abc", 1))
+    assert statuses(serve(lambda: [shop.price(item) for item in "abc"], shop.cache)) == [MISS, MISS]
+
+
+@inside_and_before
+def test_a_function_that_calls_another_keeps_its_result_and_its_page(serve):
+    shop = Shop(Node(), {"tea": 1}, tags=["prices"])
+    offer = shop.cache.cached(key="offer")(lambda: shop.read())  # noqa: PLW0108
+    web = serve(lambda: offer(), shop.cache)  # noqa: PLW0108
+    web.get("/")
+    shop.database["tea"] = 2
+    shop.price.invalidate("tea")
+    assert shown(web) == (1, HIT)
+    shop.cache.invalidate_tags("prices")
+    assert shown(web) == (2, MISS)
+
+
+@inside_and_before
+def test_a_saved_value_does_not_hide_the_tags_of_its_function_from_a_page(serve):
+    cache = Node()
+    names = ["old"]
+
+    @cache.cached(key="user")
+    def user():
+        cache.add_tags("team")
+        return names[-1:]
+
+    user.put(["old"])
+    web = serve(lambda: user(), cache)  # noqa: PLW0108
+    web.get("/")
+    names.append("new")
+    cache.invalidate_tags("team")
+    assert shown(web) == ("new", MISS)
+
+
+@inside_and_before
+def test_a_page_with_a_regional_result_must_be_regional(serve, caplog):
+    shop = Shop(Node(), {"tea": 1}, regional=True)
+    assert statuses(serve(shop.read, shop.cache)) == [MISS, MISS]
+    assert "needs regional=True as well" in caplog.text
+
+
+def test_a_page_does_not_stand_in_for_a_result_whose_partition_ttl_applies(monkeypatch):
+    shop = Shop(Node(), {"tea": 1}, partition_ttl=5)
+    web = site_with(shop.read, shop.cache)
+    assert statuses(web) == [MISS, HIT]
+    monkeypatch.setattr("crdtcache.cache.partition_ttl.PartitionTtl.applies", lambda _, limit_ms: bool(limit_ms))
+    assert statuses(web) == [MISS, MISS]
+
+
+def test_the_hits_of_a_hook_stay_in_c():
+    shop = Shop(Node(), {"tea": 1})
+    if shop.price._loader.native is None:
+        pytest.skip("needs the extension")
+    shop.read()
+    assert statuses(after_hook(shop.read, shop.cache), 3) == [MISS, HIT, HIT]
+    assert shop.price._loader.native.hits == 3
+
+
+@pytest.mark.parametrize("decorator", [cached_view, cached_response])
+@pytest.mark.parametrize("changes", ["invalidates", "writes"])
+def test_a_route_is_refused_as_a_key(decorator, changes):
+    cache = Node()
+    show = decorator(cache)(lambda item: item)
+    with pytest.raises(ConfigError, match=r"invalidates\(tags="):
+        getattr(cache, changes)(show)(lambda item: None)
+
+
+@in_both
+def test_a_function_below_two_pages_on_two_hosts_runs_once(serve):
+    runs = []
+    may_end = threading.Event()
+
+    def host(cache, page):
+        @cache.cached(key="token")
+        def token():
+            runs.append(page)
+            assert may_end.wait(60)
+            return ["token"]
+
+        web = serve(lambda: token(), cache)  # noqa: PLW0108
+        return lambda: web.get(f"/?page={page}").json(), token
+
+    with LocalCluster(2) as cluster, ThreadPoolExecutor(2) as pool:
+        (first, _), (second, token) = map(host, cluster, (1, 2))
+        answers = [pool.submit(first)]
+        eventually(lambda: runs)
+        assert cluster.converged()
+        answers.append(pool.submit(second))
+        eventually(lambda: token._loader.misses)
+        assert cluster.converged()
+        may_end.set()
+        assert [answer.result() for answer in answers] == [["token"]] * 2
+    assert runs == [1]
