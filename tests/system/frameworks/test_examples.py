@@ -77,7 +77,8 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         asyncio.run(main())
     """,
-    ("docs/responses.md", "Flask("): """
+    ("docs/responses.md", "test_client"): "",
+    ("docs/responses.md", "login_required"): """
         from flask_login import LoginManager, UserMixin, login_user, logout_user
         class User(UserMixin):
             def __init__(self, name):
