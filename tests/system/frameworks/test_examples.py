@@ -301,8 +301,9 @@ BEFORE = {  # what the rest of the project would have done
     """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
 }
+# `tests/docs/test_main_path.py` runs the apps of the guide, on two hosts.
 FOUND = [
-    (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example
+    (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example  and not page.startswith("docs/guide")
 ]
 
 
