@@ -30,9 +30,9 @@ def attached(session: Any, given: Any) -> Any:
         raise ArgumentTypeError(
             f"attach() got a {type(given).__name__}: it takes a mapped object, None, or a list, tuple, set or dict"
         )
-    attachment = _Attachment(_plain_session(session))
-    result = attachment.replaced(given)
-    attachment.finish()
+    graph = _AttachedGraph(_plain_session(session))
+    result = graph.replaced(given)
+    graph.finish()
     return result
 
 
@@ -45,7 +45,7 @@ def _plain_session(given: Any) -> Any:
     return session
 
 
-class _Attachment:
+class _AttachedGraph:
     """One call of `attach`. The session is unchanged until all objects have been checked."""
 
     def __init__(self, session: Any) -> None:
