@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 from crdtcache.network.control_socket import Control
 from crdtcache.telemetry.condition_reports import Conditions
-from crdtcache.telemetry.progress import Progress
+from crdtcache.telemetry.progress import StartProgress
 
 
 class StartingControl:
     """A control socket from `new_control`, served by the thread that waits for the start. A short start opens none."""
 
-    def __init__(self, new_control: Callable[[], Control | None], progress: Progress) -> None:
+    def __init__(self, new_control: Callable[[], Control | None], progress: StartProgress) -> None:
         self._new_control = new_control
         self._progress = progress
         self._control: Control | None = None

@@ -18,7 +18,7 @@ from crdtcache.timeouts import TIMEOUTS
 _log = logging.getLogger("crdtcache")
 
 
-class Progress:
+class StartProgress:
     """The progress of one node. One thread at a time works on a task, and any thread may read the attributes."""
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
 from crdtcache.storage.value_log.value_keeper import ValueKeeper
 from crdtcache.telemetry.condition_reports import Conditions
-from crdtcache.telemetry.progress import Progress
+from crdtcache.telemetry.progress import StartProgress
 from crdtcache.timeouts import TIMEOUTS
 
 # Imported only for annotations, because `overflow.threads` needs the optional package redis-py.
@@ -74,7 +74,7 @@ class Saver:
         #: Called after each save, so that the callers of `commit` need not poll.
         self.on_saved: Callable[[], None] = lambda: None
         #: How far the folder is read. The node replaces it with its own.
-        self.progress = Progress()
+        self.progress = StartProgress()
         #: Called often while `start` waits for the folder, in the thread that waits.
         self.while_loading: Callable[[], None] = lambda: None
         self._state = "loading"
