@@ -303,7 +303,10 @@ BEFORE = {  # what the rest of the project would have done
 }
 # `tests/docs/test_main_path.py` runs the apps of the guide, on two hosts.
 FOUND = [
-    (page, example) for page in PAGES for example in examples(page) if needs_a_host(example) and "dask" not in example  and not page.startswith("docs/guide")
+    (page, example)
+    for page in PAGES
+    for example in examples(page)
+    if needs_a_host(example) and "dask" not in example and not page.startswith("docs/guide")
 ]
 
 
