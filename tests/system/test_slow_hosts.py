@@ -186,6 +186,25 @@ def test_a_host_is_out_while_it_is_slow(kind, by):
         assert sim.now == began
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize(("pause_s", "awake_s"), [(2, 0.05), (4, 0.1), (2, 3)])
+def test_a_host_that_stands_still_again_and_again_is_slow(pause_s, awake_s):
+    def log_in_during_a_pause():
+        sim.fault("pause", SLOW, pause_s)
+        log_in = sim.request(Site.use, "sessions", "log_in", 1, at=QUICK)
+        sleep(pause_s + awake_s)
+        return log_in
+
+    with Simulation(Site) as sim:
+        log_ins = [log_in_during_a_pause() for _ in range(5)]
+        assert [log_in.ended - log_in.began < 0.01 for log_in in (log_ins[0], log_ins[-1])] == [False, True]
+        assert named(sim) == [[SLOW]] * 3
+        sim.fault("pause", SLOW, pause_s)
+        assert slowly(sim, "sessions", "get", quickly(sim, "sessions", "log_in", 7)) == {"user": 7}
+        sleep(14)
+        assert named(sim) == [[]] * 3
+
+
 def one_bad_link(sim):
     sim.fault("delay", SLOW, 8, by=0.15, towards=QUICK)
 
@@ -194,13 +213,17 @@ def one_pause(sim):
     sim.fault("pause", SLOW, 1.2)
 
 
+def one_long_pause(sim):
+    sim.fault("pause", SLOW, 2.5)
+
+
 def all_are_busy(sim):
     for host, pause_s in zip(sim.hosts, (0.07, 0.09, 0.12), strict=True):
         sim.fault("stutter", host, 8, by=pause_s)
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("trouble", [one_bad_link, one_pause, all_are_busy])
+@pytest.mark.parametrize("trouble", [one_bad_link, one_pause, one_long_pause, all_are_busy])
 def test_no_host_leaves_unless_it_is_slower_than_most(trouble):
     with Simulation(Site) as sim:
         trouble(sim)

@@ -26,6 +26,8 @@ A busy interpreter or a garbage collection rarely takes as long.
 """
 
 _BEAT_NS = 700 * MS  # how often a replica must run to show that it is not paused; with links it does so anyway
+_LONGEST_GAP_NS = 10_000 * MS  # a pause that begins so soon after another one is part of a series
+_SERIES_NS = 5_000 * MS  # a series lasts at least so long after its last pause
 _POLL_NS = 20 * MS  # how often a replica that is behind checks whether it has caught up
 
 
@@ -52,6 +54,8 @@ class Pauses:
         self._ran_ns = NEVER
         self._behind = False
         self._paused_ns = self._resumed_ns = 0  # when the last pause began and ended
+        self._series_ms = 0  # the length of the last pause of a series
+        self._series_ends_ns = 0
         self._probed: dict[int, int] = {}  # by link, the number of the PROBE that was sent after that pause
         # Whether the writes that were missing have arrived. Rule: "caught up" (P2).
         self._has_come: Callable[[Reading], bool] | None = None
@@ -65,6 +69,17 @@ class Pauses:
     def paused_ms(self, now_ns: int) -> int:
         """The ms since the start of the pause from which the replica is still catching up; 0 if it is up to date."""
         return (now_ns - (self._paused_ns if self._behind else self._ran_ns)) // MS if self.is_behind(now_ns) else 0
+
+    def recurring_ms(self, now_ns: int) -> int:
+        """If the replica pauses again and again, as a swapping host does: the length of the last pause. Otherwise 0."""
+        if self._is_in_a_series(now_ns):  # `advance` has not seen this pause yet
+            return (now_ns - self._ran_ns) // MS
+        return self._series_ms if now_ns < self._series_ends_ns else 0
+
+    def _is_in_a_series(self, now_ns: int) -> bool:
+        """Whether a pause ends now, and has begun soon after the one before."""
+        has_paused = now_ns - self._ran_ns >= PAUSE_NS
+        return has_paused and self._resumed_ns != 0 and self._ran_ns - self._resumed_ns <= _LONGEST_GAP_NS
 
     def binds(self, added: Entry, reading: Reading) -> bool:
         """Whether the entry of a confirmed `add` must not be taken back, because its replica has paused or crashed.
@@ -89,6 +104,10 @@ class Pauses:
         """
         now = reading.mono_ns
         pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
+        if self._is_in_a_series(now):
+            gap_ns = self._ran_ns - self._resumed_ns
+            self._series_ms = pause_ns // MS
+            self._series_ends_ns = now + max(_SERIES_NS, 2 * gap_ns)  # by then the next pause is overdue
         if pause_ns:
             self._paused_ns = self._paused_ns if self._behind else self._ran_ns
             self._behind, self._resumed_ns, self._probed, self._has_come = True, now, {}, None

@@ -24,6 +24,7 @@ from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import Key, key_bytes
 from crdtcache.core.link_state import Link
 from crdtcache.core.members.out_of_sync import CatchUp, OutOfSyncNotice
+from crdtcache.core.members.pauses import Pauses
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.core.spread.delay_meter import DelayMeter, reached_by_most
@@ -84,10 +85,15 @@ class SlowHosts:
     """Tells writers not to wait for this replica while it is slow, and knows which other members they may skip."""
 
     def __init__(
-        self, state: ReplicaState, awaited: AwaitedWrites, send_frontiers: Callable[[Link, Reading], None]
+        self,
+        state: ReplicaState,
+        awaited: AwaitedWrites,
+        pauses: Pauses,
+        send_frontiers: Callable[[Link, Reading], None],
     ) -> None:
         self.readers: LocalFollowers | None = None
         self._state = state
+        self._pauses = pauses
         self._send_frontiers = send_frontiers
         self._notice = OutOfSyncNotice(state.members, state.links, state.region, self._tell, awaited.missing_nearby)
         self.reset()
@@ -192,6 +198,8 @@ class SlowHosts:
                 self._judge(reading)
             self._probe(now_ns)
             self._offer(reading)
+        elif self._stage is _Stage.OUT:
+            self._notice.offer(reading)  # on a new link; the host may stand still again before the next probe
         if self._stage is not _Stage.RETURNING:
             self._notice.advance(reading, overlaps=is_due)
         elif self._notice.withdraw(reading):
@@ -221,7 +229,8 @@ class SlowHosts:
         """End a period: compare the own delay with that of the others, and tell it to them."""
         now_ns = reading.mono_ns
         self._judge_ns = now_ns + _PERIOD_NS
-        self._delay_ms = self._meter.take_delay_ms(now_ns)
+        # A pause of seconds can outlast a period or fall between two, so the probes alone would miss it.
+        self._delay_ms = max(self._meter.take_delay_ms(now_ns), self._pauses.recurring_ms(now_ns))
         if self.is_out:
             self._consider_returning()
         else:
