@@ -36,6 +36,17 @@ def test_its_values_seed_a_replica_only_within_the_lease(world, process):
     assert process.upstream_link.handoff_state(process.now) == []
 
 
+def test_what_it_has_stored_after_the_lease_outlasts_the_end_of_the_connection(world, process):
+    world.now_ms += FAST.silent_ms
+    follower = process.follower
+    process.put("written", "own")
+    assert follower.keep_local_only("loaded", "result", 0, follower.began("loaded", process.now), process.now)
+    process.detach()
+    assert [*map(process.held, ["k", "written", "loaded"])] == [None, "own", "result"]
+    process.attach("a")
+    assert [*map(process.get, ["k", "written", "loaded"])] == ["v", "own", None]
+
+
 def test_a_change_that_is_read_after_the_lease_leaves_no_own_write_behind(world, process):
     world.put("a", "k", "first")
     world.now_ms += FAST.silent_ms
