@@ -12,7 +12,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from math import inf
 from types import FrameType
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from crdtcache.errors import WouldBlock
 
@@ -32,6 +32,22 @@ def event_loop() -> str | None:
     # None where `get_running_loop` would raise.
     running = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     return "asyncio" if running is not None and running() is not None else None
+
+
+def current_task() -> object | None:
+    """The task of trio or asyncio that the caller runs in, if there is one."""
+    loop = event_loop()
+    if loop == "asyncio":
+        return cast("object | None", sys.modules["asyncio"].current_task())
+    if loop == "trio":
+        with contextlib.suppress(RuntimeError):  # a callback outside of all tasks
+            return cast("object", sys.modules["trio"].lowlevel.current_task())
+    return None
+
+
+def current_caller() -> object:
+    """The task that the caller runs in; else its thread."""
+    return current_task() or threading.current_thread()
 
 
 def refuse_loop(blocking: str, async_version: str) -> None:

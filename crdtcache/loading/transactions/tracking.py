@@ -29,13 +29,12 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
 from crdtcache.context_variables import assign
 from crdtcache.loading.runs import Run, running
-from crdtcache.process.event_loops import event_loop
+from crdtcache.process.event_loops import current_task
 from crdtcache.process.wait import now
 
 log = logging.getLogger("crdtcache")
@@ -174,13 +173,7 @@ def worker_of() -> object | None:
 
 def owner() -> object:
     """The task that the caller runs in or works for; else its thread."""
-    loop = event_loop()
-    if loop == "asyncio":
-        return sys.modules["asyncio"].current_task() or threading.current_thread()
-    if loop == "trio":
-        with suppress(RuntimeError):  # a callback outside of all tasks
-            return sys.modules["trio"].lowlevel.current_task()
-    return worker_of() or threading.current_thread()
+    return current_task() or worker_of() or threading.current_thread()
 
 
 def still_open() -> tuple[Transaction, ...]:

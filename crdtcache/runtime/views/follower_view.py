@@ -259,7 +259,7 @@ class FollowerView:
 
     def note_lost_write(self) -> None:
         """Count a dropped write with those that the queue has lost."""
-        self.connection.follower.queue.unreported += 1
+        self.connection.follower.queue.unreported.add()
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: Skips) -> Wait[Replicated]:
         """Begin the wait of `Node.wait_replicated`, in which the upstream collects the acks for this follower.
@@ -270,6 +270,7 @@ class FollowerView:
         check_reach(to)
         began, follower = now(), self.connection.follower
         version = version if version is not None and version.origin != follower.logged.origin else None
+        awaited = follower.written.stamp if version is None else 0
         reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
         def result(reply: Any) -> Replicated:
@@ -280,10 +281,10 @@ class FollowerView:
                 if reach != to and why.startswith("to="):
                     why = f"to={to}, and only {len(acked) + len(missing)} of the other hosts can be reached"
                 acks = Replicated(ok, [*upstream * (not self.follows_process), *acked], [*missing], now() - began, why)
-                if skips:
-                    return acks
                 with self.lock:
-                    return report_losses(acks, follower.queue)
+                    if ok and acked:
+                        follower.queue.note_replicated(awaited)
+                    return acks if skips else report_losses(acks, follower.queue.unreported)
             why = f"not yet heard from {upstream[0]}" if upstream else "no other node is known to be up"
             why = why if self.connection.running else "this node does not run: call start()"
             return Replicated(False, [], upstream, now() - began, why)

@@ -222,7 +222,7 @@ class ReplicaView:
     def note_lost_write(self) -> None:
         """Count a dropped write. Only a former follower drops one, while it takes over from its replica."""
         if self.follower_state is not None:
-            self.follower_state.unreported += 1
+            self.follower_state.unreported.add()
 
     def replicated(self, version: Version | None, to: Reach, seconds: float, *, skips: Skips) -> AckWait:  # noqa: ARG002
         """Begin the wait of `Node.wait_replicated`."""

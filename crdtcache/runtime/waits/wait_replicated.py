@@ -31,10 +31,11 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import MemberRecord
 from crdtcache.errors import ConfigError
 from crdtcache.followers.protocol.barrier import Barrier, Barriers
+from crdtcache.followers.protocol.lost_writes import LostWrites
 from crdtcache.followers.protocol.messages import Identity
 from crdtcache.followers.protocol.served_followers import FollowerState
-from crdtcache.followers.protocol.write_queue import Queue
 from crdtcache.process.clocks import TimeSource
+from crdtcache.process.event_loops import current_caller
 from crdtcache.process.wait import Wakeable, now
 
 _ASK_S = 0.25  # the delay before the first repeated request for acks; each further one doubles it
@@ -63,16 +64,13 @@ def check_reach(to: object) -> None:
         raise ConfigError(f"wait_replicated(to={to!r}): one, region, majority, regions, all, or a number of nodes")
 
 
-def report_losses(result: Replicated, writer: FollowerState | Queue) -> Replicated:
-    """Turn a success into a failure if writes of a follower were dropped, which the acks do not reveal.
-
-    Decision: each loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again.
-    """
-    if not (result.ok and writer.unreported):
+def report_losses(result: Replicated, losses: LostWrites) -> Replicated:
+    """Turn a success into a failure if writes of a follower were dropped, which the acks do not reveal."""
+    count = losses.report(current_caller) if result.ok else 0
+    if not count:
         return result
-    count, writer.unreported = writer.unreported, 0
-    why = f"{count} of this follower's writes may be lost: too late for its upstream, too large, or its queue was full"
-    return result._replace(ok=False, why=why)
+    causes = "too late for its upstream, too large, its queue was full, or an increment went to a former upstream"
+    return result._replace(ok=False, why=f"{count} of this follower's writes may be lost: {causes}")
 
 
 class AckWait:
@@ -306,7 +304,7 @@ class AckWait:
         missing = [*map(_name_of, (*self._missing, *self._lagging))]
         with self._lock:
             result = Replicated(ok, acked, missing, now() - self._began, "" if ok else self._why())
-            return result if self._writer is None else report_losses(result, self._writer)
+            return result if self._writer is None else report_losses(result, self._writer.unreported)
 
     def _lacked_by(self, member: int, versions: Iterable[Version]) -> list[Version]:
         lacked = []

@@ -1,0 +1,58 @@
+"""Remembers which writes of a worker may be lost, so that no `wait_replicated` confirms them.
+
+Acks cannot reveal such a loss. They cover the writes that the present upstream has applied, and a dropped write is not
+among them. Neither is an increment that went to a former upstream. Rule: "count" (N5).
+
+Decision: a loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again. A lost
+increment also fails one wait of the thread or task that made it, since another request may have got the first report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+from weakref import WeakSet
+
+Caller: TypeAlias = Callable[[], object]
+"""A weak reference to the thread or task that has made a write."""
+
+
+class LostWrites:
+    """The number of writes that may be lost, and the callers of the increments among them."""
+
+    __slots__ = ("_callers", "count")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._callers: WeakSet[object] | None = None
+
+    def add(self, caller: Caller | None = None) -> None:
+        """Count one write."""
+        self.count += 1
+        if caller is not None and (alive := caller()) is not None:
+            self._note(alive)
+
+    def _note(self, caller: object) -> None:
+        if self._callers is None:
+            self._callers = WeakSet()
+        self._callers.add(caller)
+
+    def take_from(self, other: LostWrites) -> None:
+        """Move all that `other` has into this record."""
+        self.count += other.count
+        for caller in other._callers or ():
+            self._note(caller)
+        other.clear()
+
+    def clear(self) -> None:
+        """Forget all."""
+        self.count = 0
+        self._callers = None
+
+    def report(self, current_caller: Callable[[], object]) -> int:
+        """The number of losses that must fail a wait of the current thread or task. They then count as reported."""
+        count, self.count = self.count, 0
+        if self._callers and (caller := current_caller()) in self._callers:
+            self._callers.remove(caller)
+            return max(1, count)
+        return count
