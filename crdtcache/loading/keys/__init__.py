@@ -1,4 +1,4 @@
-"""Makes the cache key for a call of a function, the same in every process.
+"""Makes a key from a call: `call_keys`, from the `function_names`, `class_definitions` and `argument_bytes`.
 
-`call_keys` builds it from the `function_names` and the `argument_bytes`.
+`source_places` says where a function is defined.
 """

@@ -6,7 +6,7 @@ have different keys, whatever text a visitor sends.
 
 Without `key=` the key is a tuple: the function's name (`function_names`), then each argument. Text, bytes and
 whole numbers stand as they are. An object with a `__cache_key__` (a value, or a method that returns one) stands
-as its class and that. A class stands as its name, anything else as its stored bytes.
+as its class and that. A class stands as its name (`class_definitions`), anything else as its stored bytes.
 
 Decision: an argument that has no encoding is a TypeError that names the parameter. The refused alternative is its
 `repr()`: it may hold an address of memory, and such a key is never found again. This also goes for the `self` of a
@@ -43,9 +43,9 @@ from crdtcache.loading.keys.argument_bytes import (
     is_endless,
     is_large,
 )
+from crdtcache.loading.keys.class_definitions import class_name
 from crdtcache.loading.keys.function_names import (
     FunctionNames,
-    class_name,
     function_name,
     has_identity,
     identity,
@@ -252,6 +252,7 @@ class _ByArguments(KeyOf):
     ) -> None:
         super().__init__(function, ignore, version)
         self._add = functools.partial(names.add, function, ignore)
+        self._check_class = names.check_class
         self._first, self.later = self._add(needed=False)
         #: The first item of the keys that `quick` makes. It is empty until the function's name is final.
         self._head: tuple[str, ...] = ()
@@ -319,6 +320,8 @@ class _ByArguments(KeyOf):
     def _encoded(self, name: str, argument: Any, encoder: Callable[[object], Any] = encoded_argument) -> object:
         """As `item_for`, with an error that names the parameter and the cure."""
         try:
+            if isinstance(argument, type):
+                self._check_class(argument)
             return item_for(argument, encoder)
         except EncodeError as error:
             self._refuse(name, argument, error)
@@ -327,6 +330,8 @@ class _ByArguments(KeyOf):
         problem = f"the argument {name} of {self.name} cannot be part of a key"
         if _is_request(argument):
             raise ArgumentTypeError(f"{problem}: {_IS_REQUEST}") from None
+        if isinstance(argument, type):
+            raise ArgumentTypeError(f"{problem}: {error}; give each class a name of its own, or use key=") from None
         condition = "all objects share their results" if name == "self" else "the result does not depend on it"
         example = f" such as key={self._template_with(name, 'id')!r}" if "id" in dir(argument) else " in key="
         raise ArgumentTypeError(

@@ -22,52 +22,20 @@ services.
 
 from __future__ import annotations
 
-import ast
 import functools
 import hashlib
-import linecache
-import marshal
-import sys
-import warnings
-import weakref
 from collections.abc import Callable, Collection, Iterator
-from pathlib import Path
 from types import CellType, CodeType, FunctionType, MethodType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
-from crdtcache.values.class_names import own_name
+from crdtcache.loading.keys.class_definitions import UnknownParts, class_name, unknown_parts, weak
+from crdtcache.loading.keys.source_places import module_name, source_place
 from crdtcache.values.format import encode_tree
 
 #: The largest encoded value of a closure variable that still goes into the digest of a name, in bytes.
 _LARGEST: Final = 32_768
 _REMEMBERED: Final = 10_000
-
-Span: TypeAlias = tuple[int, int, int, int]
-"""First line, last line, first column, last column: the order of `CodeType.co_positions`."""
-
-_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
-_COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
-
-
-def _module(name: str) -> str:
-    """The module `name`, with "__main__" replaced by the script's importable name, so that all processes agree."""
-    # In a child process of `multiprocessing`, the main script is called "__mp_main__".
-    if name in ("__main__", "__mp_main__"):
-        module = sys.modules.get(name)
-        spec, file = getattr(module, "__spec__", None), getattr(module, "__file__", None)
-        if spec is not None:
-            return str(spec.name)
-        if file:
-            return Path(file).stem
-    return name
-
-
-def class_name(kind: type) -> str:
-    """Module and name of a class, the same in every process."""
-    # Python 3.13 defines the path classes in `pathlib._local`. Use "pathlib", so that all versions make the same keys.
-    module = "pathlib" if kind.__module__ == "pathlib._local" else _module(kind.__module__)
-    return f"{module}.{own_name(kind, class_name)}"
 
 
 def has_identity(value: object) -> bool:
@@ -90,7 +58,7 @@ def plain_name(function: Any) -> str:
         function = function.func
     if not hasattr(function, "__qualname__"):
         function = function.__class__
-    return f"{_module(function.__module__ or 'builtins')}.{function.__qualname__}"
+    return f"{module_name(function.__module__ or 'builtins')}.{function.__qualname__}"
 
 
 class _Parts(NamedTuple):
@@ -133,8 +101,7 @@ def _add_function(parts: _Parts, function: Any, ignore: Collection[str]) -> None
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         parts.codes.append(code)
-        text = _source(function, code)
-        parts.fixed.extend([plain_name(function), _digest(text, code), place(code, text)])
+        parts.fixed.extend([plain_name(function), *source_place(function, code)])
     else:
         parts.fixed.append(plain_name(function))
     for name, value in _outside(function):
@@ -147,9 +114,9 @@ def _add_value(parts: _Parts, name: str, value: Any, ignore: Collection[str]) ->
         parts.later.append(value)
     elif isinstance(value, type):
         parts.fixed.append((name, class_name(value)))
-        # A class that is defined inside a function is new in each call, under the same name. Keep the class itself too,
+        # Two classes that a function has made may differ in a part that their names lack. Keep the class itself too,
         # so that `FunctionNames.add` notices two cached functions that differ only in it.
-        if "<locals>" in value.__qualname__:
+        if "<locals>" in value.__qualname__ or unknown_parts(value):
             parts.others.append((name, value))
     elif isinstance(value, FunctionType | MethodType | functools.partial):
         parts.fixed.append(name)
@@ -201,18 +168,6 @@ def outer_names(function: Any) -> list[str]:
     return [name for name, _ in _outside(function.__wrapped__ if _is_cached(function) else function)]
 
 
-def _source(function: Any, code: CodeType) -> str:
-    """The text of the file, or notebook cell, that defines the function; empty if there is none."""
-    linecache.checkcache(code.co_filename)
-    return "".join(linecache.getlines(code.co_filename, getattr(function, "__globals__", None)))
-
-
-def _digest(text: str, code: CodeType) -> bytes:
-    """A digest of the source of a function; of its code where there is no text."""
-    # Version 0 of the `marshal` format is used, because it gives the same bytes for the same code in every process.
-    return hashlib.blake2b(text.encode("utf-8", "replace") or marshal.dumps(code, 0), digest_size=16).digest()
-
-
 def function_name(function: Any, ignore: Collection[str]) -> str:
     """The name of `function` in keys. `ignore`: names of variables from outside that do not matter.
 
@@ -233,6 +188,21 @@ class FunctionNames:
 
     def __init__(self) -> None:
         self._taken: dict[str, tuple[list[CodeType], list[tuple[str, Callable[[], object]]]]] = {}
+        self._classes: dict[str, UnknownParts] = {}
+
+    def check_class(self, kind: type) -> None:
+        """Raises `EncodeError` if the name of `kind` in keys has stood for a class that may be different."""
+        if not (unknown := unknown_parts(kind)):
+            return
+        if len(self._classes) >= _REMEMBERED:
+            self._classes.pop(next(iter(self._classes)), None)
+        first = self._classes.setdefault(class_name(kind), unknown)
+        for (attribute, own), (_, other) in zip(unknown, first, strict=False):
+            if own() is not other():
+                raise EncodeError(
+                    f"another class is named {kind.__qualname__} too, and they differ only in {attribute}, "
+                    "which has no encoding"
+                )
 
     def add(self, function: Any, ignore: Collection[str], *, needed: bool) -> tuple[str, list[CellType]]:
         """Register `function`. Returns its name in keys, and its closure variables that are not assigned yet.
@@ -262,116 +232,9 @@ class FunctionNames:
         elif parts.others:
             if len(self._taken) >= _REMEMBERED:
                 del self._taken[next(iter(self._taken))]
-            self._taken[name] = parts.codes, [(each, _weak(value)) for each, value in parts.others]
+            self._taken[name] = parts.codes, [(each, weak(value)) for each, value in parts.others]
         return name, parts.later
 
 
 def _same(one: object, other: object) -> bool:
     return one is other or (isinstance(one, bytes) and one == other)
-
-
-def _weak(value: Any) -> Callable[[], object]:
-    """A weak reference to `value`, or a function that returns `value` if its type allows no weak references."""
-    try:
-        return weakref.ref(value)
-    except TypeError:
-        return lambda: value
-
-
-def place(code: CodeType, source: str) -> tuple[object, ...]:
-    """The place of `code` in `source`, the text of its file. Without a text it depends on the version of Python.
-
-    The place is the line on which the function begins, and the span of the last expression of its body. The span tells
-    two lambdas on one line apart.
-
-    Decision: the span comes from the syntax tree. The positions of instructions differ between versions of Python, and
-    a key that depended on them would hide a result from `invalidate` during an upgrade. The rules below select the span
-    that the last instruction has in Python 3.11 for nearly all functions, because stored keys of release 0.2.0 contain
-    that one.
-    """
-    spans: list[Any] = [span for span in code.co_positions() if None not in span]
-    found = _functions(source).get((code.co_firstlineno, code.co_name), [])
-    # Several lambdas begin on this line. Choose the innermost one that contains the instructions of `code`.
-    if len(found) > 1:
-        found = sorted((each for each in found if _is_source_of(each, code, spans)), key=lambda each: each.col_offset)
-    if not found:
-        return code.co_firstlineno, max(spans, default=None)
-    body = found[-1].body if isinstance(found[-1].body, list) else [found[-1].body]
-    return code.co_firstlineno, max(span for part in body for span in _spans(part))
-
-
-def _is_source_of(function: Any, code: CodeType, spans: list[Span]) -> bool:
-    """Whether the body of the lambda `function` holds all instructions of `code`."""
-    real = [span for span in spans if span[3]]
-    if real:
-        return all(_holds(_span(function.body), span) for span in real)
-    # In Python 3.12 and 3.13, a lambda that returns a constant has no column numbers in its code. Compile the
-    # candidate, and compare its constants and parameters instead.
-    if not _is_constant(function.body):
-        return False
-    compiled = compile(ast.Expression(function), "", "eval").co_consts
-    own = next(each for each in compiled if isinstance(each, CodeType))
-    return (repr(own.co_consts), own.co_varnames) == (repr(code.co_consts), code.co_varnames)
-
-
-def _holds(outer: Span, inner: Span) -> bool:
-    return (outer[0], outer[2]) <= (inner[0], inner[2]) and (inner[1], inner[3]) <= (outer[1], outer[3])
-
-
-@functools.lru_cache(maxsize=4)
-def _functions(source: str) -> dict[tuple[int, str], list[Any]]:
-    """The functions in `source`, by first line and name."""
-    try:
-        with warnings.catch_warnings(action="ignore"):  # importing the file has already shown its warnings
-            tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):  # the file has changed since it was imported
-        return {}
-    found: dict[tuple[int, str], list[Any]] = {}
-    for node in ast.walk(tree):
-        if isinstance(node, _FUNCTIONS):
-            line = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
-            found.setdefault((line, getattr(node, "name", "<lambda>")), []).append(node)
-    return found
-
-
-def _span(node: Any) -> Span:
-    return node.lineno, node.end_lineno, node.col_offset, node.end_col_offset
-
-
-def _spans(root: ast.AST) -> Iterator[Span]:
-    """The spans of the statements and expressions in `root` that the function itself evaluates."""
-    ahead = [root]
-    while ahead:
-        node = ahead.pop()
-        # Python versions disagree on the positions of an f-string's parts. Use only the whole string and, if it is on
-        # one line, the expressions in it.
-        if isinstance(node, ast.JoinedStr):
-            yield _span(node)
-            if node.lineno == node.end_lineno:
-                ahead += [part.value for part in node.values if isinstance(part, ast.FormattedValue)]
-            continue
-        if isinstance(node, ast.stmt | ast.expr):
-            yield _span(node)
-        if isinstance(node, _COMPREHENSIONS):
-            ahead.append(node.generators[0].iter)
-        elif isinstance(node, ast.Dict) and len(node.keys) > 1 and all(map(_is_constant, node.keys)):
-            ahead += node.values
-        elif not isinstance(node, (*_FUNCTIONS, ast.ClassDef)) and not _is_folded(node):
-            ahead += ast.iter_child_nodes(node)
-
-
-def _is_constant(node: ast.AST | None) -> bool:
-    if isinstance(node, ast.Tuple):
-        return all(map(_is_constant, node.elts))
-    if isinstance(node, ast.UnaryOp):
-        return _is_constant(node.operand)
-    if isinstance(node, ast.BinOp):
-        return _is_constant(node.right) and _is_constant(node.left)
-    return isinstance(node, ast.Constant)
-
-
-def _is_folded(node: ast.AST) -> bool:
-    """Whether the compiler makes one constant of `node`."""
-    if isinstance(node, ast.List | ast.Set):
-        return len(node.elts) > 2 and all(map(_is_constant, node.elts))
-    return _is_constant(node)

@@ -314,8 +314,10 @@ def test_closures_over_two_classes_of_one_factory_never_share_results(node):
         return node.cached(lambda number: (kind.name, number))
 
     assert counter(model("user"))(1) == ("user", 1)
+    assert counter(model("order"))(1) == ("order", 1)
+    counter(model(object()))
     with pytest.raises(ConfigError, match="they differ only in kind"):
-        counter(model("order"))
+        counter(model(object()))
 
 
 def test_a_second_function_that_cannot_be_told_from_the_first_is_refused(node):
