@@ -46,7 +46,7 @@ def _plain_session(given: Any) -> Any:
 
 
 class _AttachedGraph:
-    """One call of `attach`. The session is unchanged until all objects have been checked."""
+    """Finds the objects for one call of `attach`. The session is unchanged until all objects have been checked."""
 
     def __init__(self, session: Any) -> None:
         self._session = session
