@@ -16,6 +16,8 @@ computing [3]
 The key and the tags of an id are those of a call that has this id in the place of the list. So they are made by the
 same code as those of `cached`, and the two share their entries. An id without a result is stored as None, which is what
 a `cached` function returns for it.
+
+The two also share the C code for hits (`native_hits`), and the short path of a miss (`misses.loader`).
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.functions import id_spellings
 from crdtcache.loading.functions.cached import Cached, CachedOptions, check_function, is_async
 from crdtcache.loading.functions.call_result import loaded, result_of
+from crdtcache.loading.functions.native_hits import NOT_LOOKED_UP, NoHit, native_lookup
 from crdtcache.loading.keys.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.misses.loader import Loader
@@ -82,6 +85,16 @@ class _Ids:
             )
         return list(dict.fromkeys(ids))
 
+    def for_each(self, call: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[Any, Any]:
+        """For each id, the result of `call` with that id in the place of the list."""
+        ids = self.of(args, kwargs)
+        if len(args) <= self._position:
+            return {each: call(*args, **{**kwargs, self.name: each}) for each in ids}
+        before, after = args[: self._position], args[self._position + 1 :]
+        if after or kwargs:
+            return {each: call(*before, each, *after, **kwargs) for each in ids}
+        return dict(zip(ids, map(functools.partial(call, *before), ids), strict=True))
+
     def replaced(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], by: object) -> tuple[tuple[Any, ...], Any]:
         """The arguments of the call, with `by` in the place of the list of ids."""
         if len(args) > self._position:
@@ -98,52 +111,80 @@ class _BatchMiss(Miss):
     #: Whether hits get a `Load` too, which records their age.
     _tracks_hits = False
 
-    def __init__(self, function: CachedMany[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def __init__(
+        self,
+        function: CachedMany[Any, Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        by_id: dict[Hashable, Any] | None = None,
+    ) -> None:
+        produce = functools.partial(function.__wrapped__, *args, **kwargs)
+        super().__init__(function._loader, [], produce, plain=not function.is_async)  # noqa: SLF001
         self._function, self._args, self._kwargs = function, args, kwargs
-        #: Each id that was asked for, with its key. Two ids may have one key, as 7 and "7".
+        #: Each id that was asked for, with the value that the C code has found, or a `NoHit`.
+        self._by_id = dict.fromkeys(function.ids.of(args, kwargs), NOT_LOOKED_UP) if by_id is None else by_id
+        #: The key of each id that is no hit of the C code. Two ids may have one key, as 7 and "7".
         self._keys: dict[Hashable, Hashable] = {}
         #: For each key, the first id of the call that maps to it. The function is called with that id.
         self._ids: dict[Hashable, Hashable] = {}
-        #: The values that were found in the cache, by key.
+        #: The keys that nobody has looked up yet.
+        self.unread: list[Hashable] = []
+        #: For each of the `loads`, what the lookup of its key has returned.
+        self.found: list[object] = []
+        #: The values that `lookups` has found in the cache, by key.
         self._hits: dict[Hashable, Any] = {}
         #: The rows that the function has returned under other spellings of the ids.
         self._strays: dict[Hashable, Any] = {}
-        ids, key_of, stored_key = function.ids, function.key_of, function.rule.stored_key
-        for each in ids.of(args, kwargs):
-            key = self._keys[each] = stored_key(key_of(*ids.replaced(args, kwargs, each)))
-            self._ids.setdefault(key, each)
-        produce = functools.partial(function.__wrapped__, *args, **kwargs)
-        super().__init__(function._loader, [], produce, plain=not function.is_async)  # noqa: SLF001
+        for each, outcome in self._by_id.items():
+            if type(outcome) is NoHit:
+                self._add_id(each, outcome)
+
+    def _add_id(self, each: Hashable, outcome: NoHit) -> None:
+        key = self._keys[each] = self._key_of(each) if outcome is NOT_LOOKED_UP else outcome.key
+        if key in self._ids:
+            return
+        self._ids[key] = each
+        if outcome is NOT_LOOKED_UP:
+            self.unread.append(key)
+        else:
+            self._add_load(key, outcome.found)
+
+    def _key_of(self, each: Hashable) -> Hashable:
+        function = self._function
+        return function.rule.stored_key(function.key_of(*function.ids.replaced(self._args, self._kwargs, each)))
 
     def lookups(self) -> Steps:
-        """The steps of a call: look up all keys, in a follower with one round trip, and load the others."""
-        cache, look_up, found = self._cache, self._source.look_up, []
-        with cache.prefetch(self._ids, to_read=True) as prefetch:
+        """The steps that look up the `unread` keys, in a follower with one round trip."""
+        cache, look_up = self._cache, self._source.look_up
+        with cache.prefetch(self.unread, to_read=True) as prefetch:
             yield prefetch
             with checking_lists_once():
-                for key in cache.reader.prefetched(self._ids):
+                for key in cache.reader.prefetched(self.unread):
                     value, is_hit = (cache.mapping.get(key, MISSING), False) if self._tracks_hits else look_up(key)
                     if is_hit:
                         self._hits[key] = value
                     else:
-                        self._add_load(key)
-                        found.append(value)
-        yield from self.steps(found)
+                        self._add_load(key, value)
 
     def reloads(self) -> Steps:
         """The steps of a `refresh`: run the function for all ids, whatever is cached, and store the results."""
         for key in self._ids:
-            self._add_load(key)
+            self._add_load(key, MISSING)
         return self.steps(None)
 
-    def _add_load(self, key: Hashable) -> None:
+    def _add_load(self, key: Hashable, found: object) -> None:
+        self.found.append(found)
         ids, tags_of = self._function.ids, self._function.tags_of
         self.loads.append(
             Load(key, tags_of(*ids.replaced(self._args, self._kwargs, self._ids[key])) if tags_of else ())
         )
 
     def bind(self, loads: list[Load]) -> Callable[[], Any]:
-        args, kwargs = self._function.ids.replaced(self._args, self._kwargs, [self._ids[load.key] for load in loads])
+        wanted = [self._ids[load.key] for load in loads]
+        if self.unread and len(self.unread) < len(self._ids):  # the loads are not in the order of the request
+            asked = set(wanted)
+            wanted = [each for each in self._by_id if each in asked]
+        args, kwargs = self._function.ids.replaced(self._args, self._kwargs, wanted)
         return functools.partial(self._function.__wrapped__, *args, **kwargs)
 
     def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:
@@ -155,12 +196,12 @@ class _BatchMiss(Miss):
         # Match the returned rows to the requested ids by their cache keys. The id "7" from a URL comes back from the
         # database as 7, and must not be stored as missing.
         by_key = {self._keys[each]: value for each, value in result.items() if each in self._keys}
-        unasked = dict.fromkeys(each for each in result if each not in self._keys)
+        unasked = dict.fromkeys(each for each in result if each not in self._by_id)
+        asked_keys = {*self._ids, *map(self._key_of, self._by_id.keys() - self._keys.keys())} if unasked else ()
         for each in list(unasked):
             # The function may return extra ids. It is no error if no key can be made of one.
             with suppress(Exception):
-                key = self._function.key_of(*self._function.ids.replaced(self._args, self._kwargs, each))
-                if (key := self._function.rule.stored_key(key)) in self._ids:
+                if (key := self._key_of(each)) in asked_keys:
                     by_key.setdefault(key, result[each])
                     del unasked[each]
         missing = {self._ids[load.key]: load for load in loads if load.key not in by_key}
@@ -176,7 +217,7 @@ class _BatchMiss(Miss):
     def result(self) -> dict[Any, Any]:
         self.raise_error()
         values = self._hits | {load.key: load.value for load in self.loads}
-        return {each: values[key] for each, key in self._keys.items() if values[key] is not None} | self._strays
+        return _without_none(self._by_id | {each: values[key] for each, key in self._keys.items()}) | self._strays
 
 
 class _BatchWithStatus(_BatchMiss):
@@ -255,22 +296,42 @@ class CachedMany(Cached[P, R]):
     def with_status(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Make the usual call, and return a `CallResult` in place of the value of each id."""
         batch = _BatchWithStatus(self._declared, self.args + args, kwargs)
-        return (_await_result if self.is_async else _result)(batch, batch.lookups())
+        return (_aload if self.is_async else _load)(self._loader, batch)
 
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Run the function for all these ids whatever is cached, and store what it returns."""
         batch = _BatchMiss(self._declared, self.args + args, kwargs)
-        return (_await_result if self.is_async else _result)(batch, batch.reloads())
+        return (_areload if self.is_async else _reload)(batch)
 
 
-def _result(batch: _BatchMiss, steps: Steps) -> dict[Any, Any]:
-    block(steps)
+def _load(loader: Loader, batch: _BatchMiss) -> dict[Any, Any]:
+    if batch.unread:
+        block(batch.lookups())
+    if batch.loads:
+        loader.load_batch(batch, batch.found)
     return batch.result()
 
 
-async def _await_result(batch: _BatchMiss, steps: Steps) -> dict[Any, Any]:
-    await await_(steps)
+async def _aload(loader: Loader, batch: _BatchMiss) -> dict[Any, Any]:
+    if batch.unread:
+        await await_(batch.lookups())
+    if batch.loads:
+        await loader.aload_batch(batch, batch.found)
     return batch.result()
+
+
+def _reload(batch: _BatchMiss) -> dict[Any, Any]:
+    block(batch.reloads())
+    return batch.result()
+
+
+async def _areload(batch: _BatchMiss) -> dict[Any, Any]:
+    await await_(batch.reloads())
+    return batch.result()
+
+
+def _without_none(by_id: dict[Hashable, Any]) -> dict[Any, Any]:
+    return {each: value for each, value in by_id.items() if value is not None}
 
 
 def _named(template: Any, name: str) -> Any:
@@ -292,16 +353,31 @@ def make_cached_many(
     tags = options.tags if callable(options.tags) else [_named(each, ids.name) for each in listed(options.tags)]
     tags_of: TagsOf | None = tag_maker(function, tags)
 
+    loader = Loader(cache, flights, options.rule(cache, key_of.name))
+    native = native_lookup(loader, key_of)
+
+    def look_up(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Hashable, Any]:
+        """For each id of a call, the value that the C code finds, or a `NoHit`."""
+        if native is None:
+            return dict.fromkeys(ids.of(args, kwargs), NOT_LOOKED_UP)
+        with checking_lists_once():
+            return ids.for_each(native, args, kwargs)
+
     def call(*args: Any, **kwargs: Any) -> Any:
-        batch = _BatchMiss(many, args, kwargs)
-        return _result(batch, batch.lookups())
+        by_id = look_up(args, kwargs)
+        if NoHit not in map(type, by_id.values()):
+            return _without_none(by_id)
+        return _load(loader, _BatchMiss(many, args, kwargs, by_id))
 
     async def acall(*args: Any, **kwargs: Any) -> Any:
-        batch = _BatchMiss(many, args, kwargs)
-        return await _await_result(batch, batch.lookups())
+        by_id = look_up(args, kwargs)
+        if NoHit not in map(type, by_id.values()):
+            return _without_none(by_id)
+        return await _aload(loader, _BatchMiss(many, args, kwargs, by_id))
 
     caller = functools.wraps(function)(acall if is_async(function) else call)
     many: CachedMany[P, R] = CachedMany(caller)
-    many._stand_for(function, caller, Loader(cache, flights, options.rule(cache, key_of.name)), key_of, tags_of)  # noqa: SLF001
+    many._stand_for(function, caller, loader, key_of, tags_of)  # noqa: SLF001
+    loader.native = native
     many.ids, many.is_async, many._declared = ids, is_async(function), many  # noqa: SLF001
     return many

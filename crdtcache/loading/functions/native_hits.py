@@ -8,7 +8,7 @@ So it does if an async function has to await a follower's upstream.
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -29,6 +29,18 @@ class _AsyncMiss(NamedTuple):
     result: Awaitable[Any]
 
 
+class NoHit(NamedTuple):
+    """Stands for the value of one id of a batch, if the C code has found none that is fresh."""
+
+    key: Hashable
+    #: What the lookup of `key` has returned.
+    found: object
+
+
+NOT_LOOKED_UP: Final = NoHit(None, MISSING)
+"""Python must make the key of this id, and look it up."""
+
+
 def native_call(
     call: Callable[..., Any],
     function: Callable[..., Any],
@@ -42,12 +54,6 @@ def native_call(
 
     For a coroutine function, call the result through `awaiting`.
     """
-    fast_path = loader.cache.fast_path
-    rule, parameters = loader.rule, key_of.signature.parameters.values()
-    if fast_path is None or rule.region is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
-        return None
-    if rule.partition_ms:  # the C code knows nothing of partitions
-        return None
 
     def missed(key: Any, found: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         produce, tags = functools.partial(function, *args, **kwargs), tags_of(args, kwargs) if tags_of else ()
@@ -55,8 +61,34 @@ def native_call(
             _AsyncMiss(loader.aload(key, produce, found, tags)) if is_async else loader.load(key, produce, found, tags)
         )
 
+    in_python = (lambda *args, **kwargs: _AsyncMiss(call(*args, **kwargs))) if is_async else call
+    return _native(in_python, missed, loader, key_of, is_async=is_async)
+
+
+def native_lookup(loader: Loader, key_of: KeyOf) -> compiled.CachedCall | None:
+    """The C code for the hits of a batch. A call of it for one id returns the cached value, or a `NoHit`.
+
+    It never waits for a follower's upstream, so that the batch can ask for all other ids in one round trip.
+    """
+    return _native(lambda *_args, **_kwargs: NOT_LOOKED_UP, _no_hit, loader, key_of, is_async=True)
+
+
+def _no_hit(key: Hashable, found: object, _args: object, _kwargs: object) -> NoHit:
+    return NoHit(key, found)
+
+
+def _native(
+    in_python: Callable[..., Any], missed: Callable[..., Any], loader: Loader, key_of: KeyOf, *, is_async: bool
+) -> compiled.CachedCall | None:
+    fast_path = loader.cache.fast_path
+    rule, parameters = loader.rule, key_of.signature.parameters.values()
+    if fast_path is None or rule.region is not None or not key_of.has_usual_keys or len(parameters) > _MOST_PARAMETERS:
+        return None
+    if rule.partition_ms:  # the C code knows nothing of partitions
+        return None
+
     native = compiled.CachedCall(
-        function=(lambda *args, **kwargs: _AsyncMiss(call(*args, **kwargs))) if is_async else call,
+        function=in_python,
         # The C code calls this to load a key that is missing, or whose value must be refreshed.
         missed=missed,
         # The C code calls this to ask whether a value that it has found must be loaded again. It skips the call if the

@@ -2,6 +2,7 @@
 
 Most misses are uncontended: no other caller or node has the key or is loading it, and no transaction or tag is
 involved. They take a short path, which only runs the function and stores its result. All others become a `Miss`.
+A batch takes the short path if each of its missing keys could.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from crdtcache.loading.misses.regional_keys import regional_keys
 from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
 from crdtcache.loading.results import Load, store, store_natively
 from crdtcache.loading.routes.side_effects import probes_of
-from crdtcache.loading.runs import Run, inherit, results_read
-from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.runs import Run, results_read
+from crdtcache.loading.single_flight import Flight, Flights
 from crdtcache.loading.transactions.tracking import current, unseen
 from crdtcache.process.request_scope import RequestScope
 from crdtcache.process.steps import await_, block
@@ -56,14 +57,14 @@ class Loader(Source):
 
     def load(self, key: Hashable, produce: Callable[[], Any], found: object, tags: Sequence[str] = ()) -> Any:
         """Load `key` after a lookup that was no plain hit. `found` is the value that the lookup gave, or MISSING."""
-        load = Load(key, tags)
-        if found is MISSING and (run := self._begin_uncontended(load, produce, plain=True)) is not None:
+        loads = [Load(key, tags)]
+        if found is MISSING and (run := self._begin_uncontended(loads, produce, plain=True)) is not None:
             try:
                 run.block()
             finally:
-                unusual = self._end_uncontended(load, produce, run)
-            return load.value if unusual is None else unusual.result()
-        call = Miss(self, [load], produce, plain=True)
+                unusual = self._end_uncontended(loads, produce, run)
+            return loads[0].value if unusual is None else unusual.result()
+        call = Miss(self, loads, produce, plain=True)
         block(call.steps([found]))
         return call.result()
 
@@ -71,41 +72,71 @@ class Loader(Source):
         self, key: Hashable, produce: Callable[[], Awaitable[Any]], found: object, tags: Sequence[str] = ()
     ) -> Any:
         """As `load`, in trio or asyncio."""
-        load = Load(key, tags)
-        if found is MISSING and (run := self._begin_uncontended(load, produce, plain=False)) is not None:
-            unusual = await self._arun_uncontended(load, produce, run)
-            return load.value if unusual is None else unusual.result()
-        call = Miss(self, [load], produce, plain=False)
+        loads = [Load(key, tags)]
+        if found is MISSING and (run := self._begin_uncontended(loads, produce, plain=False)) is not None:
+            unusual = await self._arun_uncontended(loads, produce, run)
+            return loads[0].value if unusual is None else unusual.result()
+        call = Miss(self, loads, produce, plain=False)
         await await_(call.steps([found]))
         return call.result()
 
-    async def _arun_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:
-        """Await `run`, and then the entries that a follower needs to store its result. It may have dropped them."""
+    def load_batch(self, batch: Miss, found: Sequence[object]) -> None:
+        """As `load`, for the loads of `batch`, which then has the result. `found` has the lookup of each."""
+        if (run := self._begin_batch(batch, found, plain=True)) is None:
+            block(batch.steps(found))
+            return
+        try:
+            run.block()
+        finally:
+            self._end_uncontended(batch.loads, batch.produce, run, batch)
+
+    async def aload_batch(self, batch: Miss, found: Sequence[object]) -> None:
+        """As `load_batch`, in trio or asyncio."""
+        if (run := self._begin_batch(batch, found, plain=False)) is None:
+            await await_(batch.steps(found))
+        else:
+            await self._arun_uncontended(batch.loads, batch.produce, run, batch)
+
+    def _begin_batch(self, batch: Miss, found: Sequence[object], *, plain: bool) -> Run | None:
+        if not found or any(each is not MISSING for each in found):
+            return None
+        return self._begin_uncontended(batch.loads, batch.bind(batch.loads), plain=plain)
+
+    async def _arun_uncontended(
+        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Execution | None = None
+    ) -> Execution | None:
+        """Await `run`, and then the entries that a follower needs to store its results. It may have dropped them."""
         cache = self.cache
         try:
             await run.await_()
         except BaseException:
-            cache.without_waiting(partial(self._end_uncontended, load, produce, run))
+            cache.without_waiting(partial(self._end_uncontended, loads, produce, run, batch))
             raise
-        if not (cache.follows and (run.learned or self.rule.lag_ms or cache.must_prefetch(load.key, load.as_of))):
-            return self._end_uncontended(load, produce, run)
-        with cache.prefetch([load.key, *(tag_version[0] for tag_version in run.learned or ())]) as prefetch:
+        if not (cache.follows and self._must_prefetch(loads, run)):
+            return self._end_uncontended(loads, produce, run, batch)
+        tags = [tag_version[0] for tag_version in run.learned or ()]
+        with cache.prefetch([*(load.key for load in loads), *tags]) as prefetch:
             try:
                 await prefetch.await_()
             except BaseException:
-                self._end_flight(load)
+                self._end_flights(loads)
                 raise
-            return self._end_uncontended(load, produce, run)
+            return self._end_uncontended(loads, produce, run, batch)
 
-    def _begin_uncontended(self, load: Load, produce: Callable[[], Any], *, plain: bool) -> Run | None:
-        """Begin the short path for a miss that needs no coordination, and return its run.
+    def _must_prefetch(self, loads: list[Load], run: Run) -> bool:
+        if run.learned or self.rule.lag_ms:
+            return True
+        return any(self.cache.must_prefetch(load.key, load.as_of) for load in loads)
 
-        Returns None if the miss needs a full `Miss`. Otherwise the caller must call `_end_uncontended` after the run.
+    def _begin_uncontended(self, loads: list[Load], produce: Callable[[], Any], *, plain: bool) -> Run | None:
+        """Begin the short path, if none of `loads` needs any coordination, and return their run.
+
+        Returns None if they need a full `Miss`. Otherwise the caller must call `_end_uncontended` after the run.
         """
-        cache, rule, key = self.cache, self.rule, load.key
+        cache, rule = self.cache, self.rule
         self.check_place()
         pace = self.pace_of(produce)
-        if rule.is_page or load.tags or pace.took_s >= SLOW_S or rule.region is not None or not rule.single_flight:
+        if rule.is_page or loads[0].tags or pace.took_s >= SLOW_S or rule.region is not None or not rule.single_flight:
             return None
         arguments = arguments_of(produce)
         if cache.interrupts() or Flights.interrupts() or current(arguments):
@@ -114,45 +145,69 @@ class Loader(Source):
             return None
         if self.key_of is None and cache.is_unsettled():  # the key may have a value that is still on its way
             return None
-        if (flight := self.flights.lead(key, load, None, plain=plain)) is None:
-            return None
-        if (began := cache.begin_if_unknown(key)) is None:
-            self.flights.end(key, flight)
-            return None
-        self.misses += 1
-        load.flight, load.leads, load.as_of = flight, True, began[0]
-        flight.as_of, flight.tag_versions = began[0], ()
-        flight.releases_at = flight.began_s + pace.hung_after_s
-        return Run(cache, rule.name, produce, [flight], began[1], flight.began_s)
+        flights: list[Flight] = []
+        moment = None
+        for load in loads:
+            load.flight = flight = None if load.tags else self.flights.lead(load.key, load, None, plain=plain)
+            if flight is None or (began := cache.begin_if_unknown(load.key)) is None:
+                self._undo_begin(loads)
+                return None
+            load.leads, load.as_of = True, began[0]
+            flight.as_of, flight.tag_versions = began[0], ()
+            flight.releases_at = flight.began_s + pace.hung_after_s
+            flights.append(flight)
+            moment = moment or began[1]
+        self.misses += len(loads)
+        return Run(cache, rule.name, produce, flights, moment or cache.moment(), flights[0].began_s)
 
-    def _end_uncontended(self, load: Load, produce: Callable[[], Any], run: Run) -> Execution | None:
-        """Store the result of `run`, and end its flight.
+    def _undo_begin(self, loads: list[Load]) -> None:
+        """Leave `loads` to a `Miss`, as if none of them had begun."""
+        self._end_flights(loads)
+        for load in loads:
+            load.flight, load.leads, load.as_of = None, False, 0
+
+    def _end_uncontended(
+        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Execution | None = None
+    ) -> Execution | None:
+        """Store the results of `run`, and end its flights.
 
         If the run has failed, or involves tags, a `source_lag` or a transaction, an `Execution` handles the outcome and
-        is returned.
+        is returned. A `batch` is its own.
         """
         try:
-            self.note_run(load, run, self.pace_of(produce))
+            self.note_run(loads[0], run, self.pace_of(produce))
             is_plain = not run.learned and run.until_ms == inf and not self.rule.lag_ms
             if run.has_returned and is_plain and not (unseen.blocks or current()):
                 self.note_return()
-                load.value, run.result = run.result, None
-                self.pace.outages.succeeded(load.key)
-                # A page needs the version of the result, which the C code does not tell.
-                if results_read(self.cache) is not None or not store_natively(self.cache, self.rule, load):
-                    store(self.cache, self.rule, load, run.began[0])
+                result, run.result = run.result, None
+                if batch is None:
+                    self._store_plain(loads[0], result, run)
+                else:
+                    for load, value in zip(loads, batch.split(result, loads), strict=True):
+                        self._store_plain(load, value, run)
                 return None
-            execution = Execution(self, [load], produce)
-            execution.finish(execution.loads, run, ())
-            inherit(self.cache, load.tag_versions, load.until_ms)
+            execution = batch or Execution(self, loads, produce)
+            execution.finish(loads, run, ())
+            execution.pass_tags_on()
             return execution
         finally:
-            self._end_flight(load)
-            self.note_loads((load,))
+            self._end_flights(loads)
+            self.note_loads(loads)
 
-    def _end_flight(self, load: Load) -> None:
-        if load.flight is not None:
-            self.flights.end(load.key, load.flight)
+    def _store_plain(self, load: Load, value: object, run: Run) -> None:
+        cache = self.cache
+        load.value = value
+        self.pace.outages.succeeded(load.key)
+        if load.is_ambiguous and load.flight is not None:
+            load.flight.shared = False
+        # A page needs the version of the result, which the C code does not tell.
+        elif results_read(cache) is not None or not store_natively(cache, self.rule, load):
+            store(cache, self.rule, load, run.began[0])
+
+    def _end_flights(self, loads: list[Load]) -> None:
+        for load in loads:
+            if load.flight is not None:
+                self.flights.end(load.key, load.flight)
 
     def present_keys(self, below: str) -> list[Any]:
         """The keys with the prefix `below` that have values. Regional values are listed by their plain keys."""

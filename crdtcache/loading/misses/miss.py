@@ -33,7 +33,7 @@ from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.refresh.background import Refresh
 from crdtcache.loading.refresh.failure_backoff import is_outage
 from crdtcache.loading.results import Load
-from crdtcache.loading.runs import Steps, inherit, results_read, running
+from crdtcache.loading.runs import Steps, results_read, running
 from crdtcache.loading.single_flight import Flight, Flights, FlightWait
 from crdtcache.loading.transactions.tracking import Transaction, current, has_changed
 from crdtcache.process.event_loops import event_loop
@@ -89,7 +89,7 @@ class Miss(Execution):
             self._let_go()
             for load in self.loads:
                 self._end(load)
-            self._pass_tags_on()
+            self.pass_tags_on()
             if not self._is_detached:
                 self._source.note_loads(self.loads)
 
@@ -111,14 +111,6 @@ class Miss(Execution):
                 yield from self._take_outcome(load)
                 must_run |= load.is_alone and load.flight is not None
             loads = _without_value(joined)
-
-    def _pass_tags_on(self) -> None:
-        """Let the cached function that has made this call inherit the tags and the expiry limit of its values."""
-        if self.loads and running():
-            tag_versions = self._shared.expanded(
-                tuple(tag_version for load in self.loads for tag_version in load.tag_versions)
-            )
-            inherit(self._cache, tag_versions, min(load.until_ms for load in self.loads))
 
     def _note_cancelled(self) -> None:
         if self._is_detached:

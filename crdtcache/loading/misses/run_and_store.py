@@ -32,7 +32,7 @@ from crdtcache.loading.refresh.failure_backoff import is_outage, is_unreachable
 from crdtcache.loading.results import Load, Rule, invalidate, store, suppress_not_saved
 from crdtcache.loading.routes.gate import RouteGate
 from crdtcache.loading.routes.side_effects import RouteWatch, probes_of, warn_if_key_lacks_request
-from crdtcache.loading.runs import MOST_RESULTS, Run, Steps, end_refresh, inside, results_read, running
+from crdtcache.loading.runs import MOST_RESULTS, Run, Steps, end_refresh, inherit, inside, results_read, running
 from crdtcache.loading.single_flight import Flights
 from crdtcache.loading.transactions.django_hooks import follow_django
 from crdtcache.loading.transactions.tracking import (
@@ -295,6 +295,14 @@ class Execution:
                 raise self._error
         finally:
             self._error = None  # break the reference cycle through the error's traceback
+
+    def pass_tags_on(self) -> None:
+        """Let the cached function that has made this call inherit the tags and the expiry limit of its values."""
+        if self.loads and running():
+            tag_versions = self._shared.expanded(
+                tuple(tag_version for load in self.loads for tag_version in load.tag_versions)
+            )
+            inherit(self._cache, tag_versions, min(load.until_ms for load in self.loads))
 
     def _is_private(self, keys: Sequence[Hashable], transactions: tuple[Transaction, ...]) -> bool:
         """Whether the caller may read rows that are not committed, or a snapshot from before a change of `keys`."""
