@@ -184,6 +184,8 @@ def _are_names(names: object, form: re.Pattern[str]) -> bool:
 
 def argument_item(argument: object) -> object:
     """What stands for `argument` in a key. Raises `EncodeError`."""
+    if argument is None or type(argument) is str or (type(argument) is int and argument.bit_length() < 64):
+        return argument  # most arguments are such, and encoding one would take a tenth of a hit
     try:
         return item_for(argument, encode_tree)
     except EncodeError:

@@ -3,8 +3,7 @@
 A value that this node has evicted, or a large one that is on its way, is fetched. The load of a slow function is
 announced by an entry, its announcement (A4). If two nodes do that at once, the earlier one loads. So a node first waits
 for the acks of the others, for a short time at most. A load inside another one waits for no other load: that might wait
-for this one.
-A page is exempt, because no function waits for a page.
+for this one. A page is exempt, because no function waits for a page.
 
 An announcement is a lease, which `keep_announced` extends while the function runs. If the run fails or its result is
 refused, the next one would probably end alike. So its process releases the waiting ones, which all run the function at
