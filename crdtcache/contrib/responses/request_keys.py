@@ -17,6 +17,8 @@ from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote_plus
 
+import msgpack
+
 from crdtcache.contrib.responses import known_names
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.keys.call_keys import item_for
@@ -54,7 +56,8 @@ class RequestKey(NamedTuple):
 
     def digest(self, tags: Iterable[str] = ()) -> str:
         """Text that is equal on all hosts, and that shows no credential."""
-        return digest_of(ascii((_FORMAT, *self[:-1], *sorted(map(str, tags)))).encode())
+        parts = (_FORMAT, self.target, self.query, self.headers, ascii(self.arguments), self.session)
+        return digest_of(msgpack.packb((parts, sorted(map(str, tags))), unicode_errors="surrogatepass"))
 
     def address_digest(self) -> str:
         """As `digest`, for the client's address alone."""

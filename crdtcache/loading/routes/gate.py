@@ -250,6 +250,14 @@ def _note_flask_view(_app: object, **_: object) -> None:
         gate.note_route()
 
 
+def _gates_of(route: Any) -> list[RouteGate]:
+    """The gates of a route of Starlette. They are kept in it, because each of its requests asks."""
+    known: tuple[object, list[RouteGate]] | None = vars(route).get("_crdtcache_gates")
+    if known is None or known[0] is not route.endpoint:
+        known = vars(route)["_crdtcache_gates"] = route.endpoint, _gates_in(find_view.layers_of(route.endpoint))
+    return known[1]
+
+
 def _follow_routes(kind: Any) -> None:
     if (handle := vars(kind).get("handle")) is None:  # older releases of FastAPI inherit it
         return
@@ -259,7 +267,7 @@ def _follow_routes(kind: Any) -> None:
         bound = handle.__get__(route, type(route))  # a tracer's wrapper learns its instance only by binding
         of_request = request_scope.begin(scope, reporting)
         try:
-            if not (gates := _gates_in(find_view.layers_of(route.endpoint))):
+            if not (gates := _gates_of(route)):
                 return await bound(scope, receive, send)
             for gate in gates:
                 gate.note_route()
