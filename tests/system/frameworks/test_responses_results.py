@@ -14,6 +14,7 @@ from crdtcache import ConfigError, Node
 from crdtcache.contrib.responses import cached_response, cached_view
 from crdtcache.loading.functions import shown_results
 from crdtcache.testing import FakeClock, LocalCluster
+from tests.system.followers.support import address_of, following, led
 from tests.system.frameworks.test_responses import HIT, MISS, api_with, flask_app, in_both, site_with, statuses
 from tests.waiting import eventually
 
@@ -299,3 +300,20 @@ def test_a_function_below_two_pages_on_two_hosts_runs_once(serve):
         may_end.set()
         assert [answer.result() for answer in answers] == [["token"]] * 2
     assert runs == [1]
+
+
+@anywhere
+@pytest.mark.parametrize("key", ["price:{item}", None])
+def test_a_worker_ends_its_page_when_another_changes_a_result(serve, key):
+    database = {"tea": 0}
+    with led() as (replica, follower), following(address_of(replica)) as neighbour:
+        ours, theirs = (Shop(node, database, key, tags=["prices"]) for node in (follower, neighbour))
+        web = serve(ours.read, follower)
+        for name in "invalidate", "refresh", "tag":
+            eventually(lambda: shown(web) == (database["tea"], HIT))
+            stored = follower.version(ours.price.key("tea"))
+            eventually(lambda stored=stored: neighbour.version(theirs.price.key("tea")) == stored)
+            database["tea"] += 1
+            CHANGES[name](theirs)
+            eventually(lambda: ours.price.peek("tea") != database["tea"] - 1)
+            assert shown(web)[0] == database["tea"], name
