@@ -36,6 +36,9 @@ _MODULES: Final = {
 }
 """Package -> the module of this folder that has its `ENCODINGS`. Their names begin with the package."""
 
+IS_ATTACHED: Final = "crdtcache.is_attached"
+"""The key in SQLAlchemy's `InstanceState.info` that marks an object which `attach` has made."""
+
 
 class Encoding(NamedTuple):
     """How the objects of some classes of a library are stored.
@@ -81,6 +84,14 @@ def class_named(name: str) -> Any:
 def is_mapped(kind: type) -> bool:
     """Whether SQLAlchemy maps `kind` to a table."""
     return vars(kind).get("_sa_class_manager") is not None
+
+
+def is_attached(value: object) -> bool:
+    """Whether `value` is an object that `attach` has made from cached values, and is still in its session."""
+    if not is_mapped(type(value)):
+        return False
+    state = loaded("sqlalchemy").inspect(value)
+    return state.session is not None and IS_ATTACHED in state.info
 
 
 def _encodings(package: str) -> dict[str, Encoding]:

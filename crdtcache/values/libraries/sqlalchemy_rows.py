@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from crdtcache.errors import EncodeError
-from crdtcache.values.libraries import Encoding, class_named, exactly, is_mapped, loaded, name_of
+from crdtcache.values.libraries import IS_ATTACHED, Encoding, class_named, exactly, is_mapped, loaded, name_of
 from crdtcache.values.object_graphs import ObjectNumbers, position_of, resolve
 
 IS_COPY: Final = "crdtcache.is_copy"
@@ -128,7 +128,7 @@ def _new_object(mapper: Any, values: dict[str, Any], model: Iterable[object]) ->
 
 
 def without_relationships(obj: object) -> object:
-    """A new detached object for the row of `obj`. It has what `obj` has loaded, except for its relationships."""
+    """For `attach`, a new detached object for the row of `obj`. It has what `obj` has loaded, except relationships."""
     inspect = loaded("sqlalchemy").inspect
     given = inspect(obj)
     mapper = given.mapper
@@ -145,6 +145,7 @@ def without_relationships(obj: object) -> object:
     state.identity_token = given.identity_token
     loaded("sqlalchemy.orm").make_transient_to_detached(new)
     state.manager.dispatch.load(state, None)
+    state.info[IS_ATTACHED] = True
     return new
 
 

@@ -230,6 +230,14 @@ def test_a_failed_lock_leaves_the_cached_values(session, post, statements):
     assert (own.author.credits, len(statements)) == (10, 1)
 
 
+def test_an_attached_row_does_not_return_to_the_cache_as_a_fresh_result(engine, session, post):
+    load_user = Node().cached(key="user:{number}")(lambda session, number: session.get(User, number))
+    own = attach(session, post)
+    assert load_user(session, 1) is own.author
+    with orm.Session(engine) as later:
+        assert load_user(later, 1).credits == load_user.peek(None, 1).credits == 110
+
+
 def test_containers_keep_their_shape(session, post):
     page = collections.namedtuple("Page", "posts total")
     found = attach(session, {"page": page([post, post], 2), "set": {post}, "none": None, "pair": (post, "text")})
