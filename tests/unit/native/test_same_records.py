@@ -7,6 +7,7 @@ import random
 import shutil
 from contextlib import closing
 
+import msgpack
 import pytest
 from xxhash import xxh3_64_digest
 
@@ -77,14 +78,18 @@ def damage(rng, path):
 
 
 def read_all(reader, ghosts):
-    """The result for each ghost, with the type of its value, since `Packed` equals `bytes`."""
+    """The result for each ghost, in a form that tells `Packed` from `bytes`, and lets a NaN equal itself."""
     keys, entries = map(list, zip(*ghosts, strict=True))
     found = []
     while len(found) < len(keys):
         some = reader.read(keys[len(found) :], entries[len(found) :])
         assert some
         found += some
-    return [entry and (entry, type(entry[VALUE])) for entry in found]
+    return [entry and described(entry) for entry in found]
+
+
+def described(entry):
+    return entry[:VALUE], type(entry[VALUE]), msgpack.packb(entry[VALUE])
 
 
 def outcome(folder, ghosts, max_value_bytes):
@@ -133,7 +138,7 @@ def test_usual_records_need_no_python(tmp_path, monkeypatch):
     ghosts = written(tmp_path, pairs)
     monkeypatch.delattr(ValueLog, "read")
     with closing(ValueLog(tmp_path, 0)) as log:
-        assert read_all(BulkReader(log, 1 << 20), ghosts) == [(entry, type(entry[VALUE])) for _, entry in pairs]
+        assert read_all(BulkReader(log, 1 << 20), ghosts) == [described(entry) for _, entry in pairs]
 
 
 def use(node, rng):
