@@ -19,6 +19,7 @@ enum { PACKED_KIND, BYTES_KIND, ASCII_KIND, MSGPACK_KIND }; /* as in `crdtcache.
 
 #define KEY_ROOM 4096 /* a heavier key is left to Python */
 #define STATE_FIELD 6
+#define PREFETCHED_LINES 4 /* of a bucket, which has about seven items */
 
 static uint64_t get_number(const unsigned char *bytes, int size)
 {
@@ -153,17 +154,18 @@ typedef struct {
     Py_ssize_t place; /* of its key among the arguments */
     int descriptor;
     uint64_t offset, size;
-    unsigned char version[VERSION_BYTES];
+    unsigned char id[ID_BYTES], version[VERSION_BYTES];
     unsigned char *record; /* in the buffer; NULL if it was not read, or lacks its checksum */
 } Request;
 
 typedef struct {
     PyObject *buckets, *descriptors, *keys, *entries, *packed;
-    Py_buffer buffer;
-    Py_ssize_t largest; /* a larger record is left to Python */
+    Py_ssize_t most_bytes; /* of all records together */
+    Py_ssize_t largest;    /* a larger record is left to Python */
     int reads_ahead;
     Request *requests;
     Py_ssize_t request_count;
+    size_t requested_bytes;
 } Batch;
 
 /* Write the MessagePack of `key` into KEY_ROOM bytes. Returns its size, or 0 if the key is left to Python. */
@@ -175,11 +177,17 @@ static size_t pack_key(PyObject *key, unsigned char *room)
     return end != NULL ? (size_t)(end - room) : 0;
 }
 
+/* Borrowed. */
+static PyObject *bucket_of(PyObject *buckets, const unsigned char *id)
+{
+    Py_ssize_t count = PyList_GET_SIZE(buckets);
+    return count ? PyList_GET_ITEM(buckets, get_number(id, 4) % (uint64_t)count) : Py_None;
+}
+
 /* `ValueIndex.find`. The item is valid until Python code runs. */
 static const unsigned char *find_item(PyObject *buckets, const unsigned char *id)
 {
-    Py_ssize_t count = PyList_GET_SIZE(buckets);
-    PyObject *bucket = count ? PyList_GET_ITEM(buckets, get_number(id, 4) % (uint64_t)count) : Py_None;
+    PyObject *bucket = bucket_of(buckets, id);
     if (!PyBytes_Check(bucket))
         return NULL;
     const unsigned char *items = (const unsigned char *)PyBytes_AS_STRING(bucket);
@@ -200,48 +208,71 @@ static int descriptor_of(PyObject *descriptors, uint64_t segment)
     return descriptor <= INT_MAX ? (int)Py_MAX(descriptor, -1) : -1;
 }
 
-/* Fill in where the value of a ghost is. False if the index has no record for it. */
-static bool locate(const Batch *batch, Py_ssize_t place, const Entry *ghost, Request *request)
+/* Begin the request for the value of a ghost. False if its key is left to Python. */
+static bool identify(PyObject *key, const Entry *ghost, Request *request)
 {
-    unsigned char key[KEY_ROOM], id[ID_BYTES];
-    size_t key_size = pack_key(PyTuple_GET_ITEM(batch->keys, place), key);
+    unsigned char packed[KEY_ROOM];
+    size_t size = pack_key(key, packed);
     put_number(request->version, ghost->stamp, 8);
     put_number(request->version + 8, ghost->origin, 8);
-    put_number(id, digest_hash(key, key_size, 0), 8);
-    put_number(id + 8, digest_hash(request->version, VERSION_BYTES, 0), 8);
-    const unsigned char *item = key_size ? find_item(batch->buckets, id) : NULL;
-    if (item == NULL)
-        return false;
-    request->place = place;
-    request->offset = get_number(item + OFFSET_AT, 4);
-    request->size = get_number(item + SIZE_AT, 4);
-    request->descriptor = descriptor_of(batch->descriptors, get_number(item + SEGMENT_AT, 4));
-    return true;
+    put_number(request->id, digest_hash(packed, size, 0), 8);
+    put_number(request->id + 8, digest_hash(request->version, VERSION_BYTES, 0), 8);
+    return size > 0;
 }
 
-/* Make requests for the first keys, whose records together fit into the buffer. Returns the number of those keys, which
- * is at least 1 if there are any, or -1 with an exception. */
-static Py_ssize_t plan(Batch *batch)
+/* Begin a request for each ghost. The index is too large for the caches of the CPU, so its buckets are prefetched.
+ * False with an exception. */
+static bool identify_all(Batch *batch)
 {
-    int64_t left = batch->buffer.len;
-    Py_ssize_t place = 0;
-    for (; place < PyTuple_GET_SIZE(batch->keys); place++) {
+    for (Py_ssize_t place = 0; place < PyTuple_GET_SIZE(batch->keys); place++) {
         PyObject *given = PyTuple_GET_ITEM(batch->entries, place);
         Request *request = &batch->requests[batch->request_count];
         Entry entry;
         if (given == Py_None)
             continue;
         if (entry_parse(given, &entry) < 0)
-            return -1;
-        if (entry.state != GHOST || !locate(batch, place, &entry, request))
+            return false;
+        if (entry.state != GHOST || !identify(PyTuple_GET_ITEM(batch->keys, place), &entry, request))
+            continue;
+        request->place = place;
+        batch->request_count++;
+        for (int line = 0; line < PREFETCHED_LINES; line++)
+            PREFETCH((void *)((uintptr_t)bucket_of(batch->buckets, request->id) + 64 * line));
+    }
+    return true;
+}
+
+/* Fill in where the record is. False if the index does not have it. */
+static bool locate(const Batch *batch, Request *request)
+{
+    const unsigned char *item = find_item(batch->buckets, request->id);
+    if (item == NULL)
+        return false;
+    request->offset = get_number(item + OFFSET_AT, 4);
+    request->size = get_number(item + SIZE_AT, 4);
+    request->descriptor = descriptor_of(batch->descriptors, get_number(item + SEGMENT_AT, 4));
+    return true;
+}
+
+/* Keep the requests of the first keys, whose records together have up to `most_bytes`. Returns the number of those keys,
+ * which is at least 1 if there are any. */
+static Py_ssize_t plan(Batch *batch)
+{
+    int64_t left = batch->most_bytes;
+    Request *end = batch->requests + batch->request_count;
+    batch->request_count = 0;
+    for (Request *request = batch->requests; request < end; request++) {
+        if (!locate(batch, request))
             continue;
         left -= (int64_t)request->size;
-        if (left < 0 && place > 0)
-            break;
-        bool is_usual = request->size > KEY_AT && (int64_t)request->size <= batch->largest;
-        batch->request_count += left >= 0 && is_usual && request->descriptor >= 0;
+        if (left < 0)
+            return Py_MAX(request->place, 1);
+        if (request->size > KEY_AT && (int64_t)request->size <= batch->largest && request->descriptor >= 0) {
+            batch->requested_bytes += request->size;
+            batch->requests[batch->request_count++] = *request;
+        }
     }
-    return place;
+    return PyTuple_GET_SIZE(batch->keys);
 }
 
 static int compare_positions(const void *one, const void *other)
@@ -273,11 +304,11 @@ static void read_ahead(Request *first, const Request *end)
 #endif
 }
 
-/* Read the records into the buffer, each run with one call, and check their checksums. It needs no GIL. */
-static void read_requests(Batch *batch)
+/* Read the records into `buffer`, each run with one call, and check their checksums. It needs no GIL. */
+static void read_requests(Batch *batch, unsigned char *buffer)
 {
     Request *request = batch->requests, *end = request + batch->request_count;
-    unsigned char *record = batch->buffer.buf;
+    unsigned char *record = buffer;
     qsort(request, batch->request_count, sizeof *request, compare_positions);
     if (batch->reads_ahead)
         read_ahead(request, end);
@@ -365,15 +396,30 @@ static PyObject *list_entries(const Batch *batch, Py_ssize_t count)
     return found;
 }
 
-/* read_records(keys, entries, buckets, descriptors by segment, buffer, largest, reads_ahead, Packed)
+/* Each batch gets a new buffer, whose place the values of the next batch then take. So glibc extends the heap of this
+ * thread once for each batch. With a lasting buffer, it would call `mprotect` for each page. */
+static PyObject *read_planned(Batch *batch, Py_ssize_t count)
+{
+    unsigned char *buffer = PyMem_Malloc(batch->requested_bytes);
+    if (buffer == NULL)
+        return PyErr_NoMemory();
+    Py_BEGIN_ALLOW_THREADS
+    read_requests(batch, buffer);
+    Py_END_ALLOW_THREADS
+    PyObject *found = list_entries(batch, count);
+    PyMem_Free(buffer);
+    return found;
+}
+
+/* read_records(keys, entries, buckets, descriptors by segment, most_bytes, largest, reads_ahead, Packed)
  *
  * Returns a list for the first of the keys. It has the entry with its value for each ghost that was read, else None. */
 PyObject *read_records(PyObject *module, PyObject *arguments)
 {
     Batch batch = {0};
-    if (!PyArg_ParseTuple(arguments, "O!O!O!O!w*npO:read_records", &PyTuple_Type, &batch.keys, &PyTuple_Type, &batch.entries,
-                          &PyList_Type, &batch.buckets, &PyDict_Type, &batch.descriptors, &batch.buffer, &batch.largest,
-                          &batch.reads_ahead, &batch.packed))
+    if (!PyArg_ParseTuple(arguments, "O!O!O!O!nnpO:read_records", &PyTuple_Type, &batch.keys, &PyTuple_Type, &batch.entries,
+                          &PyList_Type, &batch.buckets, &PyDict_Type, &batch.descriptors, &batch.most_bytes,
+                          &batch.largest, &batch.reads_ahead, &batch.packed))
         return NULL;
     PyObject *found = NULL;
     Py_ssize_t count = PyTuple_GET_SIZE(batch.keys);
@@ -381,13 +427,9 @@ PyObject *read_records(PyObject *module, PyObject *arguments)
         PyErr_SetString(PyExc_ValueError, "each key needs an entry or None");
     } else if ((batch.requests = PyMem_Calloc(count, sizeof *batch.requests)) == NULL) {
         PyErr_NoMemory();
-    } else if ((count = plan(&batch)) >= 0) {
-        Py_BEGIN_ALLOW_THREADS
-        read_requests(&batch);
-        Py_END_ALLOW_THREADS
-        found = list_entries(&batch, count);
+    } else if (identify_all(&batch)) {
+        found = read_planned(&batch, plan(&batch));
     }
     PyMem_Free(batch.requests);
-    PyBuffer_Release(&batch.buffer);
     return found;
 }

@@ -25,7 +25,7 @@ from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
-from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Unreadable, staging_for
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
 from crdtcache.storage.change_log.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
@@ -228,23 +228,22 @@ class Replay:
 
     def _restore_recent(self, survey: _Survey) -> None:
         persistence = self._replica.persistence
+        step = self._replica.tuning.step_entries
         done = 0
-        for keys in batches(survey.recent, self._replica.tuning.step_entries):
-            for batch in self._with_values(keys, survey):
+        for keys, were_used in zip(batches(survey.recent, step), batches(survey.recent.values(), step), strict=True):
+            for batch in self._with_values(keys, were_used, survey.used_entries):
                 with self._lock:
                     self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
                 done += len(batch.keys)
                 self._after_step(f"{done:,} of {len(survey.recent):,} recent values")
 
-    def _with_values(self, keys: list[Key], survey: _Survey) -> Iterator[Recent]:
+    def _with_values(self, keys: list[Key], were_used: list[bool], staged: Staged) -> Iterator[Recent]:
         """Yield `keys` with their values, of which about a megabyte is read at a time."""
         ghosts = list(map(self._replica.table.entries.get, keys))
-        staged = survey.used_entries
-        while keys:
-            found = self._reader.read(keys, ghosts) if self._has_room else [None] * len(keys)
-            some = keys[: len(found)]
-            read = ReadValues.of(some, ghosts, found)
-            logged = [(key, staged.pop(key)) for key in filter(staged.keys().__contains__, some)]
-            yield Recent(some, list(map(survey.recent.__getitem__, some)), logged, read)
-            keys = keys[len(found) :]
-            ghosts = ghosts[len(found) :]
+        start = 0
+        while start < len(keys):
+            found = self._reader.read(keys[start:], ghosts[start:]) if self._has_room else [None] * len(keys[start:])
+            part = slice(start, start + len(found))
+            logged = [(key, staged.pop(key)) for key in filter(staged.keys().__contains__, keys[part])]
+            yield Recent(keys[part], were_used[part], logged, ReadValues.of(keys[part], ghosts[part], found))
+            start = part.stop

@@ -29,7 +29,6 @@ class BulkReader:
     def __init__(self, values: ValueLog, max_value_bytes: int) -> None:
         self._values = values
         self._max_value_bytes = max_value_bytes
-        self._buffer = bytearray()
 
     def read(self, keys: Sequence[Key], entries: Sequence[Entry | None]) -> list[Entry | None]:
         """Read the values of the first of `keys`: of at least one, and of as many as have about a megabyte together.
@@ -49,13 +48,12 @@ class BulkReader:
         self, keys: Sequence[Key], entries: Sequence[Entry | None], *, reads_ahead: bool
     ) -> list[Entry | None]:
         values = self._values
-        self._buffer = self._buffer or bytearray(PORTION_BYTES)
         # These references keep the files open until the call has returned.
         files = {number: file for number, each in list(values.segments.items()) if (file := each.open_file)}
         descriptors = {number: file.fileno() for number, file in files.items()}
         largest = self._max_value_bytes // _WIDEST_CHARACTER
         return native.compiled.read_records(
-            tuple(keys), tuple(entries), values.index.buckets, descriptors, self._buffer, largest, reads_ahead, Packed
+            tuple(keys), tuple(entries), values.index.buckets, descriptors, PORTION_BYTES, largest, reads_ahead, Packed
         )
 
     def _read_singly(

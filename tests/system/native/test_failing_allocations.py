@@ -126,7 +126,7 @@ def check_that_a_value_log_is_read_whole_or_not_at_all(folder):
     with contextlib.closing(ValueLog(folder, 0, 1)) as log:
         [segment] = log.segments.values()
         slots = ((segment.number, segment.read_slots(), segment.end),)
-        source = {segment.number: segment.file.fileno()}, bytearray(9_999), 9_999, False, Packed
+        source = {segment.number: segment.file.fileno()}, 9_999, 9_999, False, Packed
         failures = 0
         for failing in range(120):
             capi.set_nomemory(failing, failing + 1)

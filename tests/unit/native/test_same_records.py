@@ -114,11 +114,8 @@ def test_both_readers_find_the_same_values_and_the_same_damage(tmp_path, monkeyp
         for path in segments_in(tmp_path / "values"):
             if rng.random() < 0.7:
                 damage(rng, path)
-        # The sanitizer notices a read beyond a record only where the buffer ends.
-        exact = [
-            size for path in segments_in(tmp_path / "values") for _, _, size in slots_of(path) if 0 < size < 20_000
-        ]
-        monkeypatch.setattr(bulk_reader, "PORTION_BYTES", rng.choice([3_000, 100_000, rng.choice(exact or [1])]))
+        # The sanitizer notices a read beyond a record only at the end of a portion, so some portions are small.
+        monkeypatch.setattr(bulk_reader, "PORTION_BYTES", rng.choice([200, 1_000, 100_000]))
         monkeypatch.setattr(BulkReader, "_is_cold", lambda *_, is_cold=seed % 3 == 0: is_cold)
         limit = rng.choice([500, 1 << 20, 1 << 20])
         ours = outcome(tmp_path, ghosts, limit)
