@@ -17,6 +17,7 @@ from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.members.redial import host_of, is_localhost, machine_of
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.arrivals import Arrival, unix_ms
+from crdtcache.core.spread.detours import Detours
 from crdtcache.core.wire.messages import Untrusted
 
 _SEEDS: Final = "the hosts in peers="
@@ -39,8 +40,9 @@ class Partitions:
     It has no timer: call `review` about once a second while anyone relies on it.
     """
 
-    def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
+    def __init__(self, state: ReplicaState, joining: ReadinessState, detours: Detours) -> None:
         self._state = state
+        self._detours = detours
         self._members = state.members
         self._book = state.directory.book
         self._tuning = state.members.tuning
@@ -139,7 +141,8 @@ class Partitions:
         origin = member.record.origin
         arrival = self._arrivals.get(origin) or self._first_arrival(member, reading)
         before_ms = unix_ms(arrival.upto_ns, reading)
-        arrival.update(self._state, member, reading, is_ready=self._joining.ready)
+        has_detour = member.record.region in self._detours.via
+        arrival.update(self._state, member, reading, is_ready=self._joining.ready, has_detour=has_detour)
         if arrival.is_behind or origin in self._judged:
             self._behind_since_ms.setdefault(origin, before_ms)
         if not arrival.is_behind and origin in self._behind_since_ms:

@@ -1,6 +1,7 @@
 """Gets each write to every replica, once and quickly, and tells a waiting writer who has it.
 
-- Routes: `topology` computes them, `forwarding` follows them, and `detours` leads around a broken link.
+- Routes: `topology` computes them, `forwarding` follows them, and `detours` leads around a bad link, by the
+  costs that `link_costs` measures.
 - Missing writes: `catch_up` pulls them, `awaited_writes` lists them, and `arrivals` says how far each member's are.
 - Acks: `acks`, with `reminders`.
 - A slow link: `flow_control` and `versions_ahead`.

@@ -7,6 +7,8 @@ all that the member knew when it sent those frames. It does not matter why that 
 stalled, far too slow, or reconnects without carrying the writes, all look the same.
 
 Decision: not the member's frontier. That omits its followers, and an idle member of a large cluster sends it rarely.
+The exception is a member behind a detour (W6). The region in between passes its frontier on with each keepalive, and
+the frames of that region name the writes of its followers.
 """
 
 from __future__ import annotations
@@ -42,25 +44,32 @@ class Arrival:
     is_overdue: bool = False
     _named: _Named | None = None
 
-    def update(self, state: ReplicaState, member: Member, reading: Reading, *, is_ready: bool) -> None:
+    def update(
+        self, state: ReplicaState, member: Member, reading: Reading, *, is_ready: bool, has_detour: bool
+    ) -> None:
         """Advance the time. A replica that is not ready trusts no value anyway, so its bootstrap counts as no delay."""
+        by_detour_ns = _by_detour_ns(state, member, reading) if has_detour else None
         if member.link is not None:
-            self._follow(state, state.links[member.link], is_ready=is_ready)
+            self._follow(state, state.links[member.link], by_detour_ns, is_ready=is_ready)
         elif _is_relayed(state, member, reading):
             self._reach(reading.mono_ns)
+        elif by_detour_ns is not None:
+            self._reach(by_detour_ns)
         else:
             self.is_behind = True
         self.is_overdue = reading.mono_ns - self.upto_ns >= state.tuning.silent_ms * MS
         self.is_behind |= self.is_overdue
 
-    def _follow(self, state: ReplicaState, link: Link, *, is_ready: bool) -> None:
-        if not link.frontiers:
-            return  # a handshake names no writes
+    def _follow(self, state: ReplicaState, link: Link, by_detour_ns: int | None, *, is_ready: bool) -> None:
         named = self._named
         if named is not None and named.link == link.number:
             if any(_is_missing(state, *write) for write in named.stamps.items()):
                 return
             self._reach(named.sent_ns)
+        if by_detour_ns is not None:
+            self._reach(by_detour_ns)
+        if not link.frontiers:
+            return  # a handshake names no writes
         sent_ns = link.times.came_ns - link.times.late_ms * MS
         if is_ready and (stamps := _missing_of(state, link)):
             self._named = _Named(link.number, sent_ns, stamps)
@@ -86,6 +95,14 @@ def _is_missing(state: ReplicaState, origin: int, stamp: int) -> bool:
     """
     gaps = state.gaps
     return bool(gaps.target(origin)) and max(state.map.context.reach(origin), gaps.ahead_of(origin)) < stamp
+
+
+def _by_detour_ns(state: ReplicaState, member: Member, reading: Reading) -> int | None:
+    """The time of the frontier of `member`, or None if that is too old to show that its detour works."""
+    age_ms = max(0, reading.wall_ms - last_heard_ms(state, member))
+    if age_ms >= state.tuning.silent_ms or member.claim.gone:
+        return None
+    return reading.mono_ns - age_ms * MS
 
 
 def _is_relayed(state: ReplicaState, member: Member, reading: Reading) -> bool:

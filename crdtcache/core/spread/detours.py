@@ -1,50 +1,81 @@
-"""Keeps writes flowing when two regions lose their link, by sending them through a third.
-
-The rule is "detours" (W6).
+"""Leads writes around a bad or dead link between two regions, through a third region: "detours" (W6).
 
     us -> eu   ROUTES(reaches ap in 120 ms)      to each member of another region, whenever that changes
-    eu -> us   ROUTES(forward to ap)             while eu hears no member of ap
+    eu -> us   ROUTES(forward to ap)             while the link from eu to ap costs much more than the way over us
     eu -> us   DELTA      us -> ap   DELTA       the gateway in us passes each write to the gateway in ap
 
-Decision: the writer selects the detour. Only it can pick exactly one, so each write still crosses once to each region.
-Refused: a third region that infers missing links from frontiers. It would act a round of gossip late, and so would a
-fourth.
+`link_costs` measures the cost of each link. A region costs as much as its best member, and a member that costs much
+more than that is no gateway.
+
+Decision: the writer selects the detour. Only it can pick exactly one, so no write takes two. Refused: a third region
+that infers missing links from frontiers. It would act a round of gossip late, and so would a fourth.
+
+Decision: a bad link keeps carrying the writes beside its detour. They show whether it is still too narrow, and the
+detour can end without a gap.
 
 Decision: one intermediate region at most. Writes with a longer way are pulled, as are those of older releases.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import NamedTuple
+
 from crdtcache.core.clock import MS, NEVER
 from crdtcache.core.link_state import Link
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.link_costs import NOISE_MS, LinkCost, LinkCosts
 from crdtcache.core.wire.messages import Routes
 
 _NONE = Routes((), (), ())
 _MOST_REGIONS = 64  # the most regions in one ROUTES message
-_NOISE_MS = 20  # a round trip is reported again only if it changes by a quarter plus this much
+_MOST_EXCESS_MS = 3_600_000  # a peer's number is cut to this, so that each cost still fits a message
+_REPORTED_MS = 20  # a cost is reported again only if it changes by a quarter plus this much
+_LOADED_NS = 15_000 * MS  # a link counts as loaded for so long after its window was in use
+
+
+class _Way(NamedTuple):
+    """The best link to a region that is not silent."""
+
+    link: Link
+    cost: LinkCost
 
 
 class Detours:
-    """Routes writes through a third region (a detour) while the direct links to a region do not work.
+    """Chooses the route to each other region, and records the detours that peers have asked this replica to serve.
 
-    `via` maps each unreachable region to the region that forwards our writes to it. This class also records the detours
-    that peers have asked this replica to serve.
+    `regroup` is called with the time whenever `slow_members` has changed.
     """
 
-    def __init__(self, state: ReplicaState) -> None:
+    def __init__(self, state: ReplicaState, regroup: Callable[[int], None]) -> None:
+        self.costs = LinkCosts(state)
+        #: For each region that is reached by a detour, the region that forwards our writes to it.
         self.via: dict[str, str] = {}
+        #: Since when each of these regions has been reached by a detour.
+        self.since_ns: dict[str, int] = {}
+        #: The members of other regions that cost much more than the best one there.
+        self.slow_members: dict[int, None] = {}
+        #: The cost of the best member of each region that is not silent.
+        self.direct: dict[str, LinkCost] = {}
         self._state = state
+        self._regroup = regroup
         self._received: dict[int, Routes] = {}  # the latest ROUTES message from each link
         self._sent: dict[int, Routes] = {}
-        # After this much silence a link counts as broken for routing. Writes then take a detour, long before
-        # `silent_ms` closes the link.
-        self._silence_limit_ns = state.tuning.keepalive_ms * MS * 3 // 2
 
     def take(self, link: Link, routes: Routes, now_ns: int) -> None:
-        """Store a peer's report of the regions that it reaches, and select the detours again."""
-        self._received[link.number] = Routes(*(field[:_MOST_REGIONS] for field in routes))  # type: ignore[arg-type]
+        """Store a peer's report of its links, and select the detours again."""
+        self._received[link.number] = Routes(
+            routes.regions[:_MOST_REGIONS], routes.round_trips_ms[:_MOST_REGIONS], routes.forward[:_MOST_REGIONS]
+        )
+        cost = self.costs.of(link)
+        cost.peer_excess_ms = min(routes.excess_ms, _MOST_EXCESS_MS)
+        cost.peer_sees_loss = routes.sees_loss
         self.review(now_ns)
+
+    def note_frame(self, link: Link, now_ns: int) -> None:
+        """Time a frame from another region, and select the detours again if it shows a change."""
+        if self.costs.note_frame(link, now_ns):
+            self.review(now_ns)
 
     def requested(self, link: Link, origin: int) -> tuple[str, ...]:
         """The regions to which a gateway forwards the writes of `origin` that have come on `link`."""
@@ -54,54 +85,103 @@ class Detours:
         return self._received.get(link.number, _NONE).forward if is_first_hop else ()
 
     def review(self, now_ns: int) -> int:
-        """Choose the regions through which to reach unreachable ones, and send ROUTES to peers where it has changed.
+        """Choose the routes, and send ROUTES to the peers for which it has changed.
 
-        Returns the time of the next review: the earliest at which a working link would count as broken if it stayed
-        silent.
+        Returns the time of the next review: the earliest at which a working link would count as silent.
         """
         state = self._state
         far = [link for link in state.links.values() if link.hello.region != state.region and not link.hello.partial]
-        working = [link for link in far if now_ns - link.heard_ns < self._silence_limit_ns]
-        reached: dict[str, int] = {}
-        for link in working:
-            round_trip_ms = state.members.round_trip_ms(link.hello.origin)
-            reached[link.hello.region] = min(round_trip_ms, reached.get(link.hello.region, round_trip_ms))
+        self.costs.review(far, now_ns)
         self._received = {number: each for number, each in self._received.items() if number in state.links}
         self._sent = {number: each for number, each in self._sent.items() if number in state.links}
-        self.via = self._select(working, reached)
-        routes = {region: self._routes_for(region, reached) for region in {link.hello.region: None for link in far}}
+        working = [link for link in far if not self.costs.of(link).is_silent]
+        ways = self._best_ways(working)
+        self.direct = {region: way.cost for region, way in ways.items()}
+        self.via = self._select(working)
+        self.since_ns = {region: self.since_ns.get(region, now_ns) for region in self.via}
         for link in far:
-            if _differ(routes[link.hello.region], self._sent.get(link.number, _NONE)):
-                self._sent[link.number] = routes[link.hello.region]
-                state.send(link, routes[link.hello.region])
-        if len(routes) < 2:
+            via = self.via.get(link.hello.region)
+            link.bypass = None if via is None else ways[via].link.number
+        self._find_slow_members(far, now_ns)
+        self._report(far, now_ns)
+        if len({link.hello.region for link in far}) < 2:
             return NEVER  # a detour needs links to at least two other regions
-        return min((link.heard_ns + self._silence_limit_ns for link in working), default=NEVER)
+        return min((self.costs.silent_at_ns(link, now_ns) for link in working), default=NEVER)
 
-    def _select(self, working: list[Link], reached: dict[str, int]) -> dict[str, str]:
-        """Map each region that we do not reach directly to the third region with the shortest route to it.
+    def _best_ways(self, working: list[Link]) -> dict[str, _Way]:
+        """A link whose cost is not measured yet is the best only if its region has no other."""
+        ways = [_Way(link, self.costs.of(link)) for link in working]
+        ways.sort(key=lambda way: (way.cost.held_ms or NEVER, way.cost.present_ms), reverse=True)
+        return {way.cost.region: way for way in ways}
 
-        A route that is in use is kept unless another is a quarter shorter, so that the choice does not flap.
+    def _select(self, working: list[Link]) -> dict[str, str]:
+        """Map each region that needs a detour to the third region with the cheapest route to it.
+
+        A detour that is in use is kept unless another is a quarter cheaper, so that the choice does not flap.
         """
         best: dict[str, tuple[int, str]] = {}
         for link in working:
             routes, via = self._received.get(link.number, _NONE), link.hello.region
             for region, onward_ms in zip(routes.regions, routes.round_trips_ms, strict=False):
-                if region not in reached and region != self._state.region:
-                    total_ms = reached[via] + onward_ms
+                if region != self._state.region and self._is_worth(region, self.direct[via], onward_ms):
+                    total_ms = self.direct[via].held_ms + onward_ms
                     offer = (total_ms * 3 // 4 if self.via.get(region) == via else total_ms), via
                     best[region] = min(offer, best.get(region, offer))
         return {region: via for region, (_, via) in best.items()}
 
-    def _routes_for(self, region: str, reached: dict[str, int]) -> Routes:
-        others = sorted(each for each in reached if each != region)[:_MOST_REGIONS]
+    def _is_worth(self, region: str, first_hop: LinkCost, onward_ms: int) -> bool:
+        """Whether a detour with these two hops beats the direct link to `region` by enough to pay for its bytes.
+
+        A detour begins if the direct link costs half as much again, and ends if it costs only a quarter more.
+        """
+        direct = self.direct.get(region)
+        if direct is None:
+            return True
+        if not (first_hop.held_ms and onward_ms):
+            return False  # a hop is not measured yet
+        if region in self.via:
+            return direct.held_ms > (first_hop.held_ms + onward_ms) * 5 // 4 + NOISE_MS // 2
+        # If all links slow down together, the direct one may be the first whose delay counts as standing. So the first
+        # hop is also judged by its last frame.
+        first_ms = max(first_hop.held_ms, first_hop.quickest_ms + 2 * first_hop.late_ms)
+        return direct.present_ms > (first_ms + onward_ms) * 3 // 2 + NOISE_MS
+
+    def _find_slow_members(self, far: list[Link], now_ns: int) -> None:
+        """A loaded link does not turn slow: the load causes its delay, and would move on to the next gateway."""
+        slow: dict[int, None] = {}
+        for link in far:
+            cost, member = self.costs.of(link), link.hello.origin
+            best_ms = self.direct.get(cost.region, cost).held_ms
+            is_slow = cost.held_ms > best_ms + max(NOISE_MS, best_ms // 4)
+            if is_slow and (member in self.slow_members or not link.window.was_used(now_ns - _LOADED_NS)):
+                slow[member] = None
+        if slow != self.slow_members:
+            self.slow_members = slow
+            self._regroup(now_ns)
+
+    def _report(self, far: list[Link], now_ns: int) -> None:
+        routes = {region: self._routes_for(region, now_ns) for region in {link.hello.region: None for link in far}}
+        for link in far:
+            report = routes[link.hello.region]
+            if excess_ms := self.costs.of(link).excess_ms:
+                report = report._replace(excess_ms=excess_ms)
+            if _differ(report, self._sent.get(link.number, _NONE)):
+                self._sent[link.number] = report
+                self._state.send(link, report)
+
+    def _routes_for(self, region: str, now_ns: int) -> Routes:
+        others = sorted(each for each in self.direct if each != region)[:_MOST_REGIONS]
+        costs_ms = tuple(self.direct[each].held_ms for each in others)
         forward = sorted(each for each, via in self.via.items() if via == region)[:_MOST_REGIONS]
-        return Routes(tuple(others), tuple(reached[each] for each in others), tuple(forward))
+        return Routes(tuple(others), costs_ms, tuple(forward), sees_loss=self.costs.sees_loss(region, now_ns))
 
 
 def _differ(new: Routes, old: Routes) -> bool:
-    """Whether routes must be reported again: their regions have changed, or a round trip by more than noise."""
-    if (new.regions, new.forward) != (old.regions, old.forward):
+    """Whether routes must be reported again: anything but a cost has changed, or a cost by more than noise."""
+    if (new.regions, new.forward, new.sees_loss) != (old.regions, old.forward, old.sees_loss):
         return True
-    pairs = zip(new.round_trips_ms, old.round_trips_ms, strict=True)
-    return any(abs(now_ms - former_ms) > former_ms // 4 + _NOISE_MS for now_ms, former_ms in pairs)
+    pairs = zip((new.excess_ms, *new.round_trips_ms), (old.excess_ms, *old.round_trips_ms), strict=True)
+    return any(
+        abs(now_ms - former_ms) > former_ms // 4 + _REPORTED_MS or bool(now_ms) != bool(former_ms)
+        for now_ms, former_ms in pairs
+    )

@@ -50,6 +50,7 @@ class Window:
         self._echoes: deque[tuple[int, int]] = deque(maxlen=_MOST_ECHOES)
         self._least_ms = 0  # the shortest round trip, which is taken as that of the route without queues
         self._is_queued = False  # whether the last echo was delayed by a queue
+        self._is_delayed = False  # whether it was delayed by more than jitter
         # Each returned ECHO gives an estimate of the window that the link can carry. These are the largest estimates of
         # the previous period and of this one. A delayed ECHO does not shrink the window below them.
         self._fits = [0, 0]
@@ -77,6 +78,15 @@ class Window:
         Deltas may exceed a full window a little. Otherwise chunks of large values could fill it and delay small writes.
         """
         return self.full and self._excess >= self._step
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether more bytes can be sent without a queue that would delay the next ones."""
+        return not (self.full or (self._is_delayed and 2 * (self._sent - self._arrived) >= self.size))
+
+    def was_used(self, since_ns: int) -> bool:
+        """Whether a good part of the window was in flight after this time."""
+        return self._used_ns > max(0, since_ns)
 
     def frame_bytes(self) -> int:
         """The most bytes for the next frame.
@@ -115,6 +125,7 @@ class Window:
         self._measure(max(1, took_ms - late_ms), reading)
         allowed_ms = self._least_ms + late_ms + _QUEUE_MS
         self._is_queued = took_ms > allowed_ms - _QUEUE_MS // 2
+        self._is_delayed = took_ms - late_ms > self._least_ms + 2 * _JITTER_MS
         if now_ns - self._period_ns > allowed_ms * MS:
             self._fits, self._period_ns = [self._fits[1], 0], now_ns
         since_ns, self._arrived_ns = now_ns, now_ns

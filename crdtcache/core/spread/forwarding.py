@@ -48,12 +48,15 @@ class Forwarding:
         self._tuning = tuning = state.tuning
         self._spread = TopologyWithPartial(state.map.origin, state.region, tuning.star_members, tuning.fan_out)
         self._wait_ns = tuning.graft_delay_ms * MS
-        self.detours = Detours(state)
+        self.detours = Detours(state, self._regroup)
         self.link_of: dict[int, Link] = {}  # the link of each member, as of the last computation of routes
         self._deliveries: dict[tuple[int, ReceivedAs], dict[int, Delivery]] = {}
         self._kept: dict[int, None] = {}  # members that stay gateways of own writes until their backlog ends
         self.due_ns = NEVER  # when the routes are next recomputed, after a change of the members
         state.map.log.backlog = self._backlog
+
+    def _regroup(self, now_ns: int) -> None:
+        self.due_ns = min(self.due_ns, now_ns + (self._wait_ns if len(self._members.known) > _AT_ONCE else 0))
 
     def renamed(self) -> None:
         """Recompute the routes, because the replica has taken a new origin."""
@@ -82,6 +85,7 @@ class Forwarding:
             self._compute_view(reading.mono_ns)
 
     def _compute_view(self, now_ns: int) -> None:
+        self.detours.review(now_ns)
         self.due_ns = NEVER
         self.link_of = {link.hello.origin: link for link in self._links.values()}
         alive = self._members.alive(now_ns)
@@ -90,8 +94,8 @@ class Forwarding:
         # anything. Members that need no link to us stay in the routes, since others forward the writes to them.
         self._spread.see(_receivers(m for m in alive if m.link is not None or not self._members.worth(m.record.origin)))
         self._spread.joiners = {member: None for member, link in self.link_of.items() if not link.is_ready}
+        self._spread.slow_members = self.detours.slow_members
         self._deliveries.clear()
-        self.detours.review(now_ns)
         own, context = self._map.origin, self._map.context
         wanted = self._targets(own, ReceivedAs.WRITER)
         targets = self._keep_gateways(own, wanted)
@@ -233,7 +237,7 @@ class Forwarding:
                 self._ready[link.number] = None
 
     def detour_ahead(self, ahead: Ahead, source: Link) -> None:
-        """Forward versions that have overtaken their values on detours (W6), to regions that their sender cannot reach.
+        """Forward versions that have overtaken their values on detours (W6), to the regions beyond this one.
 
         Rule: "versions overtake values" (X4).
 
@@ -246,20 +250,55 @@ class Forwarding:
                 link.send(encode(ahead))
                 self._ready[link.number] = None
 
+    def keep_detours(self, now_ns: int) -> int:
+        """Choose the routes, and do the periodic work of the detours (W6). Returns when this is due again."""
+        due_ns = self.detours.review(now_ns)
+        for link in self._links.values() if self.detours.via else ():
+            if link.hello.region in self.detours.via.values():
+                link.send_queue.due_frontiers[self._map.origin] = None  # for `relay_frontier` at the peer
+                self._ready[link.number] = None
+            if link.bypass is not None:
+                self._skip_delivered(link)
+        return due_ns
+
+    def _skip_delivered(self, link: Link) -> None:
+        """Drop from the backlog of a bypassed link what its peer has already got by the detour."""
+        queue = link.send_queue
+        for origin, cursor in queue.cursors.items():
+            # The last write is still sent, because a cursor ends only with its last delta.
+            delivered = min(link.frontiers.get(origin, 0), self._map.context.last.get(origin, 0) - 1)
+            if delivered > cursor:
+                queue.cursors[origin] = delivered
+                queue.end_overtaking(origin, delivered)
+
+    def relay_frontier(self, source: Link) -> None:
+        """Pass the frontier of the peer on `source` to the regions to which this one is its detour (W6).
+
+        Their members learn from it that none of the peer's writes is missing, even if it writes nothing.
+        """
+        origin = source.hello.origin
+        regions = self.detours.requested(source, origin)
+        if regions and not self.turn(origin):
+            for link in self._links.values():
+                if link.hello.region in regions:
+                    link.send_queue.due_frontiers[origin] = None
+                    self._ready[link.number] = None
+
     def took(
         self, origin: int, since: int, role: ReceivedAs, *, ask: Scope = Scope.NONE, source: Link | None = None
     ) -> None:
         """Forward the writes of `origin` between `since` and its frontier.
 
         `ask` says whose acks the writer waits for. Those members are sent a request even if they have all the writes.
-        `source` is the link on which the writes came. Its peer may have asked us to relay them to regions that it
-        cannot reach.
+        `source` is the link on which the writes came. Its peer may have asked us to relay them to other regions.
         """
         targets = self._targets(origin, role)
+        onward: dict[int, Delivery] = {}
         if role is ReceivedAs.WRITER:  # these are the writes of a follower of this replica
             targets = self._keep_gateways(origin, targets)
         elif role is ReceivedAs.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
-            targets = targets | self._spread.onward(origin, regions, self.link_of)
+            onward = self._spread.onward(origin, regions, self.link_of)
+            targets = targets | onward
         last = self._map.context.last.get(origin, 0)
         for member, delivery in targets.items():
             link = self.link_of[member]
@@ -273,6 +312,8 @@ class Forwarding:
                     link.send_queue.ask(origin, ask)
                 link.send_queue.cursors.setdefault(origin, since)
                 link.send_queue.gateway[origin] = delivery is Delivery.GATEWAY
+                if member in onward:
+                    link.send_queue.relayed[origin] = None
             self._ready[link.number] = None
 
 

@@ -87,6 +87,7 @@ class Topology:
         self._regions: dict[str, tuple[int, ...]] = {}
         self._region_of: dict[int, str] = {}
         self.joiners: Container[int] = ()  # the linked members that are not ready yet
+        self.slow_members: Container[int] = ()  # those that take much longer to reach than the others of their region
         self.see(())
 
     def see(self, members: Iterable[Receiver]) -> None:
@@ -105,9 +106,10 @@ class Topology:
     def gateways(self, region: str, group: int) -> list[int]:
         """The members of `region` in the order in which other regions try them as the gateway for `group`.
 
-        Joiners come last, because their bootstrap would delay the forwarding.
+        Slow members come after the others, because their whole region would get the writes late. Joiners come last,
+        because their bootstrap would delay the forwarding.
         """
-        return sorted(self.order(region, group), key=self.joiners.__contains__)
+        return sorted(self.order(region, group), key=lambda each: (each in self.joiners, each in self.slow_members))
 
     def targets(self, origin: int, role: ReceivedAs, linked: Container[int]) -> dict[int, Delivery]:
         """The members of `linked` that this replica notifies of writes of `origin`, and in which form."""

@@ -28,7 +28,7 @@ _SCANNED = 8_192  # records of the log that are searched for deletes at a time
 
 def lag_ms(lwwmap: LWWMap, link: Link, wall_ms: int) -> int:
     """The age of the oldest write that is still to be sent on a link, or whose large value is; 0 for none."""
-    ages = [_age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.send_queue.cursors.items()]
+    ages = [age_ms(lwwmap, origin, cursor, wall_ms) for origin, cursor in link.send_queue.cursors.items()]
     return max([0, *ages, *(wall_ms - stamp_ms(stamp) for stamp, _ in link.values.unpushed())])
 
 
@@ -48,9 +48,9 @@ def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[byt
     room = tuning.frame_bytes // 4
     for origin, cursor in list(queue.cursors.items()):
         lo = max(cursor, queue.ahead.get(origin, 0), lwwmap.log.floor(origin))
-        is_due = _age_ms(lwwmap, origin, cursor, now_ms) >= tuning.context_ms
+        is_due = age_ms(lwwmap, origin, cursor, now_ms) >= tuning.context_ms
         # The second condition lets versions collect for a moment, because a batch is cheaper.
-        if not is_due or _age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:
+        if not is_due or age_ms(lwwmap, origin, lo, now_ms) < tuning.graft_delay_ms // 2:
             continue
         gateway = queue.gateway.get(origin, False)
         if queue.credit >= 0 and queue.ahead_ns <= reading.mono_ns:
@@ -68,7 +68,7 @@ def overtake(lwwmap: LWWMap, link: Link, reading: Reading) -> Iterator[tuple[byt
                 yield data, len(entries)
 
 
-def _age_ms(lwwmap: LWWMap, origin: int, lo: int, wall_ms: int) -> int:
+def age_ms(lwwmap: LWWMap, origin: int, lo: int, wall_ms: int) -> int:
     """The age of the first write of `origin` after `lo`; -1 if there is none."""
     first = next(lwwmap.log.after(origin, lo), None)
     return wall_ms - stamp_ms(first[0]) if first is not None else -1

@@ -1,0 +1,333 @@
+"""Measures how good the link to each member of another region is, as one number for detours (W6): its cost in ms.
+
+The cost is the link's quickest round trip, plus an *excess* for what is wrong with it:
+
+    standing delay   twice the time by which all frames of the last two seconds were late
+    backlog          the age of the oldest write that waits for the link's window
+    loss             one `keepalive_ms`, while the frames from that region often wait for a retransmission
+
+Only a receiver sees that frames are late, and only a sender sees its backlog. So each side tells the other its excess,
+and the greater one counts. Each link also has a *held* cost, which is the greatest cost of the last 15 seconds. A
+silence counts in the held cost like loss. A route leaves a link by its present cost, and returns by its held cost.
+
+Decision: the frames that are sent anyway are timed, and a link is probed only just after a lost packet. Refused: steady
+probes, whose bytes are billed while nothing is wrong. Refused: the worst recent round trip as the cost, because a
+single lost packet would then change the route.
+
+Sources: the least delay of an interval shows a standing queue, as in CoDel (Nichols and Jacobson, 2012). Loss is
+detected by a cumulative sum of log-likelihood ratios (CUSUM; Page, 1954).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Final
+
+from crdtcache.core.clock import MS
+from crdtcache.core.link_state import Link
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread import versions_ahead
+
+NOISE_MS: Final = 100
+"""Costs that differ by less are taken as equal."""
+
+_HELD_NS: Final = 15_000 * MS
+_RECENT_NS: Final = 5_000 * MS  # for how long a verdict of loss, or a stall of this process, counts as present
+_FORGET_NS: Final = 60_000 * MS  # the cost of a member outlasts its link by this time, because a bad link reconnects
+_INTERVALS: Final = 3  # a delay is standing if it lasts for so many intervals, each of 3/4 of `keepalive_ms`
+_ROUND_TRIPS: Final = 5  # the usual round trip is the median of so many
+
+_RETRANSMISSION_MS: Final = 200  # TCP waits at least so long before it repeats a packet, and twice as long each time
+_JUMP_MS: Final = 150  # a frame that is so much later than the one before has waited for a retransmission
+_SAME_STALL_NS: Final = 20 * MS  # late frames that arrive this close together have probably waited for one cause
+# The loss detector tells these two shares of lost packets apart. Its score counts lost packets. With these values, a
+# bad link is recognized after about a dozen frames, and a good one is misjudged once in millions of frames.
+_GOOD_LOSS: Final = 0.01
+_BAD_LOSS: Final = 0.3
+_TIMELY_CREDIT: Final = 0.1
+_PROBING_SCORE: Final = 0.35
+_LOSSY_SCORE: Final = 4.0
+_SHARE_FRAMES: Final = 32  # a region's share of lost frames is a moving average over about so many
+_CLEAN_RUN: Final = 10  # a member with so many timely frames in a row has no part in the loss of its region
+
+
+class Trouble(StrEnum):
+    """What has last raised the cost of a link. Each value completes the sentence "The link ..."."""
+
+    SILENT = "is silent"
+    INTERRUPTED = "was interrupted"
+    LOSSY = "loses packets"
+    OVERLOADED = "is overloaded"
+    SLOW = "is slow"
+
+
+class _Peak:
+    """The greatest number that was noted within the last `span_ns`."""
+
+    def __init__(self, span_ns: int) -> None:
+        self._span_ns = span_ns
+        self._notes: deque[tuple[int, int]] = deque()  # (time, number), with falling numbers
+
+    def note(self, number: int, now_ns: int) -> None:
+        while self._notes and self._notes[-1][1] <= number:
+            self._notes.pop()
+        self._notes.append((now_ns, number))
+
+    def at(self, now_ns: int) -> int:
+        while self._notes and now_ns - self._notes[0][0] >= self._span_ns:
+            self._notes.popleft()
+        return self._notes[0][1] if self._notes else 0
+
+
+class LinkCost:
+    """The measurements of the links to one member. `LinkCosts.review` computes the costs from them."""
+
+    def __init__(self, region: str) -> None:
+        self.region = region
+        #: The present and the held cost. Both are 0 until the round trip is measured.
+        self.present_ms = self.held_ms = 0
+        self.excess_ms = 0  # as measured on this side; 0 if it is only noise
+        self.is_silent = False
+        self.trouble: Trouble | None = None
+        self.quickest_ms = 0
+        self.late_ms = 0  # of the last frame
+        self.peer_excess_ms = 0
+        self.peer_sees_loss = False
+        self.lossy_until_ns = 0
+        self.timely_run = 0  # the frames in a row that have not waited for a retransmission
+        self.peak = _Peak(_HELD_NS)
+        self._link: int | None = None
+        self._round_trips_ms: deque[int] = deque(maxlen=_ROUND_TRIPS)
+        self._least_late_ms = deque([0] * _INTERVALS, maxlen=_INTERVALS)  # for each of the last intervals
+        self._interval_ns = 0  # when the last interval began
+
+    def follow(self, link: Link) -> None:
+        """Measure anew if `link` has replaced the former one. Its quickest round trip serves until then."""
+        if link.number != self._link:
+            self._link = link.number
+            self._round_trips_ms.clear()
+            self._least_late_ms.extend([0] * _INTERVALS)
+            self.peer_excess_ms, self.peer_sees_loss = 0, False
+
+    def note_round_trip(self, round_trip_ms: int) -> None:
+        """The first round trip of a link does not count alone, because it may include a retransmission."""
+        samples = self._round_trips_ms
+        samples.append(max(1, round_trip_ms))
+        if len(samples) == 2:
+            self.quickest_ms = min(samples)
+        elif len(samples) > 2:
+            self.quickest_ms = min(self.quickest_ms, samples[-1])
+
+    def note_lateness(self, late_ms: int, now_ns: int, interval_ns: int) -> None:
+        """Note by how much a frame was later than the link's quickest."""
+        self.late_ms = late_ms
+        if now_ns - self._interval_ns >= interval_ns:
+            self._interval_ns = now_ns
+            self._least_late_ms.append(late_ms)
+        elif late_ms < self._least_late_ms[-1]:
+            self._least_late_ms[-1] = late_ms
+
+    @property
+    def standing_ms(self) -> int:
+        """The time that a standing delay adds to a round trip."""
+        return 2 * min(self._least_late_ms)
+
+    @property
+    def usual_round_trip_ms(self) -> int:
+        """The median of the last round trips, or 0 while there are too few."""
+        samples = sorted(self._round_trips_ms)
+        return samples[_ROUND_TRIPS // 2] if len(samples) == _ROUND_TRIPS else 0
+
+
+class _RegionLoss:
+    """The evidence that packets from one region get lost. Its links share it, because an idle link has few frames."""
+
+    def __init__(self) -> None:
+        self.score = 0.0
+        self.share = 0.0
+        self.stall_ns = 0  # when the last frame arrived that counted as lost
+        self.judged_ns: int | None = None  # when the region was last judged lossy, here or by one of its members
+        self.seen_until_ns = 0  # until then the peers are told that this replica has seen the loss itself
+
+    def is_calm(self, now_ns: int) -> bool:
+        return not self.score and (self.judged_ns is None or now_ns - self.judged_ns > _HELD_NS)
+
+
+class LinkCosts:
+    """The costs of all links of one replica."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state = state
+        self._costs: dict[int, LinkCost] = {}  # by member
+        self._losses: dict[str, _RegionLoss] = {}
+        self._own_stalls = _Peak(_RECENT_NS)
+        self._penalty_ms = state.tuning.keepalive_ms
+        self._interval_ns = state.tuning.keepalive_ms * MS * 3 // 4
+        # This leaves room for a keepalive that is lost twice, and is still long before `silent_ms` closes the link.
+        self._silence_ns = state.tuning.keepalive_ms * MS * 7 // 4
+
+    def of(self, link: Link) -> LinkCost:
+        """The cost of a link that is up."""
+        cost = self._costs.get(link.hello.origin)
+        if cost is None:
+            cost = self._costs[link.hello.origin] = LinkCost(link.hello.region)
+        cost.follow(link)
+        return cost
+
+    def usual_round_trip_ms(self, member: int) -> int:
+        """The median of the last round trips to a member of any region, or 0 while there are too few."""
+        cost = self._costs.get(member)
+        return 0 if cost is None else cost.usual_round_trip_ms
+
+    def sees_loss(self, region: str, now_ns: int) -> bool:
+        """Whether this replica has itself seen that the links to all members of `region` lose packets."""
+        return region in self._losses and now_ns < self._losses[region].seen_until_ns
+
+    # ---- measuring ------------------------------------------------------------------------------------------------
+
+    def note_own_stall(self, stalled_ms: int, now_ns: int) -> None:
+        """This process has missed a deadline. For a while, so much lateness or silence is not blamed on a link."""
+        self._own_stalls.note(stalled_ms, now_ns)
+
+    def note_frame(self, link: Link, now_ns: int) -> bool:
+        """Time a frame from another region. Returns whether the routes should be reviewed at once."""
+        cost = self.of(link)
+        before_ms = cost.late_ms
+        standing_ms = cost.standing_ms
+        cost.note_lateness(max(0, link.times.late_ms - self._own_stalls.at(now_ns)), now_ns, self._interval_ns)
+        is_newly_lossy = self._weigh(cost, cost.late_ms - before_ms, now_ns)
+        if self._needs_frames(cost, now_ns) and link.probes - link.answers <= 1:
+            link.probe()
+        has_resumed = cost.is_silent
+        if has_resumed:
+            cost.is_silent = False
+            cost.trouble = Trouble.INTERRUPTED
+            cost.peak.note(cost.quickest_ms + self._penalty_ms, now_ns)
+        return is_newly_lossy or has_resumed or cost.standing_ms > 2 * standing_ms + NOISE_MS
+
+    def _needs_frames(self, cost: LinkCost, now_ns: int) -> bool:
+        """Whether a suspicion of loss is open, and a third region might help. Keepalives would settle it too late."""
+        is_suspect = self._losses[cost.region].score >= _PROBING_SCORE
+        return is_suspect and now_ns >= cost.lossy_until_ns and len(self._losses) > 1
+
+    def _weigh(self, cost: LinkCost, jump_ms: int, now_ns: int) -> bool:
+        """Count a frame as timely or as lost. Returns whether its link has just turned lossy."""
+        loss = self._loss_of(cost.region)
+        is_in_stall = now_ns - loss.stall_ns < _SAME_STALL_NS
+        if jump_ms < _JUMP_MS:
+            loss.share -= loss.share / _SHARE_FRAMES
+            if not is_in_stall:  # a frame that has queued behind a lost one shows nothing
+                cost.timely_run += 1
+                loss.score = max(0.0, loss.score - _TIMELY_CREDIT)
+            return False
+        cost.timely_run = 0
+        if is_in_stall:
+            return False
+        self._begin_evidence(cost.region, now_ns)
+        loss.stall_ns = now_ns
+        loss.share += (1 - loss.share) / _SHARE_FRAMES
+        lost_packets = min(3.0, math.log2(1 + jump_ms / _RETRANSMISSION_MS))
+        loss.score = min(_LOSSY_SCORE, loss.score + lost_packets * self._weight(cost.region))
+        if loss.score < _LOSSY_SCORE:
+            return False
+        was_lossy = now_ns < cost.lossy_until_ns
+        if self._judge_lossy(cost.region, now_ns):
+            loss.seen_until_ns = now_ns + _RECENT_NS
+        return not was_lossy
+
+    def _weight(self, region: str) -> float:
+        """How much a lost packet says about the way to `region`. It says little if all other regions lose some too."""
+        elsewhere = min((loss.share for name, loss in self._losses.items() if name != region), default=0.0)
+        usual = min(_BAD_LOSS, max(_GOOD_LOSS, elsewhere))
+        return math.log(_BAD_LOSS / usual) / math.log(_BAD_LOSS / _GOOD_LOSS)
+
+    def _loss_of(self, region: str) -> _RegionLoss:
+        if region not in self._losses:
+            self._losses[region] = _RegionLoss()
+        return self._losses[region]
+
+    def _costs_in(self, region: str) -> list[LinkCost]:
+        return [self.of(link) for link in self._state.links.values() if link.hello.region == region]
+
+    def _begin_evidence(self, region: str, now_ns: int) -> None:
+        """At the first sign of loss, forget which members were timely, because their links may just have turned bad."""
+        if self._loss_of(region).is_calm(now_ns):
+            for cost in self._costs_in(region):
+                cost.timely_run = 0
+
+    def _judge_lossy(self, region: str, now_ns: int) -> bool:
+        """Let the links to `region` count as lossy, except those that have proved timely. Returns whether all do."""
+        self._loss_of(region).judged_ns = now_ns
+        costs = self._costs_in(region)
+        lossy = [cost for cost in costs if cost.timely_run < _CLEAN_RUN]
+        for cost in lossy:
+            cost.lossy_until_ns = now_ns + _RECENT_NS
+        return len(lossy) == len(costs)
+
+    # ---- the costs ------------------------------------------------------------------------------------------------
+
+    def review(self, far: list[Link], now_ns: int) -> None:
+        """Compute the costs of these links, which are all that lead to other regions."""
+        self._forget(now_ns)
+        for region in {link.hello.region: None for link in far if self.of(link).peer_sees_loss}:
+            self._begin_evidence(region, now_ns)
+            self._judge_lossy(region, now_ns)
+        backlogs_ms = self._backlogs_ms(far, now_ns)
+        for link in far:
+            cost = self.of(link)
+            cost.is_silent = cost.is_silent or now_ns >= self.silent_at_ns(link, now_ns)
+            self._add_up(cost, backlogs_ms.get(cost.region, 0), now_ns)
+
+    def silent_at_ns(self, link: Link, now_ns: int) -> int:
+        """When `link` counts as silent unless a frame comes."""
+        return link.heard_ns + self._silence_ns + self._own_stalls.at(now_ns) * MS
+
+    def _add_up(self, cost: LinkCost, backlog_ms: int, now_ns: int) -> None:
+        loss_ms = self._penalty_ms if now_ns < cost.lossy_until_ns else 0
+        excess_ms = cost.standing_ms + backlog_ms + loss_ms
+        cost.excess_ms = excess_ms if excess_ms >= NOISE_MS else 0
+        if cost.quickest_ms:
+            cost.present_ms = cost.quickest_ms + max(excess_ms, cost.peer_excess_ms)
+            cost.peak.note(cost.present_ms, now_ns)
+            cost.held_ms = cost.peak.at(now_ns)
+        if cost.is_silent:
+            cost.trouble = Trouble.SILENT
+        elif backlog_ms:
+            cost.trouble = Trouble.OVERLOADED
+        elif loss_ms:
+            cost.trouble = Trouble.LOSSY
+        elif cost.held_ms < cost.quickest_ms + NOISE_MS:
+            cost.trouble = None
+        elif cost.trouble is None or cost.standing_ms >= self._penalty_ms:
+            cost.trouble = Trouble.SLOW
+
+    def _backlogs_ms(self, far: Iterable[Link], now_ns: int) -> dict[str, int]:
+        """The age of the oldest write that waits for each region's gateway. It shows that the whole way is too narrow.
+
+        Writes that this replica only relays do not count, because they give way to its own. Nor do pulled ones.
+        """
+        lwwmap = self._state.map
+        wall_ms = sum(self._state.correction.state) + now_ns // MS
+        backlogs_ms: dict[str, int] = {}
+        for link in far:
+            queue = link.send_queue
+            if not (queue.behind_ns and link.is_ready):
+                continue
+            own = [origin for origin in queue.cursors if queue.gateway.get(origin) and origin not in queue.relayed]
+            ages_ms = [versions_ahead.age_ms(lwwmap, origin, queue.cursors[origin], wall_ms) for origin in own]
+            age_ms = min(max(ages_ms, default=0), (now_ns - queue.behind_ns) // MS)
+            if age_ms >= max(self._state.tuning.context_ms, backlogs_ms.get(link.hello.region, 0)):
+                backlogs_ms[link.hello.region] = age_ms
+        return backlogs_ms
+
+    def _forget(self, now_ns: int) -> None:
+        known = self._state.members.known
+        for origin in list(self._costs):
+            member = known.get(origin)
+            if member is None or (member.link is None and now_ns - member.lost_ns > _FORGET_NS):
+                del self._costs[origin]
+        regions = {cost.region for cost in self._costs.values()}
+        self._losses = {region: loss for region, loss in self._losses.items() if region in regions}
