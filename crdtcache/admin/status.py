@@ -113,14 +113,33 @@ def summary(name: str, cluster: str, region: str, state: str, peers: list[Peer],
 def peers_json(own_region: str, peers: list[Peer], traffic: Mapping[str, Traffic]) -> dict[str, Any]:
     """The parts "peers" and "regions" of `Node.status`."""
     return {
-        "peers": [
-            {**peer._asdict(), "origin": f"{peer.origin:016x}", "send_lag_ms": peer.send_lag_ms} for peer in peers
-        ],
+        "peers": [_peer_json(peer) for peer in peers],
         "regions": {
-            region: {**found._asdict(), "send_lag_ms": _send_lag(peers, region), **_carried(traffic.get(region))}
+            region: {**_region_json(region, found, peers), **_carried(traffic.get(region))}
             for region, found in regions_of(own_region, peers).items()
         },
     }
+
+
+def _peer_json(peer: Peer) -> dict[str, Any]:
+    fields = peer._asdict()
+    return {**fields, "origin": f"{peer.origin:016x}", "send_lag_ms": peer.send_lag_ms, "silent_ms": peer.silent_ms}
+
+
+def _region_json(name: str, region: Region, peers: list[Peer]) -> dict[str, Any]:
+    """A region without a connected peer lags by the time since its latest news, which may have come by a detour."""
+    there = [peer for peer in peers if peer.region == name]
+    return {
+        **region._asdict(),
+        "lag_ms": region.lag_ms if region.connected else _least(peer.behind_ms for peer in there),
+        "send_lag_ms": _send_lag(peers, name),
+        "via": next((peer.via for peer in there if peer.via is not None), None),
+        "silent_ms": _least(peer.silent_ms for peer in there),
+    }
+
+
+def _least(times_ms: Iterable[int | None]) -> int | None:
+    return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
 
 
 def _carried(traffic: Traffic | None) -> dict[str, int]:

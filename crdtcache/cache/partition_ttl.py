@@ -148,6 +148,14 @@ class PartitionTtl:
         names = self.unreachable()
         if not (names and self.is_used and self._state.cluster.readiness().is_authoritative):
             return []
-        some = ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)
-        text = f"partition_ttl applies, because {some} cannot be reached: if one is gone, run `crdtcache forget NAME`"
-        return [Condition("partition-ttl", "", text)]
+        peers = self._state.cluster.peers(fresh=False)
+        running = {peer.name for peer in peers if peer.connected or peer.standing == "alive"}
+        if silent := [name for name in names if name not in running]:
+            why = f"{_some(silent)} cannot be reached: if one is gone, run `crdtcache forget NAME`"
+        else:
+            why = f"the writes of {_some(names)} do not arrive in time: check the network"
+        return [Condition("partition-ttl", "", f"partition_ttl applies, because {why}")]
+
+
+def _some(names: list[str]) -> str:
+    return ", ".join(names[:_MOST_NAMED]) + ", ..." * (len(names) > _MOST_NAMED)

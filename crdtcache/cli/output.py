@@ -19,6 +19,8 @@ from crdtcache.telemetry.log import harmless
 from crdtcache.telemetry.usage.host_table import host_table, size_text
 from crdtcache.telemetry.usage.overview import hot_keys_of
 
+_SILENT_MS = 2_000  # an idle link is silent for a second at a time, so a shorter silence is not shown
+
 
 def prepare_output() -> None:
     """Make printing safe even if stdout or stderr is closed, or its encoding lacks a character."""
@@ -84,6 +86,22 @@ def _size(status: dict[str, Any]) -> str:
     return f"{keys}, {status['bytes'] / 1e6:.1f} MB" + (f" of {size_text(limit)}" if limit else "")
 
 
+def _route(region: dict[str, Any]) -> str:
+    """How a region is reached, such as "through ap, lag 140 ms, silent for 12 s"."""
+    plain = "direct" if region["connected"] else "not connected"
+    return ", ".join(_route_remarks(region) if region.get("via") else [plain, *_route_remarks(region)])
+
+
+def _route_remarks(region: dict[str, Any]) -> list[str]:
+    """The detour, the lag and the silence of a region. A node of a release up to 0.9.0 reports only the lag."""
+    remarks = [f"through {region['via']}"] if region.get("via") else []
+    if region["lag_ms"] is not None:
+        remarks.append(f"lag {region['lag_ms']} ms")
+    if (region.get("silent_ms") or 0) >= _SILENT_MS:
+        remarks.append(f"silent for {region['silent_ms'] // 1_000} s")
+    return remarks
+
+
 def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[str]:
     """The lines for one node and its peers, except closed ones. With `several`, only unreached peers are shown."""
     peers = [peer for peer in status["peers"] if peer["connected"] or peer["standing"] != "left"]
@@ -101,6 +119,9 @@ def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[s
     stats = status["stats"]
     misses = f"{stats['misses']} misses" + (f" ({stats['fetched']} then fetched)" if stats.get("fetched") else "")
     yield f"  {stats['hits']} hits, {misses}, {stats['evicted']} evicted, {stats['expired']} expired"
+    for name, region in status["regions"].items():
+        if name != status["region"] and region["peers"]:
+            yield f"  region {name}: {_route(region)}"
     for peer in peers:
         if several and (peer["connected"] or (peer["indirect"] and peer["standing"] == "alive")):
             continue
@@ -122,9 +143,8 @@ def top_lines(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]])
     for region in nodes[0]["regions"] if nodes else ():
         seen = [status["regions"][region] for status in nodes if region in status["regions"]]
         connected, peers = min((each["connected"], each["peers"]) for each in seen)
-        lags = [each["lag_ms"] for each in seen if each["lag_ms"] is not None]
-        lag = f", lag {max(lags)} ms" if lags else ""
-        yield f"  {region}: {connected} of {_count(peers, 'peer')} connected{lag}"
+        worst = max(seen, key=lambda each: (bool(each.get("via")), each["lag_ms"] is not None, each["lag_ms"] or 0))
+        yield ", ".join([f"  {region}: {connected} of {_count(peers, 'peer')} connected", *_route_remarks(worst)])
     for key, share in hot_keys_of(nodes):
         yield f"  {100 * share:5.1f} % of lookups: {text_of(key)}"
     clusters = sorted({status["cluster"] for status in nodes})

@@ -29,12 +29,22 @@ groups:
           description: Give both the same cluster= and secret= or tls=.
 
       - alert: CrdtcacheLagging
-        expr: max by (job, instance, region) ({__name__=~"crdtcache_(send_)?lag_seconds"}) > 10
+        expr: >-
+          max by (job, instance, region) ({__name__=~"crdtcache_(send_)?lag_seconds"}) > 10
+          unless max by (job, instance, region) (crdtcache_peers_connected) == 0
         for: 60s
         labels: {severity: warning}
         annotations:
           summary: "writes between {{ $labels.instance }} and {{ $labels.region }} take {{ $value | humanizeDuration }}"
           description: The link carries less than is written. Write less or smaller values, or widen the link.
+
+      - alert: CrdtcacheBadLink
+        expr: max by (job, instance) (crdtcache_condition{kind="link"}) > 0
+        for: 600s
+        labels: {severity: warning}
+        annotations:
+          summary: "a link of {{ $labels.instance }} is dead, slow or lossy"
+          description: Writes take a detour, or arrive late. `crdtcache status` names the link and its route.
 
       - alert: CrdtcacheDiskFailing
         expr: max by (job, instance) (crdtcache_condition{kind="disk"}) > 0

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "cut_off": ("alone", "isolated", "host", "closed"),
     "region": ("region",),
+    "link": ("link",),
     "seed": ("seed", "silent-seed", "joining"),
     "refused": ("refused",),
     "disk": ("disk", "aside", "disk-loss"),

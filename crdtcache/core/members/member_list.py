@@ -119,7 +119,7 @@ class Member:
     down_ns: int = 0  # when its last link was lost, here or at a peer
     lost_ns: int = 0  # when its last link to this replica was lost
     clock_ms: int = 0  # its wall clock when last heard, with its own correction; 0: never
-    heard_ns: int = 0
+    heard_ns: int = 0  # when it was last heard on a link of its own; while it has a link, that link knows better
     offset: ClockOffset | None = None  # its clock compared with the own one
     claim: Claim = field(init=False)  # the greatest claim about it
     suspicion: Suspicion | None = None  # the countdown to declaring it down; None unless it is a suspect

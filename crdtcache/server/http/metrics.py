@@ -112,9 +112,10 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield one(
         "clock_correction_seconds", "gauge", "Added to the local clock", status["clock"]["corrected_by_ms"] / 1_000
     )
-    yield by_region(
-        "lag_seconds", "gauge", "The greatest replication lag of a connected peer, by region", "lag_ms", 0.001
-    )
+    yield by_region("lag_seconds", "gauge", "How far this node is behind the writes of a region", "lag_ms", 0.001)
+    yield by_region("silent_seconds", "gauge", "The time since a peer was last heard, by region", "silent_ms", 0.001)
+    detours = [({"region": region, "via": found["via"]}, 1.0) for region, found in regions.items() if found.get("via")]
+    yield Metric("crdtcache_detour", "gauge", "1 for each region that is reached through the region `via`", detours)
     yield by_region(
         "send_lag_seconds",
         "gauge",

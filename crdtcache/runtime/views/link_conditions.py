@@ -1,0 +1,78 @@
+"""The condition that names a bad or dead link, and says whether writes take a detour or callers have to wait.
+
+It is computed from the costs by which the routes are chosen (`core.spread.link_costs`), without a state of its own.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crdtcache.core.clock import MS
+from crdtcache.core.members.redial import host_of
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.core.spread.link_costs import LinkCost, Trouble
+from crdtcache.telemetry.conditions import Condition
+
+_SLOW_ROUND_TRIP_MS: Final = 1_000  # no two places on earth are so far apart
+# A link that carries a backlog adds up to 500 ms to its own round trip. The condition "lag" reports that case.
+_SLOW_STANDING_MS: Final = 550
+_DEAD_SILENCES: Final = 3  # a link without a detour is reported after this multiple of `Tuning.silent_ms`
+_SLOW_NEIGHBOUR: Final = 5  # the other one of two hosts is reported at this multiple of `Tuning.slow_ms`
+
+
+def bad_links_of(replica: Replica, now_ns: int) -> list[Condition]:
+    """A condition for each other region whose link is bad, and for a slow neighbour. The caller holds the lock."""
+    by_region: dict[str, list[Peer]] = {}
+    for peer in replica.report.peers(now_ns):
+        # The condition "region" reports a region whose members are all down.
+        if peer.silent_ms is not None and (peer.connected or peer.standing != "down"):
+            by_region.setdefault(peer.region, []).append(peer)
+    neighbours = by_region.pop(replica.profile.region, [])
+    texts = {region: _region_text(replica, region, peers, now_ns) for region, peers in sorted(by_region.items())}
+    found = [Condition("link", region, text) for region, text in texts.items() if text]
+    return found + _slow_neighbour(replica, neighbours)
+
+
+def _region_text(replica: Replica, region: str, peers: list[Peer], now_ns: int) -> str:
+    detours = replica.detours
+    cost = detours.direct.get(region)
+    silent_ms = min(peer.silent_ms or 0 for peer in peers)
+    fault = f"has been silent for {silent_ms // 1_000} s" if cost is None else _fault_of(cost)
+    if (via := detours.via.get(region)) is not None:
+        # A detour for a moment is normal while the hosts of a region restart.
+        has_lasted = now_ns - detours.since_ns[region] >= replica.tuning.silent_ms * MS
+        return f"the link to {region} {fault}: writes take a detour through {via}" if fault and has_lasted else ""
+    if cost is None:
+        is_bad = silent_ms >= _DEAD_SILENCES * replica.tuning.silent_ms
+    else:
+        is_slow = cost.standing_ms >= _SLOW_STANDING_MS or cost.quickest_ms >= _SLOW_ROUND_TRIP_MS
+        is_bad = is_slow or cost.trouble is Trouble.LOSSY
+    effect = "writes cross late, and calls that wait for that region are slow"
+    return f"the link to {region} {fault}, and no third region offers a better way: {effect}" if is_bad else ""
+
+
+def _fault_of(cost: LinkCost) -> str:
+    """What is wrong with a link. It is empty if the link is merely longer than its detour."""
+    if cost.trouble not in (None, Trouble.SLOW):
+        return str(cost.trouble)
+    if cost.trouble is None and cost.quickest_ms < _SLOW_ROUND_TRIP_MS:
+        return ""
+    return f"{Trouble.SLOW} (a round trip takes up to {cost.held_ms} ms)"
+
+
+def _slow_neighbour(replica: Replica, neighbours: list[Peer]) -> list[Condition]:
+    """With two hosts in a region, neither is a minority that writers could skip as a slow host (W9)."""
+    own_host = host_of(replica.profile.advertise)
+    linked = [peer for peer in neighbours if peer.connected]
+    others = linked if len(linked) == 1 else [peer for peer in linked if host_of(peer.address) != own_host]
+    if len({host_of(peer.address) for peer in others}) != 1 or replica.slow_hosts.names():
+        return []
+    round_trip_ms = min(replica.detours.costs.usual_round_trip_ms(peer.origin) for peer in others)
+    if round_trip_ms < _SLOW_NEIGHBOUR * replica.tuning.slow_ms:
+        return []
+    text = (
+        f"the link to {others[0].name} is slow (a round trip takes {round_trip_ms} ms), and this region has no third "
+        "host that could tell which of the two to skip: calls that wait for the region take as long"
+    )
+    return [Condition("link", others[0].name, text)]

@@ -1,0 +1,89 @@
+"""What an operator sees of a bad or dead link: `status`, its lines, the metrics and the conditions."""
+
+from __future__ import annotations
+
+from crdtcache.cli.output import status_lines
+from crdtcache.server.http.metrics import exposition
+from tests.memory import MemoryCluster
+
+
+def records(node, kind):
+    return [each for each in node.status()["condition_records"] if each["kind"] == kind]
+
+
+def lines_of(node):
+    return list(status_lines({**node.status(), "pid": 1, "why": ""}))
+
+
+def test_a_dead_link_shows_its_detour_and_its_silence_until_it_is_back():
+    with MemoryCluster(3, regions=["eu", "us", "ap"]) as cluster:
+        eu = cluster[0]
+        cluster.advance("3s")
+        assert "  region us: direct, lag 0 ms" in lines_of(eu)
+        cluster.cut("eu", "us")
+        cluster.advance("20s")
+        regions = eu.status()["regions"]
+        assert (regions["us"]["via"], regions["ap"]["via"]) == ("ap", None)
+        assert 20_000 <= regions["us"]["silent_ms"] < 21_500
+        assert max(regions["us"]["lag_ms"], regions["ap"]["silent_ms"]) < 1_500
+        [line] = [line for line in lines_of(eu) if line.startswith("  region us")]
+        assert line.startswith("  region us: through ap, lag ")
+        assert line.endswith(("silent for 20 s", "silent for 21 s"))
+        [record] = records(eu, "link")
+        assert record["subject"] == "us"
+        assert record["text"].endswith("writes take a detour through ap")
+        metrics = exposition([eu.status()])
+        assert f'crdtcache_detour{{node="{eu.name}",region="us",via="ap"}} 1\n' in metrics
+        assert f'crdtcache_silent_seconds{{node="{eu.name}",region="us"}} 2' in metrics
+        cluster.heal()
+        cluster.advance("5s")
+        assert eu.status()["regions"]["us"]["via"] is None
+        assert not records(eu, "link")
+
+
+def test_a_region_that_is_cut_off_keeps_its_lag_and_has_one_condition_at_a_time():
+    with MemoryCluster(4, regions=["eu", "us"]) as cluster:
+        eu = cluster[0]
+        cluster.advance("3s")
+        cluster.cut("eu", "us")
+        cluster.advance("10s")
+        [record] = records(eu, "link")
+        assert "has been silent for 1" in record["text"]
+        assert not records(eu, "region")
+        cluster.advance("50s")
+        assert (len(records(eu, "link")), len(records(eu, "region"))) == (0, 1)
+        us = eu.status()["regions"]["us"]
+        assert 60_000 <= us["silent_ms"] < 62_000
+        assert 60_000 <= us["lag_ms"] < 62_000
+
+
+def test_two_regions_say_why_their_waits_are_slow_and_advise_forget_only_for_a_silent_member():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        eu = cluster[0]
+        role = eu.cached(key="role", partition_ttl="5s")(lambda: "member")
+        role()
+        cluster.advance("3s")
+        cluster.latency("1s", "eu", "us")
+        cluster.advance("6s")
+        [record] = records(eu, "link")
+        assert record["text"].startswith("the link to us is slow (a round trip takes up to 200")
+        assert "no third region offers a better way" in record["text"]
+        cluster.cut("eu", "us")
+        cluster.advance("4s")
+        assert records(eu, "partition-ttl")[0]["text"].endswith("do not arrive in time: check the network")
+        cluster.advance("15s")
+        assert "crdtcache forget" in records(eu, "partition-ttl")[0]["text"]
+
+
+def test_two_hosts_say_why_their_waits_are_slow():
+    with MemoryCluster(2) as cluster:
+        one, other = cluster
+        cluster.advance("5s")
+        assert not records(one, "link")
+        cluster.latency("150ms")
+        cluster.advance("5s")
+        [record] = records(one, "link")
+        assert record["text"].startswith(f"the link to {other.name} is slow (a round trip takes 30")
+        cluster.latency(0)
+        cluster.advance("5s")
+        assert not records(one, "link")
