@@ -28,6 +28,7 @@ COVERS = {
     "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
     "a_slow_link": "a log-out takes effect",
+    "a_bad_link": "A lossy link",
     "find_one_difference": "The way to",
     "deleted_stays_deleted": "each node: crdtcache",
     "wrong_clocks": "each node: crdtcache",
