@@ -29,7 +29,7 @@ from crdtcache.loading.routes.inputs import Input, RouteInputs
 
 #: FastAPI gives each of these to one parameter only. So the endpoint adds a parameter if the function has none.
 _NEEDED: Final = (Request, Response, BackgroundTasks)
-_URL: Final = ("method", "scheme", "root_path", "path", "raw_path")
+_URL: Final = ("method", "scheme", "root_path", "path")
 #: A cookie of Starlette's `SessionMiddleware`: its name and content, the time of signing, and the signature.
 _SIGNED_COOKIE: Final = re.compile(r"([^=]+=(ey[\w+/]+=*))\.[\w-]+\.[\w-]+")
 
@@ -88,7 +88,8 @@ class CachedRoute:
         result = get_typed_return_annotation(self._function)
         vars(endpoint)["__signature__"] = inspect.Signature(parameters, return_annotation=result)
         # A decorator above, such as dishka's, adds a parameter for the request unless the annotations show one.
-        endpoint.__annotations__ = {**endpoint.__annotations__, **self._added}
+        hints = {each.name: each.annotation for each in parameters if each.annotation is not each.empty}
+        endpoint.__annotations__ = hints if result is None else {**hints, "return": result}
         return as_page(endpoint)
 
     def _lookup(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _Lookup | None:
@@ -161,7 +162,8 @@ def _is_ignored(taken: Input, rule: KeyRule) -> bool:
 
 def _key(request: Request, headers: Headers, arguments: list[tuple[str, object]], rule: KeyRule) -> RequestKey:
     scope = request.scope
-    target = (*map(scope.get, _URL), *[value for name, value in headers if name == "host"])
+    raw_path = (scope.get("raw_path") or b"").partition(b"?")[0]  # some servers and test clients append the query
+    target = (*map(scope.get, _URL), raw_path, *[value for name, value in headers if name == "host"])
     held, address = rule.headers(headers)
     content = ""
     if "session" in scope and not rule.ignores_session():

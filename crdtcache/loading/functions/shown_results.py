@@ -61,7 +61,7 @@ class ShownResults:
         """Make the page that has just been rendered depend on the results that its request has read."""
         run = running()[-1]
         read = self._read(run)
-        if len(read) >= MOST_RESULTS:
+        if len(read) >= MOST_RESULTS - 1:  # an earlier lookup of the page may have taken one place
             return Tie(unstored=read[-1][0].rule.name)
         lists = SharedTagVersions(self._cache)
         for source, key, version in read:
@@ -73,8 +73,10 @@ class ShownResults:
     def _read(self, run: Run) -> list[tuple[Source, Hashable, object]]:
         """The results of this node that the request has read before `run` and in it, each with its version."""
         scope = request_scope.current()
-        before = scope.results if scope is not None else None
-        noted = [*(before or {}).copy().items(), *(run.results or {}).copy().items()]
+        before = {} if scope is None else dict(scope.results or {})  # other threads of the request may add to it
+        # An earlier lookup of a page has found none that suits this request, so that page is not shown.
+        noted = [(read, version) for read, version in before.items() if not read[0].rule.is_page]
+        noted += dict(run.results or {}).items()
         return [(source, key, version) for (source, key), version in noted if source.cache is self._cache]
 
     def _tie(self, run: Run, source: Source, key: Hashable, version: object, lists: SharedTagVersions) -> bool:

@@ -126,6 +126,24 @@ def test_a_result_that_suits_one_request_is_not_stored_below_a_decorator(result,
     assert cause in caplog.text
 
 
+def test_an_orm_object_is_not_stored_below_a_decorator(caplog):
+    orm = needed("sqlalchemy.orm")
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Note(Base):
+        __tablename__ = "notes"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+        def __repr__(self):
+            return f"Note({self.id})"
+
+    view = cached_view(Node())(lambda: [Note(id=1)])
+    assert statuses(flask_app(functools.wraps(view)(lambda: repr(view()))).test_client()) == [MISS, MISS]
+    assert "put cached_view above the decorator that renders them" in caplog.text
+
+
 @pytest.mark.parametrize(
     "order", ["response cached", "cached response", "cached etag response", "etag cached response"]
 )

@@ -72,6 +72,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.sampled
 @anywhere
 @pytest.mark.parametrize("regional", [False, True])
 def test_each_change_of_a_result_ends_its_page_in_another_region(serve, regional):
@@ -82,6 +83,7 @@ def test_each_change_of_a_result_ends_its_page_in_another_region(serve, regional
         for name, change in CHANGES.items():
             if regional and name == "refresh":
                 continue  # it replaces only the result of its own region
+            eu.price.invalidate("tea")  # the result that the other region replaces is then one of this region
             statuses(web)
             assert shown(web) == (database["tea"], HIT), name
             assert cluster.converged()
@@ -302,6 +304,7 @@ def test_a_function_below_two_pages_on_two_hosts_runs_once(serve):
     assert runs == [1]
 
 
+@pytest.mark.sampled
 @anywhere
 @pytest.mark.parametrize("key", ["price:{item}", None])
 def test_a_worker_ends_its_page_when_another_changes_a_result(serve, key):
