@@ -14,7 +14,7 @@ from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule
 from crdtcache.contrib.responses.visits import READS_SESSION, Visit
-from crdtcache.loading.routes.request_reads import Reads
+from crdtcache.loading.routes.request_reads import RequestReads
 from crdtcache.loading.routes.side_effects import State
 
 #: The attributes of a request in which middleware and dependencies leave what they have found.
@@ -98,7 +98,7 @@ class RouteVisit(Visit):
         scope = self.request.scope
         # Before Starlette 1.0, a session does not say whether it was read.
         was_read = "session" in scope and getattr(scope["session"], "accessed", True)
-        reads = Reads(self.request)
+        reads = RequestReads(self.request)
         yield
         attributes = reads.attributes()
         if "session" in attributes or (was_read and attributes & _LEFT_BY_OTHERS):

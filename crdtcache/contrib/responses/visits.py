@@ -9,7 +9,7 @@ from typing import Any, Final
 from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_credential_header
 from crdtcache.contrib.responses.pages import Page
 from crdtcache.contrib.responses.request_keys import SESSION, Headers, KeyRule
-from crdtcache.loading.routes.request_reads import ALL_HEADERS, Reads
+from crdtcache.loading.routes.request_reads import ALL_HEADERS, RequestReads
 from crdtcache.loading.routes.side_effects import State
 from crdtcache.loading.transactions import tracking
 
@@ -84,7 +84,7 @@ class Visit:
     def _running(self) -> Iterator[None]:
         self.has_run = True
         before = self.state()
-        reads = Reads(self.request)
+        reads = RequestReads(self.request)
         try:
             with self.watching_session() if self.rule.ignores_session(self.session_cookie) else nullcontext():
                 yield
@@ -98,7 +98,7 @@ class Visit:
             if value != before[effect]:
                 self.obstacle = effect
 
-    def _note_reads(self, reads: Reads) -> None:
+    def _note_reads(self, reads: RequestReads) -> None:
         attributes, headers = reads.attributes(), reads.headers()
         self.has_read_address = bool(attributes & _OF_ADDRESS or headers & {*ADDRESS_HEADERS, ALL_HEADERS})
         headers.update(_HEADER_OF[name] for name in attributes & _HEADER_OF.keys())

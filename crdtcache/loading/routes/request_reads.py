@@ -25,7 +25,7 @@ ALL_HEADERS: Final = "*"
 _READS: Final = "_crdtcache_reads"
 
 
-class Reads:
+class RequestReads:
     """The attributes and headers of `request` that are read from now on."""
 
     def __init__(self, request: Any) -> None:
