@@ -80,7 +80,7 @@ class Window:
         return self.full and self._excess >= self._step
 
     @property
-    def has_spare_room(self) -> bool:
+    def has_idle_room(self) -> bool:
         """Whether more bytes can be sent without a queue that would delay the next ones."""
         return not (self.full or (self._is_delayed and 2 * (self._sent - self._arrived) >= self.size))
 
