@@ -41,3 +41,16 @@ def test_no_deploy_kill_or_scale_in_logs_a_user_out_or_in(supervisor, server, fr
         command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False, timeout=800
     )
     assert drill.returncode == 0, drill.stdout + drill.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("framework", ["django", "flask", "fastapi"])
+def test_one_url_takes_a_service_to_three_regions(framework):
+    needed(framework)
+    if not has_namespaces():
+        pytest.skip("needs root on Linux, iproute2 and util-linux")
+    command = [sys.executable, "-m", "tests.system.drill.regions", framework]
+    drill = subprocess.run(
+        command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False, timeout=800
+    )
+    assert drill.returncode == 0, drill.stdout + drill.stderr
