@@ -116,9 +116,17 @@ class RouteVisit(Visit):
             if ASK_EACH_TIME in headers and "cache-control" in dict(added):
                 headers.remove(ASK_EACH_TIME)
             headers = added + headers
-        response = Response(page.body, page.status)
-        response.raw_headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
-        return response
+        return _PageResponse(page, headers)
+
+
+class _PageResponse(Response):
+    """A response that is complete. The constructor of `Response` would work out headers, only to have them replaced."""
+
+    def __init__(self, page: Page, headers: Headers) -> None:
+        self.status_code = page.status
+        self.body = page.body
+        self.background = None
+        self.raw_headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
 
 
 def decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:

@@ -12,14 +12,13 @@ from __future__ import annotations
 import functools
 import hashlib
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote_plus
 
-import msgpack
-
 from crdtcache.contrib.responses import known_names
+from crdtcache.core.entry import pack
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.keys.call_keys import item_for
 from crdtcache.values.format import encode_tree
@@ -54,10 +53,13 @@ class RequestKey(NamedTuple):
     #: The headers with the client's address. They are no part of the digest.
     address: Headers
 
-    def digest(self, tags: Iterable[str] = ()) -> str:
+    def digest(self, tags: Collection[str] = ()) -> str:
         """Text that is equal on all hosts, and that shows no credential."""
         parts = (_FORMAT, self.target, self.query, self.headers, ascii(self.arguments), self.session)
-        return digest_of(msgpack.packb((parts, sorted(map(str, tags))), unicode_errors="surrogatepass"))
+        try:
+            return digest_of(pack((parts, sorted(map(str, tags)) if tags else ())))
+        except UnicodeEncodeError:  # a path or tag with a lone surrogate
+            return digest_of(ascii((parts, sorted(map(str, tags)))).encode())
 
     def address_digest(self) -> str:
         """As `digest`, for the client's address alone."""
