@@ -278,6 +278,7 @@ class Simulation:
         - "cut": no packet passes between the place and the other hosts, and nobody is told.
         - "delay": these packets take `by` longer.
         - "loss": the share `by` of these packets is lost, and TCP sends them again after 200 ms or more.
+        - "throttle": each of these connections carries only `by` bytes a second, and the rest queues up.
         - "reject": these connections are reset and new ones refused, so each side seems killed to the other.
         - "flap": these connections are reset at intervals of `by`, and lose what is in flight.
         - "choke": only small packets pass, as with a wrong MTU. So a connection opens, and then hangs.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -21,11 +21,11 @@ from crdtcache.testing.virtual.system import System
 FAULTS: Final = ("cut", "delay", "crash", "kill", "pause", "skew", "deploy")
 """The kinds that `chaos` draws by default."""
 
-_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power", "loss", "stutter", "reject")
-OF_LINKS: Final = ("cut", "reject", "delay", "flap", "choke", "loss")
+_KINDS: Final = (*FAULTS, "flap", "choke", "stall", "power", "loss", "stutter", "reject", "throttle")
+OF_LINKS: Final = ("cut", "reject", "delay", "flap", "choke", "loss", "throttle")
 _OF_ONE_PROCESS: Final = ("kill", "stall")
 _RESTARTS: Final = ("crash", "power", "deploy")
-_WITH_AMOUNT: Final = ("delay", "skew", "flap", "loss", "stutter")
+_WITH_AMOUNT: Final = ("delay", "skew", "flap", "loss", "stutter", "throttle")
 _AWAKE_S: Final = 0.05  # how long a host that stutters runs between its pauses
 
 
@@ -52,6 +52,8 @@ class Order:
         check_kind(self.kind)
         if self.kind == "loss" and not 0 < self.by_s < 1:
             raise ConfigError("a loss needs the share of the packets that are lost, such as by=0.05")
+        if self.kind == "throttle" and self.by_s < 1:
+            raise ConfigError("a throttle needs the bytes that pass in a second, such as by=100_000")
         amount_s = abs(self.by_s) if self.kind == "skew" else self.by_s
         if self.kind in _WITH_AMOUNT and amount_s <= 0:
             raise ConfigError(f"a {self.kind} needs its amount in seconds, such as by=0.5")
@@ -85,6 +87,7 @@ class Faults:
         self._observers = observers
         self._delays_ms: Counter[tuple[int, int]] = Counter()
         self._losses_ppm: Counter[tuple[int, int]] = Counter()
+        self._rates: defaultdict[tuple[int, int], list[int]] = defaultdict(list)  # the least one applies
 
     def begin(self, order: Order) -> None:
         """Begin a fault at once, from any simulated thread. Raises `ConfigError` for one that would do nothing."""
@@ -138,6 +141,8 @@ class Faults:
                 self._slow_down(links, self._delays_ms, round(1_000 * fault.by), undo)
             case "loss":
                 self._slow_down(links, self._losses_ppm, round(1_000_000 * fault.by), undo)
+            case "throttle":
+                on_each(partial(self._throttle, round(fault.by)), partial(self._unthrottle, round(fault.by)))
             case "flap":
                 self._scheduler.spawn(self._scheduler.test.process, "the resets", partial(self._flap, fault, links))
 
@@ -188,10 +193,22 @@ class Faults:
         def add(more: int) -> None:
             for link in links:
                 amounts[link] += more
-                self._network.slow_down(*link, delay_ms=self._delays_ms[link], loss_ppm=self._losses_ppm[link])
+                self._shape(link)
 
         add(amount)
         undo.callback(add, -amount)
+
+    def _throttle(self, rate: int, one: int, other: int) -> None:
+        self._rates[one, other].append(rate)
+        self._shape((one, other))
+
+    def _unthrottle(self, rate: int, one: int, other: int) -> None:
+        self._rates[one, other].remove(rate)
+        self._shape((one, other))
+
+    def _shape(self, link: tuple[int, int]) -> None:
+        rate = min(self._rates[link], default=0)
+        self._network.slow_down(*link, delay_ms=self._delays_ms[link], loss_ppm=self._losses_ppm[link], rate=rate)
 
     def _skew(self, host: Host, by_ms: int) -> None:
         host.machine.clock.step(self._scheduler.engine.now, by_ms)

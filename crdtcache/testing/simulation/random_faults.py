@@ -92,6 +92,8 @@ class RandomFaults:
         by_s = 0.02 * 50 ** draw.random()
         if kind == "skew":
             by_s = draw.choice((-1, 1)) * 0.1 * 1_000 ** draw.random()
+        if kind == "throttle":
+            by_s = 10_000 * 100 ** draw.random()
         host = target or draw.choice(self._hosts)
         region = [each for each in self._hosts if each.machine.region == host.machine.region]
         strikes_region = kind in OF_LINKS and len(region) < len(self._hosts) and draw.random() < 0.5

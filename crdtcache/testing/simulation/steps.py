@@ -44,6 +44,8 @@ class Fault:
             words.append(f"towards {', '.join(self.towards)}")
         if self.kind == "loss":
             words.append(f"of {self.by:.0%}")
+        elif self.kind == "throttle":
+            words.append(f"to {self.by:,.0f} bytes a second")
         elif self.by:
             words.append(f"by {self.by:+.2f} s")
         if self.ended is not None and self.kind != "kill":

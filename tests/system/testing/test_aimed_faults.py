@@ -56,6 +56,19 @@ def test_a_lossy_or_stuttering_host_answers_late_until_the_fault_ends(kind, by):
         assert max(sim.call(write_to_all, at="node-1") for _ in range(5)) < 0.02
 
 
+def test_a_throttled_link_takes_its_time_for_many_bytes_until_the_fault_ends():
+    def write_much(node):
+        node["large"] = random.randbytes(50_000)
+        return node.wait_replicated(to="all").elapsed
+
+    with Simulation(itself, 2, regions=["eu", "us"]) as sim:
+        sim.fault("throttle", "eu", 3, by=50_000)
+        assert sim.call(write_to_all, at="eu") < 0.2
+        assert 1 < sim.call(write_much, at="eu") < 2
+        sim.settle()
+        assert sim.call(write_much, at="eu") < 0.5
+
+
 def test_a_flapping_link_breaks_again_and_again():
     with Simulation(itself, 2, regions=["eu", "us"]) as sim:
         sim.fault("flap", "eu", 9, by=3)
