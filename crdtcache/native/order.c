@@ -222,7 +222,7 @@ void order_hide_all(Table *table)
 void order_inherit(Table *table, Record *record, bool used)
 {
     if (record->group == NEW_SESSIONS) {
-        move_to_group(table, record, NEW_SESSIONS, true);
+        move_to_group(table, record, used ? USED_SESSIONS : NEW_SESSIONS, true);
     } else if (!table->is_sieve || is_apart(record->group)) {
         if (record->group == UNUSED)
             move_to_group(table, record, used ? OLD : UNUSED, true);
@@ -240,6 +240,12 @@ void order_demote(Table *table, Record *record)
 {
     if (!table->is_sieve && (record->group == YOUNG || record->group == OLD))
         move_to_group(table, record, OLD, true);
+}
+
+void order_mark_session_new(Table *table, Record *record)
+{
+    if (record->group == USED_SESSIONS)
+        move_to_group(table, record, NEW_SESSIONS, false);
 }
 
 bool order_is_used(const Table *table, const Record *record)

@@ -103,6 +103,7 @@ void order_promote(Table *table, Record *record);
 void order_grew(Table *table, int64_t count, int64_t size);
 void order_inherit(Table *table, Record *record, bool used);
 void order_demote(Table *table, Record *record);
+void order_mark_session_new(Table *table, Record *record);
 void order_make_old(Table *table, int64_t count);
 bool order_is_used(const Table *table, const Record *record);
 

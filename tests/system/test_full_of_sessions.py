@@ -6,6 +6,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.process import request_scope
 from crdtcache.testing import FakeClock, Simulation, sleep
 
 LIMITS = pytest.mark.parametrize("limit", [{"maxsize": 200}, {"max_bytes": 200_000}], ids=str)
@@ -144,3 +145,18 @@ def test_cleared_pages_that_wait_for_their_removal_end_no_session():
     carts.set("bob", "c" * 300_000)
     assert carts.get("ada") == "tea"
     assert not Site(cache).complains()
+
+
+def save_in_the_first_request(site, count):
+    for _ in range(count):
+        request = request_scope.begin({}, site)
+        site.sessions.save(site.sessions.log_in("guest"), {"cart": "tea"})
+        request_scope.end(request, site)
+
+
+def test_a_save_by_the_first_request_is_no_use():
+    site = Site(Node(maxsize=100))
+    regulars = site.log_in(10)
+    assert site.found(regulars) == 10
+    save_in_the_first_request(site, 300)
+    assert site.found(regulars) == 10

@@ -4,6 +4,7 @@ first_use        starts a node at its first use
 outages          how long an adapter waits for a silent replica, and what it does then
 text_options     reads options that are given as text
 rewrites         turns the `set` of an unchanged value into a touch
+new_sessions     tells whether a session is saved by the request that began it
 held_hits        counts the hits of rate limits with few writes
 request_writes   lets a request wait once, at its end, for all its writes
 served_nodes     which nodes a middleware or a probe looks after

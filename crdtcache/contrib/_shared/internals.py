@@ -16,6 +16,7 @@ from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.private import is_private
 from crdtcache.config.settings import Settings
 from crdtcache.config.times_and_sizes import Default, Seconds
+from crdtcache.contrib._shared.new_sessions import is_saved_by_its_first_request
 from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Value, Version, may_flag
 from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.map.source_lag import SourceLag
@@ -182,6 +183,11 @@ class Internals:
     def flag_session(self, key: Any) -> None:
         """Have all replicas keep the value that was just stored as a session."""
         self._loads.sliding.flag_saved(key)
+
+    def note_session_saved(self, key: str) -> None:
+        """Keep a save by the request that began the session `key` from counting as a use."""
+        if is_saved_by_its_first_request(key):
+            self._loads.sliding.mark_new(key)
 
     def note_session_read(self, key: Any, entry: Entry | None = None) -> None:
         """Note that `key` was just read as a session. Its `entry`, if the caller has it, can save a lookup."""

@@ -8,6 +8,9 @@ version, as that of a touch does. Earlier releases store the bit and pass it on.
 Reads write nothing while the sessions fit their share. Beyond it, a session that is only read would soon be left on the
 replica that reads it. So such a read is logged too, once for each quarter of the sessions that is evicted.
 
+A save by the request that began a session is no use of it, and a record says so. The next read of such a session is
+logged, so that all replicas learn that its user has come back.
+
 Decision: the bit is added to the touch stamp that the entry has. So a flag never beats a concurrent change of the
 expiry, and two replicas that flag an entry get the same result. Refused: a bit in the version, as for a pin. A stored
 session could then be flagged only by a write, which would undo a concurrent log-out. And earlier releases would no
@@ -16,18 +19,22 @@ longer see from its ghost that a session has tags.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Final
 
 from crdtcache.core import shares
-from crdtcache.core.clock import SESSION, Reading
+from crdtcache.core.clock import NEW_SESSION, SESSION, Reading
 from crdtcache.core.entry import GHOST, LIVE, STATE, TOUCH, Entry, Key, as_session, is_session, may_flag, order_of
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.map.tag_lifetime import is_shared
 from crdtcache.core.value_transfer.fetches import Fetches
-from crdtcache.core.wire.messages import ItemColumns
+from crdtcache.core.wire.messages import ItemColumns, UsedSessions
 
 _LATELY_MS: Final = 3_600_000
+_MOST_NAMED: Final = 4_096  # the used sessions that each peer names to a joiner
+_NAMED_AT_ONCE: Final = 256
+_MOST_NEW: Final = 4_096  # a user comes back within seconds, so the latest new sessions are enough
 
 
 class SessionFlags:
@@ -38,6 +45,7 @@ class SessionFlags:
         self._fetches = fetches
         self._read: dict[Key, None] = {}  # the sessions whose reads any replica has logged lately
         self._evicted = 0  # the count of evicted sessions when `_read` was last emptied
+        self._new: OrderedDict[Key, None] = OrderedDict()  # the latest of `mark_new`, until a read of them is logged
 
     def flag(self, key: Key, reading: Reading) -> None:
         """Flag the entry of `key` on all replicas, unless it is flagged, pinned or a counter."""
@@ -46,12 +54,41 @@ class SessionFlags:
             self._map.log_unchanged(key, entry, reading, SESSION)
             self._flag_here(key, entry, reading)
 
+    def mark_new(self, key: Key, reading: Reading) -> None:
+        """Tell all replicas that only the request that began the session `key` has used it so far."""
+        self.flag(key, reading)
+        entry = self._map.visible(key, reading)
+        if entry is not None and is_session(entry):
+            self._map.log_unchanged(key, entry, reading, NEW_SESSION)
+            self._mark_new_here(key)
+
+    def _mark_new_here(self, key: Key) -> None:
+        self._map.table.mark_session_new(key)
+        self._new[key] = None
+        if len(self._new) > _MOST_NEW:
+            self._new.popitem(last=False)
+
+    def for_a_joiner(self) -> list[UsedSessions]:
+        """The messages that name the latest used sessions to a joiner that has just become ready.
+
+        A bootstrap marks all that its source has used. But the reads of other replicas are missing there, and a small
+        map often arrives by deltas instead.
+        """
+        keys = self._map.table.used_sessions()[:_MOST_NAMED]
+        return [UsedSessions(keys[start : start + _NAMED_AT_ONCE]) for start in range(0, len(keys), _NAMED_AT_ONCE)]
+
+    def logs_reads(self, now_ms: int) -> bool:
+        """Whether `note_read` may log the read of any key."""
+        return bool(self._new) or self.are_evicted(now_ms)
+
     def is_news(self, key: Key, now_ms: int) -> bool:
         """Whether other replicas must hear that `key` was read as a session."""
         entry = self._map.table.entries.get(key)
         if entry is None:
             return False
-        return self._lacks_flag(key, entry) or (self.are_evicted(now_ms) and self._is_at_risk(key, entry))
+        if key in self._new or self._lacks_flag(key, entry):
+            return True
+        return self.are_evicted(now_ms) and self._is_at_risk(key, entry)
 
     def are_evicted(self, now_ms: int) -> bool:
         """Whether this replica has lately evicted a session."""
@@ -59,11 +96,12 @@ class SessionFlags:
         return evicted_ms is not None and now_ms - evicted_ms < _LATELY_MS
 
     def note_read(self, key: Key, reading: Reading) -> None:
-        """Log a read of `key` if it is a session that other replicas may soon evict."""
-        if not self.are_evicted(reading.wall_ms):
+        """Log a read of `key` if it is a session that other replicas may soon evict, or take for new."""
+        is_first = key in self._new
+        if not (is_first or self.are_evicted(reading.wall_ms)):
             return
         entry = self._map.visible(key, reading)
-        if entry is not None and self._is_at_risk(key, entry):
+        if entry is not None and (is_first or self._is_at_risk(key, entry)):
             self._map.log_unchanged(key, entry, reading)
             self._remember_read(key)
 
@@ -93,6 +131,8 @@ class SessionFlags:
         elif not stamp & SESSION:
             self._map.table.promote(key)
             self._remember_read(key)
+        if stamp & NEW_SESSION == NEW_SESSION:
+            self._mark_new_here(key)
         self._fetches.forget_denial(key)  # a follower may have given the value back; rule "uses" (N10)
         self._fetch(key, entry, reading)
 
@@ -123,6 +163,9 @@ class SessionFlags:
         return evicted > shares.SESSION_TURNOVER * self._map.table.budget.sessions
 
     def _remember_read(self, key: Key) -> None:
+        if key in self._new:  # this read may come long before any eviction
+            del self._new[key]
+            return
         if self._has_turned_over() or len(self._read) > len(self._map.table.entries):
             self._read = {}
             self._evicted = self._map.journal.evicted_sessions

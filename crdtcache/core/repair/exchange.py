@@ -479,21 +479,33 @@ class Repair:
     def _by_use(self, sent: list[dict[Key, None]]) -> Iterator[list[Key]]:
         """The values that a joiner gets first, the most recently used first. Their keys are added to `sent`."""
         table, most = self._map.table, self._map.tuning.window_entries
+        yield from self._used_sessions(sent)
+        sent_sessions = [each for each in sent if each]
         if needs_order(table.budget, self._their_max_bytes):
             keys = table.snapshot(by_use=True, latest_first=True)
         else:
             keys = iter(table.recent(len(table.entries) // _FIRST))
         while batch := list(islice(keys, most)):
-            if len(sent[-1]) >= _MOST_IN_DICT:
-                sent.append({})
-            sent[-1].update(dict.fromkeys(batch))
+            for each in sent_sessions:
+                batch = list(filterfalse(each.__contains__, batch))
+            _note_sent(sent, batch)
             used, unused = list(filter(table.is_used, batch)), list(filterfalse(table.is_used, batch))
             if used:
-                self.windows.used = True
-                yield used
-                self.windows.used = False
-            if unused:
+                yield from self._as_used(used)
+            if unused or not used:  # an empty batch ends a long step
                 yield unused
+
+    def _used_sessions(self, sent: list[dict[Key, None]]) -> Iterator[list[Key]]:
+        """A joiner must learn of all used sessions (V6), also while there is room. Their keys are added to `sent`."""
+        sessions = iter(self._map.table.used_sessions())
+        while batch := list(islice(sessions, self._map.tuning.window_entries)):
+            _note_sent(sent, batch)
+            yield from self._as_used(batch)
+
+    def _as_used(self, keys: list[Key]) -> Iterator[list[Key]]:
+        self.windows.used = True
+        yield keys
+        self.windows.used = False
 
     def _dead(self) -> Iterator[list[Key]]:
         """Yield, in batches, the keys of the tombstones that the peer has not accounted for.
@@ -513,3 +525,9 @@ class Repair:
                     batch.append(key)
             for start in range(0, max(1, len(batch)), most):
                 yield batch[start : start + most]
+
+
+def _note_sent(sent: list[dict[Key, None]], keys: list[Key]) -> None:
+    if len(sent[-1]) >= _MOST_IN_DICT:
+        sent.append({})
+    sent[-1].update(dict.fromkeys(keys))

@@ -1,10 +1,8 @@
 """Keeps other values from evicting log-in sessions (V6), as long as these fit their share of the cache.
 
-No other value displaces one while they fit their share of the cache.
-
 Beyond that share (`Budget.evicts_sessions`), the earliest one of the larger of two groups is evicted:
 
-    new    not read, saved or extended since they came, in the order of their arrival
+    new    not read, saved or extended since their first request, in the order of their arrival
     used   all others, the least recently used first
 
 So a flood of sessions to which nobody returns displaces its own kind, and new log-ins still have half of the room.
@@ -57,6 +55,12 @@ class SessionGroups:
                 raise
         return entry
 
+    def mark_new(self, key: Key) -> None:
+        """Take back the uses of `key`."""
+        if (entry := self.used.get(key)) is not None:
+            self.new.put(key, entry, self.used.sizes[key])
+            self.used.remove(key)
+
     def remove(self, key: Key) -> bool:
         """Remove `key`, and return whether it was a session."""
         return self.new.remove(key) or self.used.remove(key)
@@ -66,13 +70,15 @@ class SessionGroups:
         self.new.clear()
         self.used.clear()
 
-    def inherit(self, keys: Iterable[Key]) -> None:
+    def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
         """Take over the order of another table, whose `keys` come with the most recently used first.
 
         Rule: "inherited order" (V3).
         """
         for key in filter(self.new.__contains__, keys):
-            self.new.move_to_end(key, last=False)
+            if used:
+                self.promote(key)
+            (self.used if used else self.new).move_to_end(key, last=False)
 
     def oldest(self) -> Key:
         """The session that is evicted next. There must be one."""

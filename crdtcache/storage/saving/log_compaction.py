@@ -23,8 +23,13 @@ _PIECE_ROWS: Final = 32
 
 def order_of_use(replica: Replica) -> Iterator[bytes]:
     """The rows that save the order of use. Call it under the lock of the node, and iterate without."""
-    is_used = replica.table.is_used
-    in_memory = batches(replica.table.snapshot(by_use=True), replica.tuning.step_entries)
+    table = replica.table
+    used_sessions = set(table.used_sessions())
+
+    def is_used(key: Key) -> bool:
+        return table.is_used(key) or key in used_sessions
+
+    in_memory = batches(table.snapshot(by_use=True), replica.tuning.step_entries)
     return (encode_used(list(filter(is_used, keys)), list(filterfalse(is_used, keys))) for keys in in_memory)
 
 

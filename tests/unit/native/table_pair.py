@@ -181,6 +181,7 @@ class TablePair:
         self.same(lambda table: table.budget.reserve(size))
         self.same(lambda table: table.age(choice))
         self.same(lambda table: [table.demote(key) for key in table.recent(choice)])
+        self.same(lambda table: [table.mark_session_new(key) for key in table.used_sessions()[:choice]])
         self.same(
             lambda table: table.rest() if choice < 2 else table.hide_all() if choice == 2 else table.rebuild(shows)
         )
