@@ -100,6 +100,7 @@ class Saver:
         self._lock_file = -1
         # The seconds since the thread last made progress, and the time at which `poll` last added to them.
         self._stalled_s = self._polled_s = 0.0
+        self._polled_steps = 0
         self._commits = Commits()
         self._waiting: dict[int, None] = {}  # threads that wait for a commit
         self._writer: LogWriter | None = None  # set while `_save` is running
@@ -142,16 +143,22 @@ class Saver:
         self._commits.wanted.set()
 
     def poll(self) -> None:
-        """Report a failure if a save has long made no progress, since a hanging disk raises no error.
+        """Report a failure if a save or a load has long made no progress, since a hanging disk raises no error.
 
         Call it often. At most one second is counted between two calls, so that a paused process does not blame its
         disk. It also keeps the dict of unsaved changes small.
         """
         before_s, self._polled_s = self._polled_s, time.monotonic()
-        self._stalled_s += min(self._polled_s - before_s, 1.0) if self.state == "saving" else 0.0
-        if self._stalled_s > TIMEOUTS.hung_disk_s:
+        if self.is_loading and self._polled_steps != self.progress.steps:
+            self._polled_steps = self.progress.steps
             self._stalled_s = 0.0
-            self._fails(TimeoutError(f"the disk has not answered for {TIMEOUTS.hung_disk_s:g} s"))
+        elif self.is_loading or self.state == "saving":
+            self._stalled_s += min(self._polled_s - before_s, 1.0)
+        limit_s = TIMEOUTS.hung_start_s if self.is_loading else TIMEOUTS.hung_disk_s
+        if self._stalled_s > limit_s:
+            self._stalled_s = 0.0
+            self._is_loading = False  # so that the node can become ready without the rest
+            self._fails(TimeoutError(f"the disk has not answered for {limit_s:g} s"))
         if (writer := self._writer) is not None:
             writer.end_part()
 

@@ -16,6 +16,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.network import control_client
+from crdtcache.node import assembly_of
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.timeouts import TIMEOUTS
 from tests.system.followers.support import replicas_in
@@ -72,6 +73,23 @@ def test_a_start_goes_on_without_a_disk_that_hangs(folder, monkeypatch, disk_ans
         assert condition.endswith("the disk has not answered for 0.3 s")
         disk_answers.set()
         eventually(lambda: len(node) == COUNT and not node.status()["conditions"])
+
+
+def test_a_node_that_takes_over_a_folder_gives_it_up_if_it_hangs(folder, monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "hung_start_s", 0.3)
+    answers = threading.Event()
+    with (
+        Node(listen=None, control=False, path=folder) as first,
+        Node(listen=None, control=False, path=folder) as second,
+    ):
+        before_each_value(monkeypatch, answers.wait)
+        first.close()
+        try:
+            eventually(lambda: any(text.endswith("not answered for 0.3 s") for text in second.status()["conditions"]))
+            eventually(lambda: not assembly_of(second).roles.disk.is_loading)
+        finally:
+            answers.set()
+        eventually(lambda: len(second) == COUNT and not second.status()["conditions"])
 
 
 def test_a_node_that_reads_its_folder_is_not_ready_and_says_how_far_it_is(folder, monkeypatch, caplog, disk_answers):
