@@ -77,7 +77,7 @@ class _Ids:
     def of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[Any]:
         """The ids of a call, each once."""
         ids = self.given(args, kwargs)
-        if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
+        if type(ids) is not list and (isinstance(ids, str | bytes) or not isinstance(ids, Iterable)):
             raise ArgumentTypeError(
                 f"the argument {self.name} of {self.function} is a {type(ids).__name__}, and a list of ids is needed; "
                 f"if another parameter takes the list, name {{{self.name}}} in key=, or write ignore=[{self.name!r}] "
@@ -188,6 +188,10 @@ class _BatchMiss(Miss):
         return functools.partial(self._function.__wrapped__, *args, **kwargs)
 
     def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:
+        if type(result) is dict and len(result) == len(loads):
+            rows = [result.get(self._ids[load.key], MISSING) for load in loads]
+            if not any(row is MISSING for row in rows):  # the usual result has just the ids that were asked for
+                return rows
         if not isinstance(result, Mapping):
             name, kind = self._function.ids.function, type(result).__name__
             raise ArgumentTypeError(
