@@ -62,7 +62,7 @@ def lacking(product: type, model: type) -> list[str]:
             found.append(name)
         elif callable(modelled := getattr(model, plain)):
             known = {*parameters(modelled), *words(OTHER_OPTIONS)}
-            known |= {*loading.CachedOptions._fields} if "options" in known else set()
+            known |= {*loading.Options._fields} if "options" in known else set()
             options = [each.name for each in parameters(method).values() if each.default is not each.empty]
             found += [f"{name}({option}=)" for option in options if option not in known and option[0] != "_"]
     return found
