@@ -18,6 +18,7 @@ from crdtcache import JoinRefused, Node, startup
 from crdtcache.config import addresses, unread_variables
 from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.network.connecting import tcp_sockets
+from crdtcache.testing import Simulation, sleep
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 
@@ -181,3 +182,13 @@ def test_the_child_of_a_pool_sees_what_was_written_before_its_first_use(peer, tm
     )
     assert done.stdout == "200\n", done.stderr
     assert [value for key, value in peer.items() if key.startswith("child:")] == [200]
+
+
+def test_each_simulated_host_gets_a_node_of_its_own(tmp_path, monkeypatch):
+    (tmp_path / "connecting_service.py").write_text("import crdtcache\ncache = crdtcache.connect()\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    with Simulation("connecting_service", 2) as sim:
+        one, other = sim.hosts
+        sim.call(lambda service: service.cache.set("writer", service.cache.name), at=one)
+        sleep(1)
+        assert sim.call(lambda service: service.cache["writer"] != service.cache.name, at=other)

@@ -67,3 +67,15 @@ def test_a_node_lives_across_cells():
         assert "text/html" in shown.outputs[0]["data"]
         assert [cell.outputs[0]["text"] for cell in said] == ["True\n", "True 2\n", "False 2\n"]
         eventually(lambda: outside.get("cell") == 2)
+
+
+def test_a_cell_that_connects_again_keeps_its_node(monkeypatch):
+    with Node(listen="127.0.0.1:0") as outside:
+        outside["outside"] = 1
+        monkeypatch.setenv("CRDTCACHE_URL", f"crdtcache://{outside.status()['address']}?listen=none")
+        cell = "import crdtcache\ncache = crdtcache.connect()\nprint(cache['outside'], cache.running, id(cache))"
+        notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(cell) for _ in range(2)])
+        execute(notebook)
+    first, second = (each.outputs[0]["text"] for each in notebook.cells)
+    assert first.startswith("1 True ")
+    assert second == first
