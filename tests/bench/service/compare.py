@@ -1,4 +1,4 @@
-"""Requests a second beside Redis, and the hit ratio below which Redis wins: `python -m tests.bench.service.compare`."""
+"""The time of a request beside Redis, and the hit ratio below which Redis wins: `python -m tests.bench.service.compare`."""
 
 from __future__ import annotations
 
@@ -67,14 +67,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=4, help="default: %(default)s")
     parser.add_argument("--seconds", type=int, default=2, help="of each run; default: %(default)s")
     chosen = parser.parse_args()
-    print(f"| | invalidations in a request | hits | requests a second | ratio to {' | ratio to '.join(RIVALS)} |")
+    print("A cost is the time of a request, divided by that on Redis. Below 1, crdtcache is cheaper.\n")
+    print(f"| | invalidations in a request | hits | requests a second | cost, to {' | cost, to '.join(RIVALS)} |")
     print("|---|---|---|---|---|---|")
     verdicts = []
     for framework in SERVERS:
         rows = list(measure(framework, chosen.rounds, chosen.seconds))
         for row in rows:
-            ratios = " | ".join(f"{ratio:.2f}" for ratio in row.ratios.values())
-            print(f"| {framework} | {row.invalidations} | {100 * row.hit_ratio:.0f} % | {row.rate:,.0f} | {ratios} |")
+            costs = " | ".join(f"{1 / ratio:.2f}" for ratio in row.ratios.values())
+            print(f"| {framework} | {row.invalidations} | {100 * row.hit_ratio:.0f} % | {row.rate:,.0f} | {costs} |")
         verdicts.append(f"{framework}: {', and '.join(break_even(rows, rival) for rival in RIVALS)}.")
     print("", *verdicts, sep="\n")
 
