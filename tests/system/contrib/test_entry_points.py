@@ -247,7 +247,8 @@ COLUMNS = (
     waits_for_all_regions,
     bounds_staleness,
 )
-TABLE = {name: cells for name, *cells in rows("docs/guarantees.md", "entry point")}
+# The first guarantee holds everywhere, so the page states it above its table.
+TABLE = {name: ["yes", *cells] for name, *cells in rows("docs/guarantees.md", "entry point")}
 CELLS = [
     pytest.param(role, make, check, cell.strip("`"), id=f"{name}-{number}-{role}-{check.__name__}")
     for name, cells in TABLE.items()

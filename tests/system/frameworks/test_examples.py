@@ -57,7 +57,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         async def main():
             async with app.router.lifespan_context(app) as state:
-                assert state["crdtcache"]["known"] == 1
+                assert cache["known"] == 1
                 assert await ask("GET", state) == b"7" and cache["price:tea"] == 7
                 assert await ask("GET", state, b"bob") == b"7" and load_price.cache_info().hits == 1
                 assert await ask("PUT", state, b"bob") == b"null" and "price:tea" not in cache
@@ -149,8 +149,8 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert [each.get("/token").json() for each in (ada, bob)] == [None, "bob"]
         engine.dispose()
     """,
-    ("docs/frameworks.md", "cache.wait_ready()"): """
-        assert cache["known"] == 1
+    ("docs/frameworks.md", "have filled this process"): """
+        assert app.test_client().get("/readyz").text == "ready\\n" and cache["known"] == 1
     """,
     ("docs/frameworks.md", "Celery("): """
         assert price(2.0, "USD") == price.apply([2.0, "USD"]).get() == 2.2
