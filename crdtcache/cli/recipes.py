@@ -1,6 +1,6 @@
 """The files that deploy a service with Kubernetes, Docker Compose or systemd, as `crdtcache init` prints them.
 
-This is their only copy: docs/production.md explains them, and tests/system/drill runs them. They assume a service on
+This is their only copy: docs/deploying.md explains them, and tests/system/drill runs them. They assume a service on
 port 8000 with the probe at /readyz. None of them has the secret.
 """
 

@@ -140,7 +140,7 @@ def drill_units(site):
 
 def run_inside(chosen):
     checkout = chosen.checkout.resolve()
-    page = (checkout / "docs/production.md").read_text()
+    page = "".join((checkout / "docs" / name).read_text() for name in ("production.md", "deploying.md"))
     has_pods = chosen.supervisor == "kubernetes"
     recipe = (recipes.kubernetes if has_pods else recipes.systemd)(page, chosen.framework)
     site = Site(recipe, checkout, has_pods=has_pods)
