@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import Axis, heals, seconds, short
 from crdtcache.testing.pictures.svg import COLOURS, Drawing
@@ -9,7 +11,7 @@ from sim.checks.oracle import Write
 from sim.engine.plan import Plan
 from sim.reports.record import Recording
 
-__all__ = ["cuts_of", "in_words", "mark", "named", "verticals"]
+__all__ = ["cuts_of", "in_region", "in_words", "mark", "named", "verticals"]
 
 
 def mark(drawing: Drawing, axis: Axis, write: Write, y: float, radius: float, css: str, tip: str = "") -> None:
@@ -32,6 +34,13 @@ def named(write: Write) -> str:
 def in_words(write: Write) -> str:
     """A write in words: its value, its node and its time."""
     return f"{named(write)} of n{write.node} at {seconds(write.at)}"
+
+
+def in_region(plan: Plan, nodes: Iterable[int], name: str) -> str:
+    """The label of a row of `nodes`. It begins with their region, if they share one and the plan has several."""
+    regions = {plan.machines[node].region_name for node in nodes}
+    has_other_regions = any(machine.region_name not in regions for machine in plan.machines)
+    return f"{short(regions.pop(), 8)} {name}" if len(regions) == 1 and has_other_regions else name
 
 
 def cuts_of(plan: Plan) -> list[tuple[int, int]]:

@@ -19,7 +19,7 @@ from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS, Drawing
 from sim.engine.faults import SHAPES, longest_cut, sides
 from sim.engine.plan import Fault, Plan
 from sim.reports.history import History
-from sim.reports.marks import cuts_of, in_words, mark, named, verticals
+from sim.reports.marks import cuts_of, in_region, in_words, mark, named, verticals
 from sim.reports.record import LostWrite, Recording
 from sim.reports.spacetime import space_time
 
@@ -71,8 +71,7 @@ def timeline(recording: Recording) -> Drawing:
         if axis.x(end) - axis.x(begin) > 7 * len(name):
             drawing.text((axis.x(begin) + axis.x(end)) / 2, TOP + 12, name, "mid soft")
     if result.converged_ms is not None:
-        later = f"{result.converged_ms} ms later" if result.converged_ms else "at once"
-        drawing.text(axis.right + 10, TOP + 12, f"all nodes equal {later}", "soft")
+        drawing.text(axis.right + 10, TOP + 12, _time_to_settle(recording), "soft")
     verticals(drawing, axis, recording, TOP, bottom)
     y = TOP + 24
     for (name, where), together in rows.items():
@@ -84,6 +83,15 @@ def timeline(recording: Recording) -> Drawing:
     if not rows:
         drawing.text((axis.left + axis.right) / 2, y + 13, "nothing", "mid soft")
     return drawing
+
+
+def _time_to_settle(recording: Recording) -> str:
+    """How soon the nodes had caught up after the longest cut. Without a cut, how soon they were equal at the end."""
+    cut = longest_cut(recording.result.plan)
+    caught_up_ms = recording.whole_after(cut.end_ms) if cut is not None else None
+    if caught_up_ms is not None:
+        return f"caught up {caught_up_ms} ms after heal"
+    return f"equal {recording.result.converged_ms} ms after the work"
 
 
 def _bar(drawing: Drawing, axis: Axis, fault: Fault, y: float, nodes: int) -> None:
@@ -152,9 +160,10 @@ def staleness(recording: Recording) -> Drawing:
     every = max(1, round(12 / high + 0.4))
     for number, (name, _, nodes) in enumerate(rows):
         if number % every == 0:
-            drawing.text(LEFT - 8, tops[number] + high / 2 + 4, name, "end")
+            drawing.text(LEFT - 8, tops[number] + high / 2 + 4, in_region(plan, nodes, name), "end")
         _cells(drawing, axis, recording, nodes, name, tops[number], high, steps)
     _curve(drawing, axis, recording, curve_top, bottom, most)
+    _name_the_cut(drawing, axis, plan)
     verticals(drawing, axis, recording, TOP, bottom)
     x = axis.right + 10
     drawing.text(x, TOP + 12, "keys behind", "soft")
@@ -166,6 +175,22 @@ def staleness(recording: Recording) -> Drawing:
         drawing.rect(x, y, 14, 14, "down")
         drawing.text(x + 20, y + 12, "no process runs")
     return drawing
+
+
+def _name_the_cut(drawing: Drawing, axis: Axis, plan: Plan) -> None:
+    """Mark the start of the longest cut, and say who is cut off. A cut that is too short for the text gets no mark."""
+    cut = longest_cut(plan)
+    if cut is None:
+        return
+    smallest = min(sides(cut, len(plan.machines)), key=len)
+    regions = {plan.machines[node].region_name for node in smallest}
+    members = [machine for machine in plan.machines if machine.region_name in regions]
+    is_one_region = len(regions) == 1 and len(members) == len(smallest) < len(plan.machines)
+    text = f"{regions.pop()} is cut off" if is_one_region else "cut"
+    begin, end = axis.x(cut.start_ms * MS), min(axis.x(cut.end_ms * MS), axis.right)
+    if end - begin > 7 * len(text) + 24:
+        drawing.line(begin, TOP - 14, begin, TOP, "rule")
+        drawing.text(begin + 5, TOP - 5, text, "soft")
 
 
 def _rows(plan: Plan) -> list[tuple[str, int, list[int]]]:

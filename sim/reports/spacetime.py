@@ -32,12 +32,13 @@ from crdtcache.testing.pictures.chart import TOP, Axis, legend, seconds, shade, 
 from crdtcache.testing.pictures.svg import LEFT, Drawing
 from sim.engine.faults import longest_cut, sides
 from sim.engine.plan import Plan
-from sim.reports.marks import cuts_of, in_words, mark, verticals
+from sim.reports.marks import cuts_of, in_region, in_words, mark, verticals
 from sim.reports.record import Passage, Recording
 
 __all__ = ["space_time"]
 
 _MOST_NODES, _MOST_FRAMES = 12, 200
+_LABEL_AT = 0.3  # the share of a frame's line before its label; frames of opposite directions cross in the middle
 
 
 class _FrameKind(NamedTuple):
@@ -64,13 +65,19 @@ _KINDS: dict[type, _FrameKind] = {
 
 
 def space_time(
-    recording: Recording, at_s: float | None = None, key: str | None = None, span_s: float | None = None
+    recording: Recording,
+    at_s: float | None = None,
+    key: str | None = None,
+    span_s: float | None = None,
+    *,
+    only_key: bool = False,
 ) -> Drawing:
     """Frames between the nodes around an instant, each from when it was sent to when the other process had it.
 
     Without `at_s`, the picture ends at the violation, or begins at the end of the longest cut. `key` highlights the
     frames that carry it, with what they say about it; the default is the key of the violation. `span_s`: the length of
     the picture. With it and `key`, a picture after a cut begins just before the first frame that carries the key.
+    `only_key` leaves out the frames and writes that do not concern the key.
     """
     result, plan = recording.result, recording.result.plan
     found, cut = result.violation, longest_cut(plan)
@@ -99,13 +106,15 @@ def space_time(
     axis.draw(drawing, TOP, bottom + 12)
     heights = {node: TOP + 12 + row * number for number, node in enumerate(order)}
     for node, y in heights.items():
-        drawing.text(LEFT - 8, y + 4, f"n{node}", "end")
+        drawing.text(LEFT - 8, y + 4, in_region(plan, [node], f"n{node}"), "end")
         for running, since, until in _runs(recording, node, begin, axis.end):
             drawing.line(axis.x(since), y, axis.x(until), y, "rule" if running else "grid")
     names: dict[str, str] = {}
     placed: list[tuple[float, float]] = []
     for passage in recording.passages:
         seen = begin <= passage.sent < end or passage.sent < begin < passage.arrived
+        if seen and only_key:
+            seen = _carries(passage, plan, key)
         if seen and passage.source in heights and passage.target in heights:
             kind, said, x, y = _passage(drawing, axis, heights, passage, plan, key)
             names.setdefault(kind.name, kind.css)
@@ -113,6 +122,8 @@ def space_time(
                 placed.append((x, y))
                 drawing.text(x + 4, y + 4, said, "over")
     for write in recording.writes:
+        if only_key and write.key != key:
+            continue
         if begin <= write.at <= end and write.node in heights:
             radius, tip = (5 if write.key == key else 3.5), f"{write.key}: {in_words(write)}"
             mark(drawing, axis, write, heights[write.node], radius, "", tip)
@@ -125,7 +136,11 @@ def _first_carried(recording: Recording, key: str, since: int) -> int:
     """When the first frame about `key` was sent from `since` on; `since` if there is none."""
     later = sorted((p for p in recording.passages if p.sent >= since), key=lambda p: p.sent)
     plan = recording.result.plan
-    return next((p.sent for p in later if any(k == key for m in p.messages(plan) for k, _ in _said(m))), since)
+    return next((p.sent for p in later if _carries(p, plan, key)), since)
+
+
+def _carries(passage: Passage, plan: Plan, key: str | None) -> bool:
+    return any(each == key for message in passage.messages(plan) for each, _ in _said(message))
 
 
 def _lines_of(recording: Recording, at: int, key: str | None) -> list[int]:
@@ -199,7 +214,7 @@ def _passage(
         if passage.arrived <= axis.end and kind is not _EMPTY:
             drawing.dot(to_x, to_y, 3.5 if said else 2.2, css.replace("l", "c", 1).replace(" thick", ""), tip)
     drawing.line(x, y, to_x, to_y, css, tip)
-    return kind, said[0] if said else "", (x + to_x) / 2, (y + to_y) / 2
+    return kind, said[0] if said else "", x + (to_x - x) * _LABEL_AT, y + (to_y - y) * _LABEL_AT
 
 
 def _message(message: Message) -> str:

@@ -132,6 +132,13 @@ class TestPictures:
         assert any(re.match(r"n[01] to n2, sent 9\.\d+ s, arrived 9\.\d+ s: .*delta .*\bb", t) for t in tips(drawing))
         assert tips(plots.space_time(small, at_s=5.0)) != tips(drawing)
 
+    def test_only_the_frames_that_carry_a_key(self, small):
+        def frames(**options):
+            return [tip for tip in tips(plots.space_time(small, key="b", **options)) if ", sent " in tip]
+
+        assert 0 < len(set(frames(only_key=True))) < len(set(frames()))
+        assert all(re.search(r"(delta|offer|gone) [^;]*\bb\b", tip) for tip in frames(only_key=True))
+
     def test_the_colours_say_more_for_more(self, small):
         assert plots.steps_of(0) == []
         assert plots.steps_of(3) == [(1, 1), (2, 2), (3, 3)]
