@@ -1,4 +1,4 @@
-"""The time of a request beside Redis, and the hit ratio below which Redis wins: `python -m tests.bench.service.compare`."""
+"""The cost of a request beside Redis, and the hit ratio where they tie: `python -m tests.bench.service.compare`."""
 
 from __future__ import annotations
 
