@@ -33,6 +33,10 @@ def _trust_any_link(arrival, state, link, **_):
     arrival._reach(link.heard_ns)
 
 
+def _ack_at_once(acks, origin, link):
+    acks._ack_visible(origin, link)
+
+
 _LOCKS = ("a holder keeps its lock", "a lock has one holder")
 _STALE = ("a revoked value ends in time",)
 _LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed once", "increments add up")
@@ -91,6 +95,12 @@ BUGS = {
         True,
         ("a user stays logged in", "a log-out is final", "the next request sees a save", "the later write wins"),
         suited.has_a_late_host,
+    ),
+    "ack-before-workers": Bug(
+        "crdtcache.core.spread.acks.AckBook._send_or_owe",
+        _ack_at_once,
+        ("the later write wins",),
+        suited.has_a_far_reader,
     ),
     "minority-believes-closed-ports": Bug(
         "crdtcache.core.endings.Endings._is_seen_closed",

@@ -59,6 +59,10 @@ class Clients:
             return request
         return request._replace(cancelled_after=self.random.choice([0, 0, 0.001, 0.06, 0.3]))
 
+    def has_a(self, kind: str) -> bool:
+        """Whether the plan has a fault of this kind."""
+        return any(fault.kind == kind for fault in self._faults)
+
     def in_trouble(self, request: Request) -> Request:
         """`request`, moved to the time and place of a fault, if there is one."""
         if not self._faults:

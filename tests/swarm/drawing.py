@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import false_evidence, filling, scenes, slow_host
+from tests.swarm import bad_link, false_evidence, filling, scenes, slow_host
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
 from tests.swarm.workloads import WORKLOADS, permissions, sessions
@@ -54,9 +54,15 @@ def draw(seed: int) -> Plan:
     if has_firewall:
         faults = [false_evidence.fault(firewall.choice(set_up.hosts))]
         requests += false_evidence.requests(Clients(firewall, set_up, faults), faults[0])
+    weather = Random(f"{seed} bad link")
+    has_bad_link = seed % 3 != 0 and not (has_slow_host or has_firewall) and weather.random() < bad_link.SHARE
+    if has_bad_link:
+        set_up = bad_link.with_a_third_region(weather, set_up)
+        faults = list(_with_a_bad_link(weather, set_up))
+        requests += bad_link.requests(Clients(weather, set_up, faults))
     chosen = random.sample(WORKLOADS, random.randint(3, 6))
     aims = random.choice([0, 0, 0, 1] if set_up.fills and not set_up.disk else [0, 1, 2, 3])
-    if has_slow_host:
+    if has_slow_host or has_bad_link:
         aims = 0
     elif any(fault.lasts > max(_LENGTHS) for fault in faults):  # the manual promises most for these two then
         chosen = [sessions, permissions, chosen[0]]
@@ -71,6 +77,7 @@ def draw(seed: int) -> Plan:
         steps += _after_a_last_write(Clients(Random(f"{seed} last write"), set_up, faults), finale)
         faults.append(finale)
     steps += scenes.requests(Clients(Random(f"{seed} scenes"), set_up, faults), faults)
+    steps += scenes.beside_a_far_reader(Clients(Random(f"{seed} far reader"), set_up, faults))
     return Plan(seed, set_up, tuple(sorted(steps, key=lambda step: step.at)))
 
 
@@ -134,7 +141,18 @@ def _with_a_slow_host(random: Random, set_up: SetUp) -> Iterator[Fault]:
     """Another fault may strike while that host is out of the in-sync set."""
     yield slow_host.fault(random, set_up)
     if random.random() < 0.25:
-        yield _fault(random, set_up, random.choice(list(_KINDS)), random.choice(set_up.hosts), random.uniform(4, 9))
+        yield _a_later_fault(random, set_up)
+
+
+def _with_a_bad_link(random: Random, set_up: SetUp) -> Iterator[Fault]:
+    """Another fault may strike while the writes take the detour."""
+    yield from bad_link.faults(random)
+    if random.random() < 0.35:
+        yield _a_later_fault(random, set_up)
+
+
+def _a_later_fault(random: Random, set_up: SetUp) -> Fault:
+    return _fault(random, set_up, random.choice(list(_KINDS)), random.choice(set_up.hosts), random.uniform(4, 9))
 
 
 def _kill_in_a_cut(random: Random, set_up: SetUp, host: str) -> Iterator[Fault]:

@@ -116,6 +116,8 @@ class Operator:
             with suppress(queue.Empty):
                 for step in self._due.get(timeout=min(left_s, _POLL_S)):
                     self._make(step)
+                    if isinstance(step, Request):
+                        _run_first_after_a_stall()
 
     def _wait_for_all(self) -> None:
         deadline = self._simulation.now + _TIMEOUT_S
@@ -176,3 +178,14 @@ class _Attempt:
         if isinstance(self._step.then[0], Fault) and self._operator in runnable:
             runnable.remove(self._operator)
             runnable.appendleft(self._operator)
+
+
+def _run_first_after_a_stall() -> None:
+    """If the request that was just made is for a stalled worker, let it be the first thread to go on there.
+
+    A kernel may choose so. Otherwise the worker would always read its replica's frames first, which hides a stale copy.
+    """
+    runnable = current().scheduler.runnable
+    if runnable and runnable[-1].process.stalls:
+        task = runnable.pop()
+        task.process.machine.held_back.insert(0, task)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 PARTITION_TTL = 1
 
-OF_LINKS = ("cut", "delay", "flap", "choke", "loss", "reject")
+OF_LINKS = ("cut", "delay", "flap", "choke", "loss", "reject", "throttle")
 KILLS = ("crash", "power", "kill")
 RESTARTS = (*KILLS, "deploy")
 

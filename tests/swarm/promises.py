@@ -157,7 +157,16 @@ class Promises:
         if write.entry_point not in ("node", "async") and write.name != "redeem":
             reach = self.set_up.wait_for
         awaited = [host for host in self.hosts if reach == "all" or region_of(host) == region_of(write.host)]
-        return [host for host in awaited if self.connected(host, write.host, *span)]
+        reaches = self._has_a_way if write.skips_nobody else self.connected
+        return [host for host in awaited if reaches(host, write.host, *span)]
+
+    def _has_a_way(self, one: str, other: str, begin: float, end: float) -> bool:
+        """Whether the hosts were connected, directly or through a third region."""
+        ends = {region_of(one), region_of(other)}
+        relays = [host for host in self.hosts if len(ends) == 2 and region_of(host) not in ends]
+        return self.connected(one, other, begin, end) or any(
+            self.connected(one, relay, begin, end) and self.connected(relay, other, begin, end) for relay in relays
+        )
 
     def _may_die_unsent(self, write: Call) -> bool:
         if self._acknowledged(write) or (self.set_up.durable and write.ok):

@@ -132,3 +132,23 @@ def _change_beside_a_reader(clients: Clients, name: str, at: float) -> Iterator[
     yield _request(clients, at - 1, story.key, story.make)
     yield read
     yield change
+
+
+def beside_a_far_reader(clients: Clients) -> Iterator[Request]:
+    """A worker has a copy, and stalls while another host changes it and waits for all. Its replica must hold its ack.
+
+    The worker reads the moment that the wait ends. Only beside a replica process does it stall without its replica.
+    """
+    set_up = clients.set_up
+    if set_up.one_copy_per_host != "process":
+        return
+    random = clients.random
+    for number in range(2):
+        key = f"node-far-{number}"
+        at = random.uniform(1.5, set_up.busy_s - 1)
+        writer, reader = random.sample(set_up.hosts, 2)
+        read = _request(clients, at - 0.2, key, ("get", "plain"))._replace(host=reader)
+        stall = Fault(0, "stall", reader, 0.3, process=read.worker)
+        yield _request(clients, at - 1, key, ("put", "v0", None, "one"))._replace(host=writer)
+        yield read
+        yield _request(clients, at, key, ("put", "v1", None, "all"))._replace(host=writer, inside=stall, then=(read,))

@@ -63,6 +63,11 @@ def has_a_late_host(plan: Plan) -> bool:
     return roams and _kinds(plan) == ["delay"]
 
 
+def has_a_far_reader(plan: Plan) -> bool:
+    set_up = plan.set_up
+    return set_up.one_copy_per_host == "process" and not set_up.shared_memory
+
+
 def rejects(plan: Plan) -> bool:
     set_up = plan.set_up
     is_small = (set_up.n, len(set_up.regions), set_up.one_copy_per_host) == (3, 1, False)

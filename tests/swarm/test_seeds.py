@@ -37,7 +37,7 @@ HINTS = {
     "release-frees-successor": 111,
     "other-region-ends-lock": 2,
     "dogpile-stores-invalidated-load": 3,
-    "close-gives-up-in-an-outage": 371,
+    "close-gives-up-in-an-outage": 443,
     "replaced-host-ends-distrust": 184,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
