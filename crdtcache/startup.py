@@ -56,7 +56,7 @@ def connect(url: str | None = None, **arguments: Unpack[NodeArguments]) -> Node[
         return _connection(own_url(url), arguments).open()
 
 
-class _Connection:
+class _SharedNode:
     """The node of all equal calls, and how far it is with its start in this process."""
 
     def __init__(self, url: str | None, arguments: Mapping[str, Any]) -> None:
@@ -180,18 +180,18 @@ class _Connection:
 
 
 # The connections of this process by their `id`, the oldest first. There is no lock, which a fork could find taken.
-_connections: Final[dict[int, _Connection]] = {}
+_connections: Final[dict[int, _SharedNode]] = {}
 _said: Final[set[str]] = set()
 
 
-def _connection(url: str | None, arguments: Mapping[str, Any]) -> _Connection:
+def _connection(url: str | None, arguments: Mapping[str, Any]) -> _SharedNode:
     """The connection of an earlier equal call, or a new one. If two threads race, both take the older one."""
     call = _call(url, arguments)
     if (known := _find(call)) is not None:
         known.close_if_replaced()
         if not known.is_closed:
             return known
-    made = _Connection(url, arguments)
+    made = _SharedNode(url, arguments)
     _connections[id(made)] = made
     return _find(call) or made
 
@@ -200,7 +200,7 @@ def _call(url: str | None, arguments: Mapping[str, Any]) -> tuple[object, ...]:
     return url, arguments, own_variables()
 
 
-def _find(call: tuple[object, ...]) -> _Connection | None:
+def _find(call: tuple[object, ...]) -> _SharedNode | None:
     for key, each in _connections.copy().items():
         if each.is_closed:
             _connections.pop(key, None)

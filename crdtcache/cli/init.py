@@ -209,10 +209,10 @@ def _escaped(value: object, safe: str) -> str:
         ) from None
 
 
-def _service(app: str, cluster: _Cluster) -> recipes.Service:
+def _service(app: str, cluster: _Cluster) -> recipes.ServiceFacts:
     arguments = cluster.arguments
     listen = with_preset(arguments, {})["listen"]
-    return recipes.Service(
+    return recipes.ServiceFacts(
         app=app,
         seeds=parse_peers(arguments["peers"]),
         port=DEFAULT_PORT if listen in ("auto", None) else parse(listen, "listen", lowest_port=0).port,

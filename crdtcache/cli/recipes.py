@@ -21,7 +21,7 @@ _WORKER_BYTES: Final = 400_000_000  # what a container gets beside that, for abo
 _STEP_MIB: Final = 64
 
 
-class Service(NamedTuple):
+class ServiceFacts(NamedTuple):
     """What the recipes need to know. `app` is a result of `app_name`, and `port` the one at which the nodes listen."""
 
     app: str
@@ -47,7 +47,7 @@ def app_name(cluster: str) -> str:
     return (name if name[:1].isalpha() else f"app-{name}")[:31].rstrip("-")
 
 
-def kubernetes(service: Service) -> str:
+def kubernetes(service: ServiceFacts) -> str:
     """The manifest of a Deployment, with the headless service by which its pods find each other."""
     app, path = service.app, json.dumps(service.path)
     own_name = re.match(r"([a-z][a-z0-9-]*)($|\.[a-z0-9-]+\.svc\b)", service.seeds[0].host)
@@ -96,7 +96,7 @@ spec: {{maxUnavailable: 1, selector: {{matchLabels: {{app: {label}}}}}}}
 """
 
 
-def compose(service: Service) -> str:
+def compose(service: ServiceFacts) -> str:
     """The Compose file of one host."""
     port, volume = service.port, json.dumps(f"cache:{service.path}".replace("$", "$$"))
     check = r'exec 3<>/dev/tcp/127.0.0.1/8000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep -q ^ready <&3'
@@ -123,7 +123,7 @@ volumes: {{cache: }}
 """
 
 
-def systemd(service: Service) -> str:
+def systemd(service: ServiceFacts) -> str:
     """The units of the replica and of the service, and a script that gives a shell the same settings."""
     app = service.app
     # `printenv` would do, but it writes the secret into the journal.
@@ -187,7 +187,7 @@ cd /opt/{app} && exec "$@"
 """
 
 
-RECIPES: Final[Mapping[str, Callable[[Service], str]]] = {
+RECIPES: Final[Mapping[str, Callable[[ServiceFacts], str]]] = {
     "kubernetes": kubernetes,
     "compose": compose,
     "systemd": systemd,

@@ -31,11 +31,11 @@ Peers: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 _REFUSED: Final[Any] = object()
 
 
-class _Default(int):
+class _DefaultNumber(int):
     """A number in the signature of `Node` that can be told from the same number given by a caller."""
 
 
-MAXSIZE: Final[int] = _Default(100_000)
+MAXSIZE: Final[int] = _DefaultNumber(100_000)
 """The default of `maxsize`. It grows in proportion to a `max_bytes` above its own default, `_MAX_BYTES`."""
 
 _MAX_BYTES: Final = 256_000_000
