@@ -12,8 +12,8 @@ types that its framework stores.
 - For any web app: `middleware` lets users read their own writes, and answers the readiness `probe`. `sessions` has
   log-in sessions, and `limits` rate limits.
 - Transactions and cached rows: `sqlalchemy`, with the private `_sqlalchemy`.
-- `bridge` moves a running site from Redis. `prometheus` exports metrics, `pytest` has fixtures, and `pyinstaller` a
-  hook.
+- `bridge` moves a running site from Redis. `pytest` has fixtures, and `pyinstaller` a hook.
+- `prometheus` hands the metrics of `server.http.metrics` to a service's own registry.
 
 `_shared` has what several adapters need. In a lookup, the adapter makes the key, and `_shared.first_use` starts the
 node and calls `Node.get`. A miss goes on in `cache.waiting_reads`, with the wait policy of `_shared.outages`. Adapters

@@ -30,7 +30,7 @@ _NAME_BYTES = 1_024
 class HostLock:
     """Elects one process of this host as its replica by a file lock, and names the socket where the others reach it.
 
-    The nodes that have the same `name` share both.
+    The nodes that have the same `name` share both. `runtime.roles` makes the lock, and takes it to become the replica.
     """
 
     def __init__(self, name: str) -> None:

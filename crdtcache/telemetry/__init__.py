@@ -1,7 +1,7 @@
 """What the components of a node report: the `log` with its spans, `conditions`, `progress`, and `usage`.
 
 `redaction` cuts tokens out of keys. The text of a condition is where its problem is noticed. A new metric goes into
-`COUNTS`, both in `core.replica_state` and in `server.http.metrics`.
+`COUNTS` of `core.replica_state`, and gets its name and help text in `server.http.metrics`.
 
 `condition_reports` records the conditions that a component reports as they begin and end, and warns of them.
 """

@@ -69,6 +69,8 @@ UnknownParts: TypeAlias = "list[tuple[str, Callable[[], object]]]"
 
 
 class _Name(NamedTuple):
+    """What stands for a class in keys, and the parts of its definition that this text cannot tell apart."""
+
     text: str
     unknown: UnknownParts
 

@@ -1,5 +1,5 @@
 """The `thread` that owns the folder. It loads with `log_replay`, and saves with `log_writer`.
 
-`log_compaction` keeps the change log short, and `commits` lets callers wait until their changes are on disk. How often
-it saves is in `crdtcache.timeouts`.
+`log_compaction` keeps the change log short, whenever `change_log.change_log_file` says that this is due. `commits` lets
+callers wait until their changes are on disk. How often the thread saves is in `crdtcache.timeouts`.
 """
