@@ -35,7 +35,9 @@ class Hosts(World):
         for one, other in product(side, others):
             self.cut(one, other)
             for caller, called in (one, other), (other, one):
-                self[caller].links.dial_failed(self[called].profile.advertise, self.reading(caller), port_closed=True)
+                dial_failed = self[caller].links.dial_failed
+                [flag] = dial_failed.__kwdefaults__  # `port_closed`, which has another name in earlier releases
+                dial_failed(self[called].profile.advertise, self.reading(caller), **{flag: True})
 
     def silence(self, side):
         """Carry no frame to or from `side`, until its links have timed out."""
