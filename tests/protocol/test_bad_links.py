@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import statistics
 from dataclasses import replace
 from itertools import combinations, pairwise, product
@@ -11,7 +12,7 @@ import pytest
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check
 from sim.engine.machines import Machine
-from sim.engine.plan import Plan
+from sim.engine.plan import Fault, Plan
 from sim.engine.world import PlannedWorld
 
 EU, US, AP = range(3)
@@ -34,10 +35,12 @@ class Arrivals(Check):
 class Earth:
     """Node `i` is in region `i % 3`."""
 
-    def __init__(self, count=6, *, seed=1, jitter=5, round_trips_ms=ROUND_TRIPS_MS, machine=lambda each: each):
+    def __init__(
+        self, count=6, *, seed=1, jitter=5, round_trips_ms=ROUND_TRIPS_MS, machine=lambda each: each, faults=()
+    ):
         machines = [machine(Machine(index=i, region=i % 3, region_name=NAMES[i % 3], seeds=(0,))) for i in range(count)]
         plan = Plan(scenario="", seed=seed, machines=tuple(machines), matrix_ms=round_trips_ms, jitter_percent=jitter)
-        self.world = PlannedWorld(plan, [Arrivals])
+        self.world = PlannedWorld(plan.but(faults=tuple(faults)), [Arrivals])
         self.network, self.count = self.world.network, count
         self.world.schedule_faults()
         self._keys = 0
@@ -130,6 +133,25 @@ def test_jitter_and_a_little_loss_change_no_route_and_no_gateway(count):
     _, routes = earth.traffic(60, each_step=lambda: slow.extend(earth[0].detours.slow_members))
     assert not any(routes)
     assert not slow
+
+
+def stalls(count, seconds, longest_ms):
+    """Each host stands still again and again, and runs for 50 ms in between."""
+    rng = random.Random(longest_ms)
+    for node in range(count):
+        at_ms = 6_000
+        while at_ms < 6_000 + 1_000 * seconds:
+            end_ms = at_ms + rng.randint(1, longest_ms)
+            yield Fault("pause", at_ms, end_ms, nodes=(node,))
+            at_ms = end_ms + 50
+
+
+@pytest.mark.parametrize("longest_ms", [200, 600])
+def test_busy_hosts_change_no_route(longest_ms):
+    earth = Earth(3, faults=stalls(3, 30, longest_ms))
+    for _ in range(350):
+        earth.run(100)
+        assert not earth.routes()
 
 
 def test_all_links_slowing_down_and_recovering_together_change_no_route():
