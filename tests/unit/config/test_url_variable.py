@@ -88,7 +88,9 @@ def test_another_prefix_has_a_url_too(monkeypatch):
     [
         (" ", "is empty"),
         (SECRET, "begins with crdtcache://"),
-        (f"redis://:{SECRET}@eu1/0", "begins with crdtcache://"),
+        (f"{SECRET}@eu1:27886/shop", "begins with crdtcache://, as in"),
+        (f"redis://:{SECRET}@eu1/0", "begins with crdtcache://, this one with redis:"),
+        (f"CRDTCACHE_URL='{URL}'", "remove what stands before that"),
         (f"crdtcache://{SECRET}@eu1/shop", "between a : and an @"),
         (f"crdtcache://:{SECRET}eu1/shop", "between a : and an @"),
         (f"crdtcache://default:{SECRET}@eu1/shop?preset=production", "between a : and an @"),
