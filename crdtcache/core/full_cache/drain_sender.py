@@ -98,7 +98,10 @@ class DrainSender:
         return bool(budget.sizes[GHOST]) or budget.is_filled() or is_tight
 
     def begin(self, *, is_last: bool = True) -> None:
-        """Start a drain. `has_begun` tells only of the last one, after which the replica leaves."""
+        """Start a drain. The replica leaves after the last one, and `has_begun` tells only of that.
+
+        An earlier one is a precaution, in case the process is killed before it can close.
+        """
         self._floors = {}
         self._steps = self._drain()
         self.has_begun = is_last
