@@ -11,4 +11,6 @@ their sockets and processes.
   `"process"`; `upstream_discovery` on other hosts.
 
 `host_settings` tells a worker which of its settings the replica of its host does not have.
+
+When the replica of a host ends, `host_upstream` competes for the `host_lock`, and `runtime.roles` makes the takeover.
 """

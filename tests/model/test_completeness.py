@@ -12,7 +12,7 @@ import pytest
 
 import crdtcache.server.redis.listener  # noqa: F401 - it fills the table of commands
 from crdtcache import Node
-from crdtcache.cache.counter import Counter
+from crdtcache.cache.counter_handle import Counter
 from crdtcache.contrib.django import CrdtCache
 from crdtcache.loading.functions.cached import Cached
 from crdtcache.loading.functions.cached_many import CachedMany

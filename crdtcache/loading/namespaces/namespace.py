@@ -32,7 +32,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
 from crdtcache.cache.arguments import several
-from crdtcache.cache.counter import Counter
+from crdtcache.cache.counter_handle import Counter
 from crdtcache.cache.locks.lock import Lock
 from crdtcache.cache.long_keys import may_be_short
 from crdtcache.cache.reading import Items, Values, checking_lists_once

@@ -68,7 +68,7 @@ def has_a_node(value: Any) -> bool:
     if type(value) is FunctionType:
         maker = value.__globals__.get("__name__")
         return maker != value.__module__ and str(maker).startswith("crdtcache.loading.")
-    makers = ("crdtcache.node", "crdtcache.loading.", "crdtcache.cache.counter", "crdtcache.contrib.sessions")
+    makers = ("crdtcache.node", "crdtcache.loading.", "crdtcache.cache.counter_handle", "crdtcache.contrib.sessions")
     return any(str(kind.__module__).startswith(makers) for kind in type(value).__mro__)
 
 
