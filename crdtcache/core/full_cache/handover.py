@@ -66,6 +66,8 @@ class Handover:
     def reset(self) -> None:
         """Forget the progress of a handover: the driver has stopped, and may start again."""
         self._drains.reset()
+        #: Whether the next replica of this host will read the folder of this one, so that no saved value is lost.
+        self.passes_folder = False
         # Link -> when its peer was notified, and how many repairs had compared the maps on it by then.
         self._notified: dict[int, tuple[int, int]] = {}
         # For each peer, by origin, the last link on which it was told that we leave. Ended links stay here, so that the

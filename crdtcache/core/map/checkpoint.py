@@ -40,6 +40,13 @@ class Accounted(NamedTuple):
     untrusted: tuple[tuple[int, int], ...] = ()  # the untrusted periods (B2) of `partition_ttl`
     origin: int = 0  # the process that saved it, which has ended (M4) once another one has its folder
 
+    def copied_by(self, origin: int) -> Accounted:
+        """This context for the process `origin`, which starts from a copy while the saving process lives on (S2).
+
+        The latter must not count as ended, and has lost no write for which values would have to be distrusted.
+        """
+        return self._replace(origin=origin, untrusted=(), isolated=False)
+
 
 class Checkpoint(NamedTuple):
     """What one save writes to the disk: the entries changed since the last one, and the context of that moment."""

@@ -29,6 +29,9 @@ from crdtcache.tuning import Tuning
 # leave or restart.
 _SETTLE_LEASES: Final = 10
 _SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
+# The longest wait for a successor that reads the folder. It is below `min_dead_age`, so the folder still has each
+# delete that was made meanwhile.
+_LOAD_NS: Final = 60_000 * MS
 _DISCONNECT_NS: Final = 3_500 * MS  # the longest wait for followers to hang up; a stalled one's lease is over by then
 
 
@@ -119,14 +122,16 @@ class Retirement:
     It waits for a successor, lets that one bootstrap, and then tells the followers to hang up. It serves them until
     then, so none of their lookups misses.
 
-    Each phase gets a share of `budget_ns`, and the rest is for the handover to the other members.
+    Each phase gets a share of `budget_ns`, and the rest is for the handover to the other members. `has_folder`:
+    the successor starts from this replica's folder, and can serve nobody before it has read that. It gets more time.
     """
 
-    def __init__(self, upstream: Upstream, now_ns: int, budget_ns: int) -> None:
+    def __init__(self, upstream: Upstream, now_ns: int, budget_ns: int, *, has_folder: bool = False) -> None:
         self._upstream = upstream
+        load_ns = min(budget_ns * 3 // 5, _LOAD_NS) if has_folder else 0
         self._limits_ns = [
             min(budget_ns // 5, _SUCCESSOR_NS),
-            budget_ns * 3 // 10,
+            max(budget_ns * 3 // 10, load_ns),
             min(budget_ns * 2 // 5, _DISCONNECT_NS),
         ]
         self._phase, self._since_ns = _RolePhase.AWAITING_SUCCESSOR, now_ns

@@ -44,6 +44,8 @@ class ReplicaReadiness:
         self.awaits_folder: Callable[[], bool] = lambda: False
         #: Tells whether the disk folder is being read. That may take any time, and the node is not ready meanwhile.
         self.is_loading: Callable[[], bool] = lambda: False
+        #: Tells whether the folder will have later changes of the former replica. Only a bootstrap makes up for them.
+        self.expects_folder: Callable[[], bool] = lambda: False
         self._replica, self._lock, self._run, self._has_seeds = replica, lock, run, has_seeds
         # While a follower of a ready upstream turns into a replica (from `take_over` until `restart`), this is the name
         # of that upstream if it crashed, and "" if it did not. At all other times it is None.
@@ -107,8 +109,9 @@ class ReplicaReadiness:
             return True
 
     def _awaits_values(self) -> bool:
-        """Whether the folder is still being read, and the node has not been ready without it."""
-        return self.is_loading() and not (self._was_ready and self._run.driver is not None)
+        """Whether the folder is still to be read, and the node has not been ready without it."""
+        is_unread = self.is_loading() or (self.expects_folder() and not self._replica.joining.is_bootstrapped)
+        return is_unread and not (self._was_ready and self._run.driver is not None)
 
     def _has_joined(self) -> bool:
         """Whether the replica was bootstrapped, and has had the time for the warm-up (V7) of its disk."""

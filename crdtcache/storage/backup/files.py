@@ -7,6 +7,7 @@ delays no save. Refused: SQLite's backup API, which relies on locks that the nod
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 import time
 from collections.abc import Callable
@@ -23,6 +24,9 @@ from crdtcache.storage.value_log.segment_file import SLOT, Segment, segments_in
 Progress: TypeAlias = Callable[[str, int, int], None]
 """Gets the name of a step, how much of it is done, and how much there is in all."""
 
+SCRATCH: Final = ".copy-"
+"""The beginning of the name of each subfolder in which a node keeps a copy for a moment."""
+
 _JOURNAL: Final = f"{ENTRIES}-wal"
 _HEADER_BYTES: Final = 32  # the journal's header, which changes whenever SQLite begins the journal anew
 _BLOCK_BYTES: Final = 1 << 20
@@ -37,6 +41,12 @@ class BadCopy(OSError):
 class _AnyDatabase(ChangeLogFile):
     def claim(self, cluster: str) -> None:
         """Accept the file of any cluster, and keep its id."""
+
+
+def remove_scratch(folder: Path) -> None:
+    """Remove the copies that killed processes have left in `folder`. Call it with the lock of the folder."""
+    for scratch in folder.glob(f"{SCRATCH}*"):
+        shutil.rmtree(scratch, ignore_errors=True)
 
 
 class HeldSegments:

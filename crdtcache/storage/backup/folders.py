@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
-from crdtcache.storage.backup.files import BadCopy, Progress
+from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
 from crdtcache.storage.change_log.change_log_file import ENTRIES
@@ -79,7 +79,7 @@ def clusters_in(folder: Path) -> list[Path]:
 
     found = []
     for parent, subfolders, files in os.walk(folder, onerror=fail, followlinks=True):
-        subfolders[:] = sorted(name for name in subfolders if name not in _IGNORED)
+        subfolders[:] = sorted(name for name in subfolders if name not in _IGNORED and not name.startswith(SCRATCH))
         if ENTRIES in files:
             found.append(Path(parent).relative_to(folder))
     if not found:

@@ -18,6 +18,8 @@ from math import inf
 from operator import and_, not_
 from typing import Final
 
+from xxhash import xxh3_64_intdigest
+
 from crdtcache.core.entry import LIVE, STATE, Entry, Key, is_pinned
 from crdtcache.core.map.bulk import ReadValues
 from crdtcache.core.map.checkpoint import Accounted, Recent
@@ -111,7 +113,8 @@ class _Survey:
 class Replay:
     """Restores `replica` from `database` and `values`. `lock` is that of the node.
 
-    `after_step` is called often, without the lock, and gets a few words on how far the load is.
+    `after_step` is called often, without the lock, and gets a few words on how far the load is. `read_rows` has the
+    hashes of the rows that the replica has loaded before. They are skipped.
     """
 
     def __init__(
@@ -122,7 +125,11 @@ class Replay:
         lock: AbstractContextManager[object],
         clock: TimeSource,
         after_step: Callable[[str], object],
+        read_rows: frozenset[int] = frozenset(),
     ) -> None:
+        #: The hashes of all rows of `database`, after `run`.
+        self.rows: set[int] = set()
+        self._read_rows = read_rows
         self._database = database
         self._values = values
         self._reader = BulkReader(values, replica.profile.limits.value_bytes)
@@ -135,16 +142,20 @@ class Replay:
         self._clear_version = (0, 0)
         self._stamp = 0
 
-    def run(self) -> bool:
+    def run(self, *, is_early: bool = False) -> bool:
         """Load the entries. Returns whether new changes may be appended to the file.
 
         That requires the replica to have adopted the file's context; otherwise the file must be rewritten. Raises
         `Unreadable` if a part of the file is damaged, after the other parts were loaded.
+
+        `is_early`: the process that has saved the file still runs (`early_load`).
         """
         persistence = self._replica.persistence
         survey = _Survey(self._replica, self._values)
         context, self._whole = self._database.load(partial(self._survey_row, survey), latest_first=True)
         saved = decode_accounted(context) if context else None
+        if saved is not None and is_early:
+            saved = saved.copied_by(self._replica.origin)
         continues = self._begin(saved, has_entries=survey.changes > 0)
         survey.finish()
         self._restore_keys(survey)
@@ -158,12 +169,14 @@ class Replay:
                 persistence.clear_step(self._clock.reading())
             self._after_step("removing cleared keys")
         with self._lock:
-            adopted = persistence.account(saved, whole=self._whole)
+            adopted = persistence.account(saved, whole=self._whole, is_early=is_early)
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
                 persistence.note_older_tags(self._clock.reading())
         self._flag_older_sessions()
         if not self._whole:
             raise Unreadable("a part of it is damaged")
+        if self._read_rows:
+            return False  # the file lacks what this replica has got from its peers since the first load
         return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
 
     def _flag_older_sessions(self) -> None:
@@ -175,7 +188,8 @@ class Replay:
                 self._after_step("looking for the sessions of an earlier release")
 
     def _survey_row(self, survey: _Survey, number: int, data: bytes) -> bool:
-        is_readable = survey.take(number, data)
+        self.rows.add(row := xxh3_64_intdigest(data, seed=number))
+        is_readable = row in self._read_rows or survey.take(number, data)
         self._after_step(f"{survey.keys:,} keys found so far")
         return is_readable
 

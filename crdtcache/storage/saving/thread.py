@@ -20,9 +20,11 @@ from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exit_hooks import at_exit, await_end, despite_signals, not_at_exit
 from crdtcache.process.platforms import lock_for_file
+from crdtcache.storage.backup.files import remove_scratch
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Removed, Unreadable, set_aside
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.saving.commits import Commits
+from crdtcache.storage.saving.early_load import folder_in_use
 from crdtcache.storage.saving.log_replay import Replay
 from crdtcache.storage.saving.log_writer import LogWriter
 from crdtcache.storage.sqlite_file import is_damage
@@ -57,6 +59,7 @@ class Saver:
     `overflow_store`: if there is one, it gets the evicted values in place of the folder.
     `succeeds`: the process that saved here was just killed, and may hold the folder for another moment.
     `inherits`: that process is handing over to this one. Lookups and `commit` wait until it has left the folder.
+    `loads_early`: in that case, the start reads the folder before it is free (`early_load`).
     """
 
     def __init__(
@@ -70,7 +73,7 @@ class Saver:
         overflow_store: OverflowStore | None = None,
     ) -> None:
         self.conditions = Conditions()
-        self.succeeds = self.inherits = False
+        self.succeeds = self.inherits = self.loads_early = False
         #: Called after each save, so that the callers of `commit` need not poll.
         self.on_saved: Callable[[], None] = lambda: None
         #: How far the folder is read. The node replaces it with its own.
@@ -79,6 +82,8 @@ class Saver:
         self.while_loading: Callable[[], None] = lambda: None
         self._state = "loading"
         self._is_loading = False
+        self._is_expected = False  # from the start of a successor until it has read the folder, or has given up on it
+        self._early_rows: frozenset[int] = frozenset()
         self._folder = folder
         self._task = f"reading {folder}"
         self._replica = replica
@@ -114,6 +119,11 @@ class Saver:
     def is_loading(self) -> bool:
         """Whether the folder is being read, so that entries or values of it may still be missing in the replica."""
         return self._is_loading and self._thread is not None
+
+    @property
+    def is_expected(self) -> bool:
+        """Whether the last changes of the host's former replica are yet to be read from the folder."""
+        return self._is_expected and self._thread is not None
 
     @property
     def locks(self) -> list[Any]:
@@ -173,11 +183,12 @@ class Saver:
         # Set even if the thread cannot be started, so that `wait` reports the failure instead of returning.
         self._thread = thread
         self._is_loading = True
+        self._is_expected = self.inherits
         try:
             thread.start()
         except (RuntimeError, MemoryError) as error:
             self._ended = former
-            self._is_loading = False
+            self._is_loading = self._is_expected = False
             self._fails(error)
             return
         at_exit(self._at_exit)
@@ -192,7 +203,7 @@ class Saver:
             stalled_s = stalled_s + _WATCH_S if steps == self.progress.steps else 0.0
             steps = self.progress.steps
             if stalled_s >= TIMEOUTS.hung_start_s:
-                self._is_loading = False
+                self._is_loading = self._is_expected = False
                 self._fails(TimeoutError(f"the disk has not answered for {TIMEOUTS.hung_start_s:g} s"))
                 return
 
@@ -254,6 +265,7 @@ class Saver:
         last = False  # after `close`, there is one more attempt
         retry_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
         expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
+        loads_early = self.inherits and self.loads_early
         self.succeeds = self.inherits = False
         while True:
             pause_s = TIMEOUTS.log_retry_s
@@ -270,7 +282,12 @@ class Saver:
                 self._state = "standby"
                 if time.monotonic() < expected_until and not closing.is_set():
                     self.disk_values.expect()
-                    self._end_load(loaded)
+                    if loads_early:
+                        loads_early = False
+                        self._load_early()
+                        expected_until = time.monotonic() + _HANDOVER_S
+                        continue  # if the folder has become free meanwhile, the start waits for the rest of it
+                    self._end_load(loaded, "is read")
                     closing.wait(TIMEOUTS.log_save_s / 10)
                     continue
                 self.conditions.end("disk", f"another process saves its cache in {self._folder}")
@@ -279,11 +296,29 @@ class Saver:
                 self._fails(error)
                 if not loaded.is_set():  # a folder that cannot be written may still have entries
                     self._salvage()
-            self.disk_values.give_up()
-            self._end_load(loaded)
+            self._give_up(loaded)
             if last:
                 return
             last = closing.wait(pause_s)
+
+    def _load_early(self) -> None:
+        """Read the folder while another process saves there. After an error, the entries come over a link."""
+        try:
+            with folder_in_use(self._folder, self._replica, self._fork_lock, self._note_load) as logs:
+                replay = Replay(*logs, self._replica, self._lock, self._clock, self._note_load)
+                replay.run(is_early=True)
+            self._early_rows = frozenset(replay.rows)
+        except Exception as error:  # noqa: BLE001 - no problem of the disk may end this thread
+            _log.info("%s cannot be read before it is free, so the entries come over a link: %s", self._folder, error)
+        finally:
+            with self._lock:
+                self._replica.persistence.untrack()
+
+    def _give_up(self, loaded: threading.Event) -> None:
+        """End all waits for the folder, which cannot be used now."""
+        self.disk_values.give_up()
+        self._is_expected = False
+        self._end_load(loaded)
 
     def _note_load(self, how_far: str) -> None:
         self._is_loading = True
@@ -305,6 +340,7 @@ class Saver:
             self._lock_file = os.open(self._folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             lock_for_file(self._lock_file)
+            remove_scratch(self._folder)
             yield
         finally:
             with self._fork_lock:
@@ -342,7 +378,7 @@ class Saver:
                         values = files.enter_context(self.disk_values.running(loaded, self._note_load))
                         keeper = ValueKeeper(self.disk_values, values, self._replica, self._lock, self._clock)
                     goes_on = reads and self._load(database, keeper)
-                    reads = False
+                    reads = self._is_expected = False
                     self._end_load(loaded, "is read")
                     self._save(database, keeper, closing, anew=not goes_on)
                     return
@@ -357,8 +393,7 @@ class Saver:
                 self._writer = None
                 with self._lock:
                     self._replica.persistence.untrack()
-            self.disk_values.give_up()
-            self._end_load(loaded)
+            self._give_up(loaded)
             if last:
                 return
             last = closing.wait(TIMEOUTS.log_save_s if aside else TIMEOUTS.log_retry_s)
@@ -382,7 +417,9 @@ class Saver:
             self._note_load(how_far)
             keeper.write_while_loading()
 
-        goes_on = Replay(database, keeper.values, self._replica, self._lock, self._clock, after_step).run()
+        early_rows = self._early_rows
+        self._early_rows = frozenset()
+        goes_on = Replay(database, keeper.values, self._replica, self._lock, self._clock, after_step, early_rows).run()
         if self._state == "loading":  # a "failing" state stays until a save succeeds
             self._state = "saving"
         return goes_on and not keeper.has_unwanted

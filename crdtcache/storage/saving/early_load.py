@@ -1,0 +1,51 @@
+"""Lets the next replica of a host start from the folder while the former one still saves there.
+
+Otherwise all entries would travel over a link, which costs several times as much as a restart. The successor reads a
+copy of the change log, made as a backup makes it, and the value log itself. It then pulls only the latest writes. When
+it gets the folder, it reads the rows that were added since.
+
+Decision: the former replica keeps the folder until it ends. So it needs no knowledge of this, and may be of release
+0.9.0. Refused: to free the folder first. The writes during the load would then be on no disk.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from crdtcache.core.replica import Replica
+from crdtcache.storage.backup.files import SCRATCH, BadCopy, HeldSegments, copy_entries
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
+from crdtcache.storage.change_log.disk_format import decode_accounted
+from crdtcache.storage.value_log.log import ValueLog
+
+_ATTEMPTS: Final = 3
+
+
+@contextmanager
+def folder_in_use(
+    folder: Path, replica: Replica, fork_lock: AbstractContextManager[object], note: Callable[[str], None]
+) -> Iterator[tuple[ChangeLogFile, ValueLog]]:
+    """Open both logs for reading, as a crash of their process would leave them now. `note` gets the progress."""
+    with ExitStack() as files:
+        scratch = Path(tempfile.mkdtemp(prefix=SCRATCH, dir=folder))
+        try:
+            with closing(HeldSegments(scratch)) as none:
+                context = copy_entries(folder, scratch, lambda _: True, none, lambda step, *_: note(step))
+            if not (context and decode_accounted(context).origin):
+                raise BadCopy("nothing is saved there, or it is in use by a release up to 0.8.0")
+            database = files.enter_context(ChangeLogFile(scratch, replica.profile.cluster, fork_lock, writes=False))
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)  # the open file stays readable, and a kill leaves nothing
+        yield database, files.enter_context(closing(_open_values(folder, replica, note)))
+
+
+def _open_values(folder: Path, replica: Replica, note: Callable[[str], None]) -> ValueLog:
+    for _ in range(_ATTEMPTS):
+        with suppress(FileNotFoundError):  # the values of a segment have just moved
+            return ValueLog(folder, 0, replica.table.budget.max_bytes, writes=False, progress=note)
+    raise BadCopy("its values move faster than they can be opened")
