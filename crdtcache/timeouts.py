@@ -189,6 +189,9 @@ class Timeouts:
     progress_log_s: float = 5.0
     """How often it logs that."""
 
+    silent_copy_s: float = 15.0
+    """A copy of a neighbour's folder is given up after this long without progress."""
+
     log_save_s: float = 0.5
     """The interval between saves of the change log."""
 

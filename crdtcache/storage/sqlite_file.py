@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -79,6 +79,15 @@ class SqliteFile:
         if found != cluster_id and self._file >= 0:  # write the id if it is missing or damaged
             with suppress(sqlite3.OperationalError):  # on a full disk, use the file without its id
                 self._run(f"PRAGMA application_id = {cluster_id}")
+
+    def copy_to(self, path: Path) -> None:
+        """Write a copy of the committed pages to a new file at `path`. It is not synced."""
+        path.touch(0o600, exist_ok=False)
+        target = f"{path.absolute().as_uri()}?mode=rw{UNLOCKED_SQLITE}"
+        with self._fork_lock, closing(sqlite3.connect(target, uri=True, isolation_level=None)) as copy:
+            for setting in ("locking_mode = EXCLUSIVE", "journal_mode = OFF", "synchronous = OFF"):
+                copy.execute(f"PRAGMA {setting}")
+            self._connection.backup(copy)
 
     def close(self) -> None:
         """Close the file. SQLite moves its journal into it."""

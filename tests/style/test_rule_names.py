@@ -55,7 +55,7 @@ def test_the_package_cites_each_rule_by_its_name():
         ("# Slow hosts (W9) leave the in-sync set (W8).", []),
         ("    # It is a slow\n    # host (W9).", []),
         ('# By the rule "gone" (O3), it is refused.', []),
-        ("# The object is in S3.", []),
+        ("# The pump is an S9.", []),
     ],
 )
 def test_a_label_without_its_name_is_found(source, labels):

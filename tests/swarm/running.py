@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
 from math import inf
 
 from crdtcache import NoAnswer, native
+from crdtcache.storage.saving import snapshots
 from crdtcache.testing import Simulation
 from crdtcache.testing.engine.shrinking import fewer
 from tests.swarm import outside
@@ -54,7 +56,7 @@ def run(plan: Plan) -> Outcome:
     simulation = _simulation(plan)
     operator = Operator(simulation, plan)
     outside.current = outside.Outside(plan.set_up, operator.now)
-    with django_cache.configured(plan.set_up), simulation:
+    with django_cache.configured(plan.set_up), _small_folders_copied(plan), simulation:
         operator.carry_out()
         return Outcome(plan, operator.calls(), operator.troubles(), list(simulation.log))
 
@@ -84,6 +86,17 @@ def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
     still_fails(tuple(filter(is_related, outcome.plan.steps)))
     fewer(best.plan.steps, still_fails)
     return best
+
+
+@contextmanager
+def _small_folders_copied(plan: Plan) -> Iterator[None]:
+    """In three of four seeds, a host that has lost its disk copies a neighbour's folder, as it would a large one."""
+    usual = snapshots._LEAST_BYTES
+    snapshots._LEAST_BYTES = usual if plan.seed % 4 == 1 else 0
+    try:
+        yield
+    finally:
+        snapshots._LEAST_BYTES = usual
 
 
 def _simulation(plan: Plan) -> Simulation:

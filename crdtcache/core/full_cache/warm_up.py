@@ -63,6 +63,8 @@ class WarmUp:
     def __init__(self, state: ReplicaState, joining: ReadinessState) -> None:
         #: Whether a member with a disk stayed in the region when this replica left, and lacked no value of this one.
         self.has_heir = False
+        #: The number of joiners that have asked for a folder copy (S3), and have not caught up yet.
+        self.folder_copies = 0
         self._state = state
         self._joining = joining
         self._number = 0
@@ -183,6 +185,6 @@ class WarmUp:
     def leave(self, now_ns: int) -> bool:
         """Note that this replica is closing. Returns whether the members that stay have ended their copies."""
         staying = [link for link in self._state.links.values() if not link.peer.leaves]
-        is_copying = any(now_ns < link.values.copies_until_ns for link in staying)
+        is_copying = self.folder_copies > 0 or any(now_ns < link.values.copies_until_ns for link in staying)
         self.has_heir = not is_copying and any(map(self._is_neighbour_with_disk, staying))
         return not is_copying

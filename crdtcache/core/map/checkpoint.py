@@ -17,11 +17,12 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import VALUE, Entry, Key
+from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.map.bulk import ReadValues, fill_ghosts, take_ghosts, take_new
 from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.map.entry_columns import EntryColumns
-from crdtcache.core.map.eviction import take_back
+from crdtcache.core.map.eviction import drop, take_back
+from crdtcache.core.map.expiry import uncover
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import Frontier
 
@@ -41,7 +42,7 @@ class Accounted(NamedTuple):
     origin: int = 0  # the process that saved it, which has ended (M4) once another one has its folder
 
     def copied_by(self, origin: int) -> Accounted:
-        """This context for the process `origin`, which starts from a copy while the saving process lives on (S2).
+        """This context for the process `origin`, which starts from a copy while the saving process lives on.
 
         The latter must not count as ended, and has lost no write for which values would have to be distrusted.
         """
@@ -164,3 +165,20 @@ def account(lwwmap: LWWMap, saved: Accounted | None, *, whole: bool) -> bool:
         context.leave_dot(*version)
     lwwmap.clock.accept(saved.stamp)
     return True
+
+
+def forget_copy(lwwmap: LWWMap, saved: Accounted, reading: Reading) -> None:
+    """Forget the entries of a folder copy (S3), because no member is left to tell which were deleted since.
+
+    Their origins leave the context. So the giver's entries are taken again if it returns, and not refused as gone (O3).
+    """
+    entries = lwwmap.table.entries
+    origins = {origin: None for origin, _, _ in saved.frontiers}
+    for key in list(entries):
+        entry = entries.get(key)
+        if entry is None or entry[STATE] == DEAD or entry[STAMP] > saved.stamp or entry[ORIGIN] == lwwmap.origin:
+            continue
+        origins[entry[ORIGIN]] = None
+        drop(lwwmap, key, entry, reading)
+    for origin in origins:
+        uncover(lwwmap, origin)

@@ -187,10 +187,10 @@ def _drop_overdue(lwwmap: LWWMap, reading: Reading, count: int) -> None:
             continue
         eviction.drop(lwwmap, key, entry, reading)
         if not nowhere_else:
-            _uncover(lwwmap, entry[ORIGIN])
+            uncover(lwwmap, entry[ORIGIN])
 
 
-def _uncover(lwwmap: LWWMap, origin: int) -> None:
+def uncover(lwwmap: LWWMap, origin: int) -> None:
     """Remove `origin` from the context, together with all origins whose frontiers came from the disk.
 
     The other origins must go too, because one of them may have deleted a write of `origin`. The context may cover a

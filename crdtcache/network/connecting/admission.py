@@ -390,7 +390,7 @@ async def knock(
 
 
 def _checked(link: FrameStream, own: Hello, hello: Hello, where: str) -> Admitted:
-    if not (hello.origin or hello.follows):
+    if not (hello.origin or hello.follows or hello.asks_for_copy):
         raise LinkLost("it only asked whether a node is here")
     link.raise_limit(LARGEST_FRAME)
     if own.compresses and hello.compresses and own.region != hello.region:

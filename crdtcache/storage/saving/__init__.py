@@ -3,5 +3,6 @@
 `log_compaction` keeps the change log short, whenever `change_log.change_log_file` says that this is due. `commits` lets
 callers wait until their changes are on disk. How often the thread saves is in `crdtcache.timeouts`.
 
-`early_load` opens a folder that the former replica of the host still has.
+`early_load` opens a folder that the former replica of the host still has. `snapshots` freezes the files for a
+joiner, where they arrive as an `incoming_copy`.
 """

@@ -1,4 +1,4 @@
-"""Lets the next replica of a host start from the folder while the former one still saves there.
+"""Lets the next replica of a host start from the folder while the former one still saves there: the early load (S2).
 
 Otherwise all entries would travel over a link, which costs several times as much as a restart. The successor reads a
 copy of the change log, made as a backup makes it, and the value log itself. It then pulls only the latest writes. When

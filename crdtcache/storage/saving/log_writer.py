@@ -147,6 +147,7 @@ class LogWriter:
         if self._replica.table.budget.live:
             with self._lock:
                 rows = order_of_use(self._replica)
+            self._has_changed = True
             self._commit(chain(self._checkpoint({}), rows))
 
     def _checkpoint(self, piece: dict[Key, Entry | None]) -> Iterator[bytes]:

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
@@ -25,8 +25,10 @@ from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Removed,
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.saving.commits import Commits
 from crdtcache.storage.saving.early_load import folder_in_use
+from crdtcache.storage.saving.incoming_copy import is_empty
 from crdtcache.storage.saving.log_replay import Replay
 from crdtcache.storage.saving.log_writer import LogWriter
+from crdtcache.storage.saving.snapshots import Snapshots
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_log.disk_watch import DiskWatch
 from crdtcache.storage.value_log.log import ValueLog
@@ -50,6 +52,9 @@ _WATCH_S = 0.05  # how often `start` looks at the progress of the thread
 _LAST_S = 10.0  # how long `close` waits for the last changes to be saved
 _FINISH_S = 1.0  # how long `close` then goes on with a compaction
 _ASIDE_S = 3_600.0  # how long `status()` tells of a file that was set aside
+
+Filler: TypeAlias = Callable[[Path, AbstractContextManager[object], Callable[[], bool]], None]
+"""May put files into an empty folder. It also gets the lock against forks, and a test for whether the node closes."""
 
 
 class Saver:
@@ -80,6 +85,8 @@ class Saver:
         self.progress = StartProgress()
         #: Called often while `start` waits for the folder, in the thread that waits.
         self.while_loading: Callable[[], None] = lambda: None
+        #: Called in the thread before the next start reads the folder, if that is empty.
+        self.filler: Filler | None = None
         self._state = "loading"
         self._is_loading = False
         self._is_expected = False  # from the start of a successor until it has read the folder, or has given up on it
@@ -91,6 +98,7 @@ class Saver:
         self._clock = clock
         self.disk_values = DiskValues(folder, replica, lock, clock, self.conditions, max_disk_bytes, changed)
         self.disk_values.save_soon = self._save_soon
+        self.snapshots = Snapshots(self.disk_values, replica, lock, self._save_soon)
         if overflow_store is not None:
             self.disk_values.keeps_evicted = False
             overflow_store.read_earlier = self.disk_values.read
@@ -266,11 +274,14 @@ class Saver:
         retry_until = time.monotonic() + _DYING_S if self.succeeds else 0.0
         expected_until = time.monotonic() + _HANDOVER_S if self.inherits else 0.0
         loads_early = self.inherits and self.loads_early
+        filler, self.filler = self.filler, None
         self.succeeds = self.inherits = False
         while True:
             pause_s = TIMEOUTS.log_retry_s
             try:
                 with self._locked(), contextlib.ExitStack() as files:
+                    if filler is not None and not loaded.is_set() and is_empty(self._folder):
+                        filler(self._folder, self._fork_lock, closing.is_set)
                     self._keep(files, closing, loaded)
                     return
             except BlockingIOError:
@@ -435,6 +446,7 @@ class Saver:
         while self._pause(keeper, writer, closing):
             self._confirm(database, keeper, writer.save())
             watch.check()
+            self.snapshots.serve(database, keeper, writer)
         self._confirm(database, keeper, writer.save(compacts=False))
         watch.check()
         end_s = time.monotonic() + _FINISH_S  # some programs never live long enough to tidy up otherwise

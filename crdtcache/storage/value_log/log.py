@@ -73,6 +73,7 @@ class ValueLog:
         self.segments: dict[int, Segment] = {}
         self.damaged = 0  # how many damaged records were found
         self.written_pages = 0.0  # how much was appended, in steps of the cleaner
+        self.snapshots: set[object] = set()  # while a joiner reads one, no record is erased
         self._folder = folder / VALUES
         self._newest = _FIRST_NUMBER
         self._heads: dict[bool, Segment] = {}  # the segment that takes new values, and under True that for older ones

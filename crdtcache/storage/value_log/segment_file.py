@@ -160,6 +160,11 @@ class Segment:
         return max(0, self.end - _slot_at(self.slots))
 
     @property
+    def spans(self) -> tuple[range, range]:
+        """The bytes that are written so far: the header with the used slots, and the records."""
+        return range(_slot_at(self.used_slots)), range(_slot_at(self.slots), self.end)
+
+    @property
     def garbage_share(self) -> float:
         """The share of `size` that is outdated."""
         return 1 - (self.held_bytes - self.unnamed_bytes) / self.size if self.size else 1

@@ -106,6 +106,8 @@ class Cleaner:
     def sweep_step(self) -> bool:
         """Do one step of erasing outdated values. False if no segment is due."""
         with self._values.lock:
+            if self._values.snapshots:
+                return False
             if next(self._sweeping, False):
                 return True
             for segment in self._values.segments.values():

@@ -1,0 +1,93 @@
+"""The frames of a copy, after a handshake in which the caller has the origin 0 and `asks_for_copy`.
+
+    joiner -> giver   `Request`             MessagePack
+    giver -> joiner   `Offer`               MessagePack; after a refusal, the connection ends
+    giver -> joiner   chunk ...             the number of a file (4 bytes), an offset (8), and data
+    joiner -> giver   an empty frame ...    each second, until it has caught up with a ready member
+
+A reader ignores extra items of the two lists. A release up to 0.9.0 takes the caller for a probe, and hangs up.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+import msgpack
+import trio
+
+from crdtcache.core.wire.fields import FrameError, as_list, as_number, as_text
+from crdtcache.network.framing import LinkLost
+from crdtcache.storage.change_log.disk_format import FORMAT
+from crdtcache.storage.saving.snapshots import Chunk
+from crdtcache.timeouts import TIMEOUTS
+
+_HEAD: Final = struct.Struct(">IQ")
+
+
+class Request(NamedTuple):
+    """What the joiner can store. Its HELLO has the limits of its memory."""
+
+    max_disk_bytes: int
+    max_value_bytes: int
+    free_bytes: int
+    disk_format: int = FORMAT
+
+
+class Offer(NamedTuple):
+    """The bytes of all chunks that follow, or why there are none."""
+
+    size: int
+    refusal: str = ""
+
+
+def encode(message: Request | Offer) -> bytes:
+    """The frame of a request or an offer."""
+    frame: bytes = msgpack.packb(tuple(message))
+    return frame
+
+
+def decode_request(frame: bytes) -> Request:
+    """Raises `LinkLost` for a malformed frame."""
+    with _decoding():
+        disk, value, free, disk_format, *_ = as_list(msgpack.unpackb(frame, use_list=False))
+        return Request(as_number(disk), as_number(value), as_number(free), as_number(disk_format))
+
+
+def decode_offer(frame: bytes) -> Offer:
+    """Raises `LinkLost` for a malformed frame."""
+    with _decoding():
+        size, refusal, *_ = as_list(msgpack.unpackb(frame, use_list=False))
+        return Offer(as_number(size), as_text(refusal))
+
+
+def encode_chunk(chunk: Chunk) -> bytes:
+    """The frame of a chunk."""
+    return _HEAD.pack(chunk.file, chunk.offset) + chunk.data
+
+
+def decode_chunk(frame: bytes) -> Chunk:
+    """Raises `LinkLost` for a malformed frame."""
+    if len(frame) <= _HEAD.size:
+        raise LinkLost("a chunk without data")
+    file, offset = _HEAD.unpack_from(frame)
+    return Chunk(file, offset, frame[_HEAD.size :])
+
+
+@contextmanager
+def _decoding() -> Iterator[None]:
+    try:
+        yield
+    except (FrameError, ValueError, TypeError) as error:
+        raise LinkLost(f"a malformed frame: {error}") from None
+
+
+@contextmanager
+def one_step() -> Iterator[None]:
+    """Raise `LinkLost` if the block waits too long for the other side. The copy as a whole has no time limit."""
+    with trio.move_on_after(TIMEOUTS.silent_copy_s) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise LinkLost(f"no progress for {TIMEOUTS.silent_copy_s:g} s")

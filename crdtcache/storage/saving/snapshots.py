@@ -1,0 +1,207 @@
+"""Freezes the files of a folder for a folder copy (S3), while this replica goes on saving.
+
+The thread that saves makes a snapshot between two saves, so the change log names no value that is not in it. Only the
+change log is copied. Segments only grow while no value is erased, and stay readable after they are deleted.
+
+Decision: SQLite copies the change log. Refused: to read its file, as a backup does. A process that closes any
+descriptor of a file loses its lock on that file (`sqlite_file`).
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sqlite3
+import tempfile
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from crdtcache.core.entry import LIVE, STATE
+from crdtcache.core.replica import Replica
+from crdtcache.core.wire.regional import has_regional, is_foreign
+from crdtcache.process.files import RandomAccessFile
+from crdtcache.storage.backup.files import SCRATCH
+from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile
+from crdtcache.storage.change_log.disk_format import batches
+from crdtcache.storage.saving.log_writer import LogWriter
+from crdtcache.storage.value_log.log import ValueLog
+from crdtcache.storage.value_log.reader_thread import DiskValues
+from crdtcache.storage.value_log.value_keeper import ValueKeeper
+
+CHANGE_LOG: Final = 0
+"""The number of the change log among the files. Each other file has the number of its segment."""
+
+_CHUNK_BYTES: Final = 250_000  # it fits into a frame
+_LEAST_BYTES: Final = 4_000_000  # a smaller folder crosses a link within a fraction of a second
+_STEP_KEYS: Final = 4_096
+
+
+class NoSnapshot(Exception):
+    """Raised if the joiner gets no copy. The text says why, and calls this replica "it"."""
+
+
+class Chunk(NamedTuple):
+    """Some bytes of one file."""
+
+    file: int
+    offset: int
+    data: bytes
+
+
+class _FrozenFile(NamedTuple):
+    number: int
+    file: RandomAccessFile
+    spans: Sequence[range]
+
+
+class Snapshot:
+    """The files of `folder` at one moment, until `close`. Raises OSError and `sqlite3.Error`."""
+
+    def __init__(self, folder: Path, database: ChangeLogFile, values: ValueLog) -> None:
+        self._values = values
+        self._files: list[_FrozenFile] = []
+        self._scratch = Path(tempfile.mkdtemp(prefix=SCRATCH, dir=folder))
+        try:
+            database.copy_to(self._scratch / ENTRIES)
+            entries = RandomAccessFile(self._scratch / ENTRIES, os.O_RDONLY)
+            self._files.append(_FrozenFile(CHANGE_LOG, entries, [range(entries.size())]))
+            self._hold_segments()
+        except BaseException:
+            self.close()
+            raise
+        shutil.rmtree(self._scratch, ignore_errors=True)  # so that a kill leaves nothing; Windows refuses
+        self.size = sum(len(span) for each in self._files for span in each.spans)
+
+    def _hold_segments(self) -> None:
+        with self._values.lock:
+            self._values.snapshots.add(self)
+            for number, segment in self._values.segments.items():
+                if segment.held_bytes:
+                    self._files.append(_FrozenFile(number, RandomAccessFile(segment.path, os.O_RDONLY), segment.spans))
+
+    def chunks(self) -> Iterator[Chunk]:
+        """Read all files. Any thread may do that. Raises OSError."""
+        for number, file, spans in self._files:
+            for span in spans:
+                for offset in span[::_CHUNK_BYTES]:
+                    size = min(_CHUNK_BYTES, span.stop - offset)
+                    data = file.read(size, offset)
+                    if len(data) < size:
+                        raise OSError("a file has been cut short")
+                    yield Chunk(number, offset, data)
+
+    def close(self) -> None:
+        """Release the files. Each closes with its last reference, since another thread may still be reading it."""
+        self._values.snapshots.discard(self)
+        self._files = []
+        shutil.rmtree(self._scratch, ignore_errors=True)
+
+
+class SnapshotOrder:
+    """A wish for a snapshot of up to `most_bytes`, which the thread that saves answers."""
+
+    def __init__(self, most_bytes: int) -> None:
+        self.most_bytes = most_bytes
+        self.is_answered = self.is_ended = False
+        self._answer: Snapshot | str = "it has not answered"
+        self._lock = threading.Lock()
+
+    def answer(self, answer: Snapshot | str) -> None:
+        """Hand over the snapshot, or the reason why there is none."""
+        with self._lock:
+            self._answer = answer
+            self.is_answered = True
+        if self.is_ended:
+            self.end()
+
+    def take(self) -> Snapshot:
+        """The snapshot, which the caller must close. Raises `NoSnapshot`."""
+        with self._lock:
+            answer, self._answer = self._answer, "it was taken"
+        if isinstance(answer, str):
+            raise NoSnapshot(answer)
+        return answer
+
+    def end(self) -> None:
+        """Close the snapshot unless it was taken, also if it is yet to come."""
+        self.is_ended = True
+        try:
+            self.take().close()
+        except NoSnapshot:
+            return
+
+
+class Snapshots:
+    """The orders for the folder of `disk_values`. `wake` makes the thread that saves call `serve` soon."""
+
+    def __init__(
+        self, disk_values: DiskValues, replica: Replica, lock: AbstractContextManager[object], wake: Callable[[], None]
+    ) -> None:
+        self._disk_values = disk_values
+        self._replica = replica
+        self._lock = lock
+        self._wake = wake
+        self._orders: deque[SnapshotOrder] = deque()
+
+    @contextmanager
+    def order(self, most_bytes: int) -> Iterator[SnapshotOrder]:
+        """An order that is valid within the block. It never waits."""
+        order = SnapshotOrder(most_bytes)
+        self._orders.append(order)
+        self._wake()
+        try:
+            yield order
+        finally:
+            order.end()
+
+    def serve(self, database: ChangeLogFile, keeper: ValueKeeper, writer: LogWriter) -> None:
+        """Answer the orders, right after a save. It raises only what a save raises."""
+        while self._orders:
+            order = self._orders.popleft()
+            if order.is_ended:
+                continue
+            answer: Snapshot | str = "its disk has failed"
+            try:
+                answer = self._objection(order, database, keeper) or self._make(database, keeper, writer)
+            finally:
+                order.answer(answer)
+
+    def _objection(self, order: SnapshotOrder, database: ChangeLogFile, keeper: ValueKeeper) -> str:
+        size = database.size + keeper.values.size
+        if not keeper.takes_values or self._disk_values.old is not None:
+            return "its values are not in a value log"
+        if size < _LEAST_BYTES:
+            return "it has few entries"
+        if size + 3 * database.size > order.most_bytes:  # the change log needs room for its compactions
+            return "its folder is too large"
+        if keeper.room.left() < 2 * database.size:
+            return "its disk is full"
+        return "it has the values of another region" if self._has_foreign_values(keeper.values) else ""
+
+    def _has_foreign_values(self, values: ValueLog) -> bool:
+        """Whether the folder has come from another region, whose regional values (H1) must spread no further."""
+        table = self._replica.table
+        region = self._replica.profile.region
+        with self._lock:
+            snapshot = table.snapshot()
+        for keys in batches(snapshot, _STEP_KEYS):
+            foreign = [key for key in keys if is_foreign(key, region)] if has_regional(keys) else []
+            with self._lock:
+                entries = list(map(table.entries.get, foreign))
+            for key, entry in zip(foreign, entries, strict=True):
+                if entry is not None and (entry[STATE] == LIVE or values.has(key, entry)):
+                    return True
+        return False
+
+    def _make(self, database: ChangeLogFile, keeper: ValueKeeper, writer: LogWriter) -> Snapshot | str:
+        with self._lock:
+            self._replica.persistence.shared()
+        writer.save_order()  # for the inherited order (V3), so that the joiner has the same values in memory
+        try:
+            return Snapshot(self._disk_values.folder, database, keeper.values)
+        except (OSError, sqlite3.Error) as error:
+            return f"it cannot copy its files: {type(error).__name__}"
