@@ -2,7 +2,7 @@
 
 `Tuning` has those of the protocol. The core imports nothing from here, so a few fixed ones stay in `core/`:
 
-    full_cache.warm_up   how long a joiner's copy of the disk delays its readiness, and when that copy is given up
+    full_cache.warm_up   how long a joiner's stalled copy of the disk delays its readiness, and when it is given up
     full_cache.handover  how long a closing replica waits for a silent peer, or for its successor
     members.pauses       the time without running that counts as a pause
     spread.slow_hosts    how soon a slow host leaves the in-sync set, and returns

@@ -33,7 +33,7 @@ REPLY_BYTES: Final = 1_000_000
 """A reply ends with the value that exceeds this size. So little is in the way of a write that follows it."""
 
 READINESS_MS: Final = 45_000
-"""The longest time for which the copy to a new disk delays readiness."""
+"""The copy to a new disk delays readiness until it ends, or has brought nothing for this long."""
 
 _TIMEOUT_NS: Final = 30_000 * MS  # each side gives up on the other one after so long without a message of the copy
 _MOST_SOURCES: Final = 3  # each member gets all writes, so further disks would add little
@@ -65,6 +65,8 @@ class WarmUp:
         self.has_heir = False
         #: The number of joiners that have asked for a folder copy (S3), and have not caught up yet.
         self.folder_copies = 0
+        #: The bytes of all replies so far.
+        self.copied_bytes = 0
         self._state = state
         self._joining = joining
         self._number = 0
@@ -115,7 +117,12 @@ class WarmUp:
         if self._wake is None or self._oldest_source() is None:
             return False
         self._wake()
-        return now_ns < self._ready_ns and self._state.map.table.budget.sizes[GHOST] > 0
+        return self.is_filling(now_ns)
+
+    def is_filling(self, now_ns: int) -> bool:
+        """Whether a new disk lacks evicted values that a member may have, and the copy has not stalled."""
+        has_ghosts = self._state.map.table.budget.sizes[GHOST] > 0
+        return now_ns < self._ready_ns and has_ghosts and self._oldest_source() is not None
 
     def ask(self, link: Link, versions: list[tuple[Key, int, int]], now_ns: int) -> Reply:
         """Request the values of `versions`. The result fills as their chunks arrive."""
@@ -147,6 +154,9 @@ class WarmUp:
             raise PeerFault("it sends more evicted values than were requested")
         reply.data += chunk.data
         reply.heard_ns = now_ns
+        self.copied_bytes += len(chunk.data)
+        if now_ns < self._ready_ns:
+            self._ready_ns = max(self._ready_ns, now_ns + READINESS_MS * MS)
         reply.is_complete = chunk.is_last
         if chunk.is_last and self._wake is not None:
             self._wake()

@@ -12,7 +12,9 @@ from crdtcache.core.entry import DEAD, STATE, VALUE
 from crdtcache.core.full_cache.warm_up import READINESS_MS
 from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import regional_key
+from crdtcache.runtime.join_progress import JoinProgress
 from crdtcache.storage.value_log import warm_up
+from crdtcache.telemetry.progress import Progress
 from sim.engine.manual import World
 
 VALUES = {number: f"value {number}" for number in range(60)}
@@ -175,7 +177,25 @@ def test_another_region_copies_nothing_and_gets_nothing_if_it_asks():
     assert world.copied() == {}
 
 
-def test_readiness_waits_for_a_bounded_time_and_the_copy_goes_on():
+def test_readiness_waits_as_long_as_values_arrive_and_the_progress_shows_that(monkeypatch):
+    monkeypatch.setattr(warm_up, "REPLY_BYTES", 50)
+    world = Region()
+    world.begin_copy()
+    progress = Progress()
+    join = JoinProgress(world["new"], nullcontext(), SimpleNamespace(reading=lambda: world.reading("new")), progress)
+    for _ in range(5):
+        assert world.delays()
+        world.work(2)
+        world.run(READINESS_MS // 3, 500)
+    join.tick()
+    assert world.delays()
+    assert progress.text == "joining: 0 MB of evicted values"
+    world.work()
+    join.tick()
+    assert (world.delays(), progress.text, world.copied()) == (False, "", VALUES)
+
+
+def test_readiness_waits_for_a_stalled_copy_for_a_bounded_time_and_the_copy_goes_on():
     world = Region()
     world.join("new")
     assert world.delays()
