@@ -7,12 +7,12 @@ from typing import Final
 
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
-from crdtcache.telemetry.progress import Progress
+from crdtcache.telemetry.progress import StartProgress
 
 _TASK: Final = "joining"
 
 
-def abandon_join(progress: Progress) -> None:
+def abandon_join(progress: StartProgress) -> None:
     """End the report of a join, if there is one, because its replica stops."""
     if progress.text.startswith(_TASK):
         progress.abandon()
@@ -22,7 +22,7 @@ class JoinProgress:
     """Reports the join of `replica` to `progress`, during one run of its driver. `lock` is that of the node."""
 
     def __init__(
-        self, replica: Replica, lock: AbstractContextManager[object], clock: TimeSource, progress: Progress
+        self, replica: Replica, lock: AbstractContextManager[object], clock: TimeSource, progress: StartProgress
     ) -> None:
         self._replica = replica
         self._lock = lock

@@ -128,11 +128,12 @@ class Retirement:
 
     def __init__(self, upstream: Upstream, now_ns: int, budget_ns: int, *, has_folder: bool = False) -> None:
         self._upstream = upstream
-        load_ns = min(budget_ns * 3 // 5, _LOAD_NS) if has_folder else 0
+        disconnect_ns = min(budget_ns * 2 // 5, _DISCONNECT_NS)
+        load_ns = min(budget_ns * 4 // 5 - disconnect_ns, _LOAD_NS) if has_folder else 0
         self._limits_ns = [
             min(budget_ns // 5, _SUCCESSOR_NS),
             max(budget_ns * 3 // 10, load_ns),
-            min(budget_ns * 2 // 5, _DISCONNECT_NS),
+            disconnect_ns,
         ]
         self._phase, self._since_ns = _RolePhase.AWAITING_SUCCESSOR, now_ns
         upstream.retire()

@@ -31,7 +31,7 @@ from crdtcache.process.fork_hooks import rng
 from crdtcache.runtime.backends import credentials_of
 from crdtcache.runtime.folder_copy.conversation import Request, decode_chunk, decode_offer, encode, one_step
 from crdtcache.storage.saving.incoming_copy import IncomingCopy
-from crdtcache.telemetry.progress import Progress
+from crdtcache.telemetry.progress import StartProgress
 from crdtcache.tuning import LARGEST_FRAME
 
 _MOST_CALLED: Final = 16
@@ -66,7 +66,7 @@ class Joiner:
         replica: Replica,
         lock: AbstractContextManager[object],
         clock: TimeSource,
-        progress: Progress,
+        progress: StartProgress,
     ) -> None:
         self._settings = settings
         self._replica = replica

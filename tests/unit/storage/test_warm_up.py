@@ -14,7 +14,7 @@ from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.runtime.join_progress import JoinProgress
 from crdtcache.storage.value_log import warm_up
-from crdtcache.telemetry.progress import Progress
+from crdtcache.telemetry.progress import StartProgress
 from sim.engine.manual import World
 
 VALUES = {number: f"value {number}" for number in range(60)}
@@ -181,7 +181,7 @@ def test_readiness_waits_as_long_as_values_arrive_and_the_progress_shows_that(mo
     monkeypatch.setattr(warm_up, "REPLY_BYTES", 50)
     world = Region()
     world.begin_copy()
-    progress = Progress()
+    progress = StartProgress()
     join = JoinProgress(world["new"], nullcontext(), SimpleNamespace(reading=lambda: world.reading("new")), progress)
     for _ in range(5):
         assert world.delays()
