@@ -19,8 +19,8 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
-KEYS, CHANGED = 6_000, 300
-SETTINGS = {"one_copy_per_host": False, "maxsize": 4_000, "control": False}
+KEYS, CHANGED = 1_000, 100
+SETTINGS = {"one_copy_per_host": False, "maxsize": 700, "control": False}
 # Each value is its version, repeated. Version 0 stands for no value.
 VERSIONS = f"[int((cache.fetch(key) or b'0')[:5]) for key in range({KEYS})]"
 CONFIRMED = "cache.wait_replicated(to='all', timeout=0.3).ok"
@@ -43,7 +43,7 @@ class Changes(threading.Thread):
                 key, version = self.rng.randrange(CHANGED) * KEYS // CHANGED, self.rng.choice([0, number])
                 self.saved[key].add(version)
                 self.confirmed[key].add(version)
-                change = f"cache.set({key}, b'%05d' % {version} * 200)" if version else f"cache.delete({key})"
+                change = f"cache.set({key}, b'%05d' % {version} * 2_000)" if version else f"cache.delete({key})"
                 is_confirmed = self.giver(f"[{change}, {CONFIRMED}][1]")
                 self.saved[key] = {version}
                 if is_confirmed is True:
@@ -70,7 +70,7 @@ def test_no_value_is_wrong_and_nothing_deleted_returns(tmp_path, victim, seed):
 
     with ExitStack() as stack:
         giver = start("giver", durability="safe")
-        giver(f"cache.wait_ready(60) and cache.set_many(dict.fromkeys(range({KEYS}), b'00001' * 200)) and None")
+        giver(f"cache.wait_ready(60) and cache.set_many(dict.fromkeys(range({KEYS}), b'00001' * 2_000)) and None")
         changes = Changes(giver, seed)
         changes.start()
         stack.callback(changes.stop)
