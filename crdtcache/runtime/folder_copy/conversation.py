@@ -1,7 +1,7 @@
 """The frames of a copy, after a handshake in which the caller has the origin 0 and `asks_for_copy`.
 
-    joiner -> giver   `Request`             MessagePack
-    giver -> joiner   `Offer`               MessagePack; after a refusal, the connection ends
+    joiner -> giver   `CopyRequest`         MessagePack
+    giver -> joiner   `CopyOffer`           MessagePack; after a refusal, the connection ends
     giver -> joiner   chunk ...             the number of a file (4 bytes), an offset (8), and data
     joiner -> giver   an empty frame ...    each second, until it has caught up with a ready member
 
@@ -27,7 +27,7 @@ from crdtcache.timeouts import TIMEOUTS
 _HEAD: Final = struct.Struct(">IQ")
 
 
-class Request(NamedTuple):
+class CopyRequest(NamedTuple):
     """What the joiner can store. Its HELLO has the limits of its memory."""
 
     max_disk_bytes: int
@@ -36,31 +36,31 @@ class Request(NamedTuple):
     disk_format: int = FORMAT
 
 
-class Offer(NamedTuple):
+class CopyOffer(NamedTuple):
     """The bytes of all chunks that follow, or why there are none."""
 
     size: int
     refusal: str = ""
 
 
-def encode(message: Request | Offer) -> bytes:
+def encode(message: CopyRequest | CopyOffer) -> bytes:
     """The frame of a request or an offer."""
     frame: bytes = msgpack.packb(tuple(message))
     return frame
 
 
-def decode_request(frame: bytes) -> Request:
+def decode_request(frame: bytes) -> CopyRequest:
     """Raises `LinkLost` for a malformed frame."""
     with _decoding():
         disk, value, free, disk_format, *_ = as_list(msgpack.unpackb(frame, use_list=False))
-        return Request(as_number(disk), as_number(value), as_number(free), as_number(disk_format))
+        return CopyRequest(as_number(disk), as_number(value), as_number(free), as_number(disk_format))
 
 
-def decode_offer(frame: bytes) -> Offer:
+def decode_offer(frame: bytes) -> CopyOffer:
     """Raises `LinkLost` for a malformed frame."""
     with _decoding():
         size, refusal, *_ = as_list(msgpack.unpackb(frame, use_list=False))
-        return Offer(as_number(size), as_text(refusal))
+        return CopyOffer(as_number(size), as_text(refusal))
 
 
 def encode_chunk(chunk: Chunk) -> bytes:

@@ -15,7 +15,14 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.network.connecting.admission import Admitted
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import FrameStream
-from crdtcache.runtime.folder_copy.conversation import Offer, Request, decode_request, encode, encode_chunk, one_step
+from crdtcache.runtime.folder_copy.conversation import (
+    CopyOffer,
+    CopyRequest,
+    decode_request,
+    encode,
+    encode_chunk,
+    one_step,
+)
 from crdtcache.storage.change_log.disk_format import FORMAT
 from crdtcache.storage.saving.snapshots import NoSnapshot, Snapshot
 from crdtcache.storage.saving.thread import Saver
@@ -50,11 +57,11 @@ class Giver:
             await _await_hang_up(link)
         except NoSnapshot as refusal:
             with one_step():
-                await link.send([encode(Offer(0, str(refusal)))])
+                await link.send([encode(CopyOffer(0, str(refusal)))])
         finally:
             warm_up.folder_copies -= 1
 
-    async def _snapshot_for(self, admitted: Admitted, request: Request) -> Snapshot:
+    async def _snapshot_for(self, admitted: Admitted, request: CopyRequest) -> Snapshot:
         disk = self._disk
         if disk.state != "saving":
             raise NoSnapshot("it does not save in its folder now")
@@ -67,7 +74,7 @@ class Giver:
                 await trio.sleep(_POLL_S)
             return order.take()
 
-    def _objection(self, own: Hello, joiner: Hello, request: Request, max_disk_bytes: int) -> str:
+    def _objection(self, own: Hello, joiner: Hello, request: CopyRequest, max_disk_bytes: int) -> str:
         replica = self._replica
         if joiner.allowed_region != own.region:
             return "it is in another region"  # the files have regional values (H1)
@@ -92,7 +99,7 @@ async def _send(link: FrameStream, snapshot: Snapshot) -> None:
     def read() -> list[bytes]:
         return list(map(encode_chunk, islice(chunks, _CHUNKS_PER_READ)))
 
-    frames = [encode(Offer(snapshot.size))]
+    frames = [encode(CopyOffer(snapshot.size))]
     while frames:
         for frame in frames:
             with one_step():

@@ -29,7 +29,7 @@ from crdtcache.network.security.tls import NONE, Credentials
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
 from crdtcache.runtime.backends import credentials_of
-from crdtcache.runtime.folder_copy.conversation import Request, decode_chunk, decode_offer, encode, one_step
+from crdtcache.runtime.folder_copy.conversation import CopyRequest, decode_chunk, decode_offer, encode, one_step
 from crdtcache.storage.saving.incoming_copy import IncomingCopy
 from crdtcache.telemetry.progress import StartProgress
 from crdtcache.tuning import LARGEST_FRAME
@@ -42,7 +42,7 @@ _POLLS_PER_BEAT: Final = 20
 _log = logging.getLogger("crdtcache")
 
 
-class _Neighbour(NamedTuple):
+class _CalledSeed(NamedTuple):
     link: FrameStream
     name: str
 
@@ -74,7 +74,7 @@ class Joiner:
         self._clock = clock
         self._progress = progress
         self._links: list[FrameStream] = []  # all that are open
-        self._giver: _Neighbour | None = None
+        self._giver: _CalledSeed | None = None
 
     def fill(self, folder: Path, fork_lock: AbstractContextManager[object], is_closing: Callable[[], bool]) -> None:
         """Put a copy into `folder`, if a seed gives one. Call it in a thread without an event loop."""
@@ -92,7 +92,7 @@ class Joiner:
             with suppress(Exception):
                 trio.run(self._hang_up)
 
-    def _install(self, giver: _Neighbour, copy: IncomingCopy, is_closing: Callable[[], bool]) -> None:
+    def _install(self, giver: _CalledSeed, copy: IncomingCopy, is_closing: Callable[[], bool]) -> None:
         is_installed = threading.Event()
 
         def needs_giver() -> bool:
@@ -118,7 +118,7 @@ class Joiner:
     async def _download(self, folder: Path, copy: IncomingCopy, is_closing: Callable[[], bool]) -> None:
         settings = self._settings
         free_bytes = shutil.disk_usage(folder).free
-        request = Request(min(settings.max_disk_bytes, NEVER), self._replica.profile.limits.value_bytes, free_bytes)
+        request = CopyRequest(min(settings.max_disk_bytes, NEVER), self._replica.profile.limits.value_bytes, free_bytes)
         size = await self._find_giver(request)
         if (giver := self._giver) is None:
             return
@@ -135,13 +135,13 @@ class Joiner:
             done += len(chunk.data)
             self._progress.note(f"copying the files of {giver.name}: {done / 1e6:,.0f} of {size / 1e6:,.0f} MB")
 
-    async def _find_giver(self, request: Request) -> int:
+    async def _find_giver(self, request: CopyRequest) -> int:
         """Ask the seeds in the order in which they answer. Sets `_giver`, and returns the size of its copy."""
         source = credentials_of(self._settings)
         credentials = NONE if source is None else source()
         limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
         addresses = await self._addresses(limiter)
-        answers, neighbours = trio.open_memory_channel[_Neighbour | None](_MOST_CALLED)
+        answers, neighbours = trio.open_memory_channel[_CalledSeed | None](_MOST_CALLED)
 
         async def call(address: str) -> None:
             answers.send_nowait(await self._call(address, credentials, limiter))
@@ -166,7 +166,7 @@ class Joiner:
                 addresses, _ = await seeds.resolve(limiter)
         return rng.sample(addresses, min(len(addresses), _MOST_CALLED))
 
-    async def _call(self, address: str, credentials: Credentials, limiter: trio.CapacityLimiter) -> _Neighbour | None:
+    async def _call(self, address: str, credentials: Credentials, limiter: trio.CapacityLimiter) -> _CalledSeed | None:
         """The node at `address`, if its HELLO says that it may have a copy for this one."""
         tuning = self._settings.tuning
 
@@ -181,7 +181,7 @@ class Joiner:
             self._links.append(link)
             link.raise_limit(LARGEST_FRAME)
             if hello.region == own.region and hello.spills and not hello.joining:
-                return _Neighbour(link, hello.name)
+                return _CalledSeed(link, hello.name)
         return None
 
     def _hello(self, _stream: trio.abc.Stream) -> Hello:
@@ -207,7 +207,7 @@ class Joiner:
         await link.close()
 
 
-async def _ask(neighbour: _Neighbour, request: Request) -> int:
+async def _ask(neighbour: _CalledSeed, request: CopyRequest) -> int:
     """The size of the copy that `neighbour` is about to send; 0 if it sends none."""
     try:
         with one_step():

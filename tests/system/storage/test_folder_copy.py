@@ -126,7 +126,7 @@ def test_a_joiner_of_another_region_or_with_less_room_gets_its_entries_over_a_li
 def test_the_giver_itself_refuses_another_region(start, giver):
     own = assembly_of(giver).roles.replica.links.hello(assembly_of(giver).state.clock.reading())
     objection = giving.Giver(assembly_of(giver).roles.replica, None, None)._objection
-    request = giving.Request(1 << 40, 1 << 40, 1 << 40)
+    request = giving.CopyRequest(1 << 40, 1 << 40, 1 << 40)
     assert objection(own, own, request, 1) == ""
     assert objection(own, own._replace(region="asia"), request, 1) == "it is in another region"
 
@@ -164,7 +164,7 @@ def test_after_a_broken_copy_the_entries_come_over_a_link(start, giver, monkeypa
 
 def test_a_silent_giver_is_given_up(start, giver, monkeypatch, caplog):
     async def stall(link, snapshot):
-        await link.send([giving.encode(giving.Offer(snapshot.size))])
+        await link.send([giving.encode(giving.CopyOffer(snapshot.size))])
         await link.receive()
         await trio.sleep_forever()
 

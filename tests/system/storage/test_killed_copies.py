@@ -23,7 +23,7 @@ KEYS, CHANGED = 1_000, 100
 SETTINGS = {"one_copy_per_host": False, "maxsize": 700, "control": False}
 # Each value is its version, repeated. Version 0 stands for no value.
 VERSIONS = f"[int((cache.fetch(key) or b'0')[:5]) for key in range({KEYS})]"
-CONFIRMED = "cache.wait_replicated(to='all', timeout=0.3).ok"
+CONFIRMED = "not cache.wait_replicated(to='all', timeout=0.01).missing"  # a joiner is no member during its copy
 
 
 class Changes(threading.Thread):
@@ -75,8 +75,10 @@ def test_no_value_is_wrong_and_nothing_deleted_returns(tmp_path, victim, seed):
         changes.start()
         stack.callback(changes.stop)
         joiner = start("joiner")
-        eventually(lambda: any((tmp_path / "joiner").glob("*/cache.db")) or (tmp_path / "joiner/cache.db").exists())
-        time.sleep(random.Random(seed).random() ** 3)
+        # Odd seeds count from the first byte of the copy, and even ones from the moment at which it is in place.
+        files = ["cache.db", ".copy-*/cache.db"][: 1 + seed % 2]
+        eventually(lambda: any(any((tmp_path / "joiner").glob(each)) for each in files))
+        time.sleep(0.0 if seed == 0 else 0.5 * random.Random(seed).random() ** 2)
         (giver if victim == "giver" else joiner).process.kill()
         if victim == "joiner":
             joiner.process.wait()
