@@ -15,7 +15,7 @@ from fastapi.routing import APIRoute
 from starlette.routing import Match
 from starlette.types import Scope
 
-from crdtcache.loading.routes.find_view import included_routes
+from crdtcache.loading.routes.find_view import inclusions_of
 
 _RESULT: Final = "crdtcache.result"
 _SETTINGS: Final = (
@@ -30,8 +30,7 @@ class Renderer:
 
     def __init__(self, app: object, route: APIRoute) -> None:
         # A router may be included several times, each with its own default class of responses.
-        inclusions = [each for each in included_routes(app) if getattr(each, "original_route", each) is route]
-        self._handlers = [(each, _handler(each)) for each in inclusions or [route]]
+        self._handlers = [(each, _handler(each)) for each in inclusions_of(app, route)]
 
     async def render(self, scope: Scope, result: object, status: int | None) -> Response:
         """The response for `result`. `status` is what the route has set on its `Response` argument."""

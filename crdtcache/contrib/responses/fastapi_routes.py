@@ -7,11 +7,13 @@ import inspect
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import filterfalse
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
 
 from fastapi import Request, Response, params
 from fastapi.dependencies.utils import get_typed_return_annotation, get_typed_signature
+from fastapi.security import APIKeyHeader
 from starlette.background import BackgroundTasks
 from starlette.types import Scope
 
@@ -24,7 +26,7 @@ from crdtcache.contrib.responses.pages import may_use_cache
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule, RequestKey
 from crdtcache.loading.functions.cached import check_function, is_async
 from crdtcache.loading.refresh.caller_state import is_connection
-from crdtcache.loading.routes.find_view import as_page, hidden_page, included_routes, layers_of
+from crdtcache.loading.routes.find_view import as_page, hidden_page, included_routes, inclusions_of, layers_of
 from crdtcache.loading.routes.inputs import Input, RouteInputs
 
 #: FastAPI gives each of these to one parameter only. So the endpoint adds a parameter if the function has none.
@@ -130,11 +132,14 @@ class CachedRoute:
         plain = {name for name, taken in inputs.by_parameter().items() if not taken}
         direct = inputs.direct()
         rule = self._route.rule
+        app = scope.get("app")
+        if rule.vary is not None:
+            api_keys = [name for each in inclusions_of(app, route) for name in _api_key_headers(each.dependant)]
+            rule = KeyRule([*rule.vary, *filterfalse(rule.ignores_header, api_keys)], rule.ignore)
         named = self._route.parameters.ignored
         if query := [each.name for name, each in direct.items() if name in named and each.part == "query"]:
             rule = KeyRule(rule.vary, rule.ignore, query)
         ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
-        app = scope.get("app")
         return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
 
     def _warn_if_hidden(self, app: object) -> None:
@@ -153,6 +158,14 @@ class CachedRoute:
             if isinstance(arguments[name], Node) or is_connection(arguments[name]):
                 del arguments[name]
         return arguments
+
+
+def _api_key_headers(dependant: Any) -> Iterator[str]:
+    """The lower-case names of the headers that security schemes among these dependencies declare as credentials."""
+    if isinstance(dependant.call, APIKeyHeader):
+        yield dependant.call.model.name.lower()
+    for dependency in dependant.dependencies:
+        yield from _api_key_headers(dependency)
 
 
 def _is_ignored(taken: Input, rule: KeyRule) -> bool:

@@ -100,6 +100,11 @@ def included_routes(router: Any) -> Iterator[Any]:
             yield from included_routes(route)
 
 
+def inclusions_of(app: object, route: Any) -> list[Any]:
+    """Each form in which `app` serves `route`, with the settings and dependencies that its routers have added."""
+    return [each for each in included_routes(app) if getattr(each, "original_route", each) is route] or [route]
+
+
 def asgi_routes(routes: list[Any]) -> Iterator[Declared]:
     """Each method of these `routes` of FastAPI or Starlette."""
     for route in routes:

@@ -8,7 +8,8 @@ from typing import Annotated
 
 import flask
 import pytest
-from fastapi import Depends, FastAPI, Header, Request
+from fastapi import APIRouter, Depends, FastAPI, Header, Request
+from fastapi.security import APIKeyHeader
 from fastapi.testclient import TestClient
 from itsdangerous import TimestampSigner
 from starlette.middleware.sessions import SessionMiddleware
@@ -56,6 +57,27 @@ def test_vary_names_the_headers_that_count_for_visitors_without_credentials(serv
 def test_neither_vary_nor_a_pattern_leaves_out_a_credential(serve, options, header, form):
     ada, bob = ({header: form.format(user)} for user in ("ada", "bob"))
     assert runs(serve(counting(), Node(), **options), ada, bob, {}, ada, {}) == [1, 2, 3, 1, 3]
+
+
+@pytest.mark.parametrize("place", ["route", "router", "include_router", "app"])
+def test_vary_does_not_leave_out_the_header_of_a_security_scheme(place):
+    def log_in(request: Request, key: Annotated[str, Depends(APIKeyHeader(name="X-Shop-Secret"))]):
+        request.state.user = key
+
+    def at(here):
+        return {"dependencies": [Depends(log_in)] if here == place else []}
+
+    app, router = FastAPI(**at("app")), APIRouter(**at("router"))
+
+    @router.get("/", **at("route"))
+    @cached_response(Node(), ttl=60, vary=[])
+    def me(request: Request):
+        return request.state.user
+
+    app.include_router(router, **at("include_router"))
+    answers = [TestClient(app).get("/", headers={"X-Shop-Secret": user}) for user in ("ada", "bob", "ada")]
+    assert [answer.json() for answer in answers] == ["ada", "bob", "ada"]
+    assert [answer.headers["cache-status"] for answer in answers] == [MISS, MISS, HIT]
 
 
 @in_both
