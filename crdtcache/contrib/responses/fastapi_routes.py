@@ -8,7 +8,6 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
-from itertools import filterfalse
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
 
 from fastapi import Request, Response, params
@@ -131,14 +130,11 @@ class CachedRoute:
         inputs = RouteInputs(route, scope)
         plain = {name for name, taken in inputs.by_parameter().items() if not taken}
         direct = inputs.direct()
-        rule = self._route.rule
         app = scope.get("app")
-        if rule.vary is not None:
-            api_keys = [name for each in inclusions_of(app, route) for name in _api_key_headers(each.dependant)]
-            rule = KeyRule([*rule.vary, *filterfalse(rule.ignores_header, api_keys)], rule.ignore)
         named = self._route.parameters.ignored
-        if query := [each.name for name, each in direct.items() if name in named and each.part == "query"]:
-            rule = KeyRule(rule.vary, rule.ignore, query)
+        query = [each.name for name, each in direct.items() if name in named and each.part == "query"]
+        dependants = [each for form in inclusions_of(app, route) for each in _with_dependencies(form.dependant)]
+        rule = _rule_for(self._route.rule, dependants, query)
         ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
         return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
 
@@ -160,12 +156,23 @@ class CachedRoute:
         return arguments
 
 
-def _api_key_headers(dependant: Any) -> Iterator[str]:
-    """The lower-case names of the headers that security schemes among these dependencies declare as credentials."""
-    if isinstance(dependant.call, APIKeyHeader):
-        yield dependant.call.model.name.lower()
+def _with_dependencies(dependant: Any) -> Iterator[Any]:
+    yield dependant
     for dependency in dependant.dependencies:
-        yield from _api_key_headers(dependency)
+        yield from _with_dependencies(dependency)
+
+
+def _rule_for(rule: KeyRule, dependants: list[Any], ignored_query: list[str]) -> KeyRule:
+    """`rule` with what a route and its dependencies declare. A dependency may pass the user on in `request.state`.
+
+    So the header of a security scheme is a credential, and `vary=` leaves out no header that is a parameter.
+    """
+    credentials = [each.call.model.name.lower() for each in dependants if isinstance(each.call, APIKeyHeader)]
+    if rule.vary is None:
+        return KeyRule(None, rule.ignore, ignored_query, credentials)
+    by_default = KeyRule(None, rule.ignore)
+    declared = (field.alias.lower() for each in dependants for field in each.header_params)
+    return KeyRule([*rule.vary, *filter(by_default.holds, declared)], rule.ignore, ignored_query, credentials)
 
 
 def _is_ignored(taken: Input, rule: KeyRule) -> bool:

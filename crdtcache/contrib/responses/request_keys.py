@@ -74,12 +74,17 @@ class KeyRule:
     """Selects the headers, cookies and query parameters that tell the pages of one route apart.
 
     `vary` and `ignore` are the route's options, the latter without the names of the function's own parameters.
-    `ignored_query` has further query parameters.
+    `ignored_query` has further query parameters, and `credentials` further headers that name a user.
     """
 
     def __init__(
-        self, vary: Collection[str] | None, ignore: Collection[str], ignored_query: Collection[str] = ()
+        self,
+        vary: Collection[str] | None,
+        ignore: Collection[str],
+        ignored_query: Collection[str] = (),
+        credentials: Collection[str] = (),
     ) -> None:
+        self._credentials = frozenset(credentials)
         self.vary = None if vary is None else sorted({name.lower() for name in vary})
         self.ignore = frozenset(ignore)
         #: Whether no option has left anything out.
@@ -92,9 +97,12 @@ class KeyRule:
         if both := sorted(filter(self.ignores_header, self.vary or ())):
             raise ConfigError(f"vary= names the header {both[0]!r}, and ignore= leaves it out")
 
+    def _is_credential(self, name: str) -> bool:
+        return name in self._credentials or bool(known_names.is_credential_header(name))
+
     def ignores_header(self, name: str) -> bool:
         """Whether `ignore=` leaves out the header with this lower-case name."""
-        if known_names.is_credential_header(name):
+        if self._is_credential(name):
             return name in self._ignored_headers
         return bool(self._fits_header(name))
 
@@ -116,7 +124,7 @@ class KeyRule:
         """Whether the header with this lower-case name is part of the key."""
         if self.ignores_header(name):
             return False
-        if known_names.is_credential_header(name):
+        if self._is_credential(name):
             return True
         if self.vary is not None:
             return name in self.vary

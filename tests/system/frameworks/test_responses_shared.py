@@ -59,18 +59,26 @@ def test_neither_vary_nor_a_pattern_leaves_out_a_credential(serve, options, head
     assert runs(serve(counting(), Node(), **options), ada, bob, {}, ada, {}) == [1, 2, 3, 1, 3]
 
 
-@pytest.mark.parametrize("place", ["route", "router", "include_router", "app"])
-def test_vary_does_not_leave_out_the_header_of_a_security_scheme(place):
-    def log_in(request: Request, key: Annotated[str, Depends(APIKeyHeader(name="X-Shop-Secret"))]):
-        request.state.user = key
+def by_scheme(request: Request, key: Annotated[str, Depends(APIKeyHeader(name="X-Shop-Secret"))]):
+    request.state.user = key
 
+
+def by_parameter(request: Request, x_shop_secret: Annotated[str, Header()]):
+    request.state.user = x_shop_secret
+
+
+@pytest.mark.parametrize("place", ["route", "router", "include_router", "app"])
+@pytest.mark.parametrize(
+    ("log_in", "options"), [(by_scheme, {"vary": []}), (by_scheme, {"ignore": ["x-*"]}), (by_parameter, {"vary": []})]
+)
+def test_no_option_leaves_out_a_declared_header_by_accident(place, log_in, options):
     def at(here):
         return {"dependencies": [Depends(log_in)] if here == place else []}
 
     app, router = FastAPI(**at("app")), APIRouter(**at("router"))
 
     @router.get("/", **at("route"))
-    @cached_response(Node(), ttl=60, vary=[])
+    @cached_response(Node(), ttl=60, **options)
     def me(request: Request):
         return request.state.user
 
