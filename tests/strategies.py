@@ -209,7 +209,7 @@ messages = st.one_of(
     st.builds(DrainReply, st.lists(keys, max_size=3, unique=True), words64, st.booleans()),
     st.builds(Forgotten, words64, words64, words64, *[st.lists(words64).map(tuple)] * 3),
     st.builds(Echo, words64, words64, words64, st.booleans(), words64),
-    st.builds(Routes, _regions, st.lists(words64, max_size=3).map(tuple), _regions),
+    st.builds(Routes, _regions, st.lists(words64, max_size=3).map(tuple), _regions, words64, st.booleans()),
     st.builds(Push, keys, stamps, origins, words64, words64, words64, st.binary(max_size=20)),
     st.builds(Ahead, origins, stamps, offered, st.booleans()),
 )
