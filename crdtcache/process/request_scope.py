@@ -49,25 +49,25 @@ class RequestScope:
         self.results: ResultsRead | None = {} if self.notes_results else None
 
 
-variable: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
+in_context: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
 """Only the C code of cached functions reads it directly."""
 
 
 def current() -> RequestScope | None:
     """The scope of the caller's request; None outside a request."""
-    scope = variable.get()
+    scope = in_context.get()
     return None if scope is None or scope.is_over else scope
 
 
 def begin(request: Request, opener: object) -> RequestScope:
     """Make the scope of `request` the current one. Open it for `opener`, unless another party has."""
-    inherited = variable.get()
+    inherited = in_context.get()
     scope: RequestScope | None = request.get(_KEY)
     if scope is None or scope.is_over:
         outer = None if inherited is None or inherited.is_over else inherited
         request[_KEY] = scope = RequestScope(opener, outer)
     if scope is not inherited:
-        assign(variable, scope)
+        assign(in_context, scope)
     return scope
 
 
@@ -78,8 +78,8 @@ def end(scope: RequestScope | None, opener: object) -> None:
     outer = scope.outer
     scope.is_over = True
     scope.opener = scope.outer = scope.results = None
-    if outer is not None and variable.get() is scope:
-        assign(variable, outer)
+    if outer is not None and in_context.get() is scope:
+        assign(in_context, outer)
 
 
 def follow_flask() -> None:

@@ -102,7 +102,7 @@ def _native(
         transactions=entered,
         runs=inside,
         # In a request that notes its results, the C code notes a hit as `Source.look_up` does.
-        request=request_scope.variable,
+        request=request_scope.in_context,
         source=loader,
         most_results=MOST_RESULTS,
         names=tuple(None if each.kind is each.POSITIONAL_ONLY else each.name for each in parameters),
