@@ -158,7 +158,9 @@ def restored(folder, copy, **settings):
         with assembly.state.lock:
             table = assembly.state.table
             order = [(key, table.is_used(key)) for key in table.recent()]
-            return dict(table.entries), order, table.budget.bytes, table.digest.root()
+            # The overhead has the index of prefixes, which a clear makes the node build in the background.
+            size = table.budget.bytes - table.budget.overhead
+            return dict(table.entries), order, size, table.digest.root()
 
 
 @pytest.mark.parametrize("policy", ["lru", "sieve"])
