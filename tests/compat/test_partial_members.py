@@ -49,12 +49,12 @@ def test_both_releases_compute_the_same_receivers_and_links(sizes, partial):
         new.see(places), old.see(places)
         assert new.neighbours() == old.neighbours()
         assert new.targets(place.origin, ReceivedAs.WRITER, origins) == old.targets(
-            place.origin, topology.ReceivedAs["WRITER"], origins
+            place.origin, topology.Role["WRITER"], origins
         )
         for writer in rng.sample(places, 2):
             for role in (ReceivedAs.MEMBER, ReceivedAs.GATEWAY, ReceivedAs.PULLED):
                 assert new.targets(writer.origin, role, origins) == old.targets(
-                    writer.origin, topology.ReceivedAs(role), origins
+                    writer.origin, topology.Role(role), origins
                 )
 
 
