@@ -29,7 +29,7 @@ def _delete_known_keys(node, excluded, own_key):
     node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
 
 
-def _trust_any_link(arrival, state, link, **_):
+def _trust_any_link(arrival, state, link, *_, **__):
     arrival._reach(link.heard_ns)
 
 
