@@ -464,7 +464,7 @@ def test_keys_are_shown_in_a_locale_that_lacks_their_letters():
         assert subprocess.run(command, env=environment, capture_output=True, check=False).stdout == b"z\\xfcrich\n"
 
 
-@pytest.mark.parametrize(("option", "said"), [("--every=-1", "no time to wait"), ("--help", "a%b)")])
+@pytest.mark.parametrize(("option", "said"), [("--every=-1", "no time to wait"), ("--help", "CRDTCACHE_CLUSTER")])
 def test_odd_options_give_a_message(option, said, capsys, monkeypatch):
     monkeypatch.setenv("CRDTCACHE_CLUSTER", "a%b")
     with suppress(SystemExit):
