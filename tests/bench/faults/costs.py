@@ -35,6 +35,11 @@ class Costs:
         requests = [each for each in self.requests if each.began >= began]
         return Costs(began, requests, [each for each in self.warnings if each.time >= began])
 
+    def outside(self, from_s: float, to_s: float) -> Costs:
+        """The costs without the requests that began in this period."""
+        requests = [each for each in self.requests if not from_s <= each.began - self.began < to_s]
+        return Costs(self.began, requests, self.warnings)
+
     def _answers(self, *names: str) -> list[Request]:
         return [each for each in self.requests if each.name in names and each.error is None]
 
