@@ -106,7 +106,7 @@ def applied_counts_as_safe() -> list[Patch]:
 def increments_are_sent_again() -> list[Patch]:
     """N5: the next upstream gets the increments that the last one may have made."""
 
-    def broken(self: Queue) -> None:
+    def broken(self: Queue, **_: int) -> None:
         self.replace(list(self))
 
     return [Patch(Queue, "rewind", broken)]
