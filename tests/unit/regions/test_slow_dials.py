@@ -26,7 +26,9 @@ def test_regions_connect_over_a_round_trip_of_seconds_and_stay_connected():
         eu.on("peer_down")(lost.append)
         cluster.advance("15s")
         assert not lost
-        assert eu.status()["conditions"] == ap.status()["conditions"] == []
+        for node, other in (eu, "ap"), (ap, "eu"):
+            [condition] = node.status()["conditions"]
+            assert condition.startswith(f"the link to {other} is slow")
         ap.evict("greeting")
         assert ap.fetch("greeting") == "hello"
 
