@@ -61,18 +61,21 @@ class ReadYourWritesASGI:
         async def send_later(message: _Message) -> None:
             nonlocal streams
             more = bool(message.get("more_body"))
-            if message["type"] == "http.response.start" or (streams and not more):
+            must_wait = message["type"] == "http.response.start" or (streams and not more)
+            if must_wait and writes.are_new():
                 await writes.await_()
             streams = more
             await send(message)
 
         with writes:
-            await writes.acatch_up()
+            if writes.is_behind:
+                await writes.acatch_up()
             try:
                 await self._app(scope, receive, send_later)
             except Exception:
                 # An outer middleware sends the error page without `send_later`, so wait here.
-                await writes.await_()
+                if writes.are_new():
+                    await writes.await_()
                 raise
 
 
@@ -93,15 +96,14 @@ class ReadYourWritesWSGI:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
         with Writes(environ, self._nodes, self._wait_s) as writes:
-            writes.catch_up()
+            if writes.is_behind:
+                writes.catch_up()
             try:
                 body = self._app(environ, start_response)
             finally:
-                writes.wait()
-        files = environ.get("wsgi.file_wrapper")
-        whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
-        # Lists and file wrappers are not wrapped, because the server recognizes them and sends them faster.
-        return body if whole else _Stream(body, writes)
+                if writes.are_new():
+                    writes.wait()
+        return _with_waits(body, environ, writes)
 
 
 class CrdtCacheASGI(ReadYourWritesASGI):
@@ -166,6 +168,13 @@ def _given_or(node: Node[Any, Any] | None, others: Nodes) -> Nodes:
     return others if node is None else lambda: [node]
 
 
+def _with_waits(body: Iterable[bytes], environ: dict[str, Any], writes: Writes) -> Iterable[bytes]:
+    """Lists and file wrappers are not wrapped, because the server recognizes them and sends them faster."""
+    files = environ.get("wsgi.file_wrapper")
+    is_whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
+    return body if is_whole else _Stream(body, writes)
+
+
 class _Stream:
     """Wraps a streamed body, which may write to the cache while it is produced.
 
@@ -179,7 +188,8 @@ class _Stream:
 
     def __iter__(self) -> Iterator[bytes]:
         for number, part in enumerate(self._body):
-            if not number:
+            if not number and self._writes.are_new():
                 self._writes.wait()
             yield part
-        self._writes.wait()
+        if self._writes.are_new():
+            self._writes.wait()

@@ -35,16 +35,20 @@ class ReadYourWritesMiddleware:
         if self._is_async:
             return self._serve(request)
         with self._writes_of(request) as writes:
-            writes.catch_up()
+            if writes.is_behind:
+                writes.catch_up()
             response = self._get_response(request)
-        writes.wait()
+        if writes.are_new():
+            writes.wait()
         return response
 
     async def _serve(self, request: Any) -> Any:
         with self._writes_of(request) as writes:
-            await writes.acatch_up()
+            if writes.is_behind:
+                await writes.acatch_up()
             response = await self._get_response(request)
-        await writes.await_()
+        if writes.are_new():
+            await writes.await_()
         return response
 
     def _writes_of(self, request: Any) -> Writes:

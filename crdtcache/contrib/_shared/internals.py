@@ -254,7 +254,7 @@ class Internals:
 
 
 def _assemblies() -> list[Assembly]:
-    return [parts for reference in assemblies.valuerefs() if (parts := reference()) is not None]
+    return [parts for reference in assemblies.copy() if (parts := reference()) is not None]
 
 
 def started_nodes() -> list[Node[Any, Any]]:
@@ -273,15 +273,18 @@ def private_nodes() -> list[Node[Any, Any]]:
 def last_writes() -> dict[Any, int]:
     """For each node of this process, the stamp of its last write. The touches of sliding entries do not count."""
     stamps = {}
-    for reference in assemblies.valuerefs():  # a copy, since other threads may add a node meanwhile
+    for reference in assemblies.copy():  # a copy, since other threads may add a node meanwhile
         if (parts := reference()) is not None:
             stamps[parts.node] = parts.loads.sliding.last_other_write()
     return stamps
 
 
-def is_on_slow_host(node: Node[Any, Any]) -> bool:
-    """Whether the region's waits skip this node, so that it has to catch up before it reads."""
-    return assembly_of(node).state.cluster.in_sync.is_out
+def is_on_slow_host(nodes: Iterable[Any]) -> bool:
+    """Whether the region's waits skip one of these nodes, so that it has to catch up before it reads."""
+    for node in nodes:  # noqa: SIM110 - `any` needs a generator, which is dearer
+        if node._assembly.state.cluster.in_sync.is_out:  # noqa: SLF001 - it saves a call
+            return True
+    return False
 
 
 def _is_same(one: object, other: object) -> bool:

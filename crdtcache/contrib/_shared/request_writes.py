@@ -22,11 +22,13 @@ Nodes: TypeAlias = Callable[[], list[Node[Any, Any]]]
 class Writes:
     """The writes of one `request` on `nodes`. Its `with` opens the scope of that request, if nobody has yet.
 
-    Inside the `with`, adapters skip their own waits until `wait` is first called. After that they wait by themselves
+    Inside the `with`, adapters skip their own waits until `are_new` is first called. After that they wait by themselves
     again, as for the writes of a streamed response or a background task.
+
+    Most requests need no wait. So a middleware asks `is_behind` and `are_new` first, which cost little.
     """
 
-    __slots__ = ("_nodes", "_outer", "_request", "_scope", "_stamps", "_to", "_wait_s", "takes_waits")
+    __slots__ = ("_nodes", "_outer", "_request", "_scope", "_stamps", "_to", "_wait_s", "is_behind", "takes_waits")
 
     def __init__(self, request: request_scope.Request, nodes: Nodes, wait_s: float) -> None:
         self._request = request
@@ -36,6 +38,8 @@ class Writes:
         # For each node of the process, its last write that needs no wait. Most requests never have to ask `nodes`.
         self._stamps = last_writes()
         self.takes_waits = True
+        #: Whether the request must begin with a `catch_up`.
+        self.is_behind = is_on_slow_host(self._stamps)
 
     def __enter__(self) -> Self:
         self._scope = scope = request_scope.begin(self._request, self)
@@ -50,15 +54,13 @@ class Writes:
 
     def catch_up(self) -> None:
         """On a slow host, wait for the writes of earlier requests, so that even a plain `get` shows them."""
-        for node in self._stamps:
-            if is_on_slow_host(node) and node in self._nodes():
-                Internals(node).lookups.catch_up_here(USUAL)
+        for node in self._nodes():
+            Internals(node).lookups.catch_up_here(USUAL)
 
     async def acatch_up(self) -> None:
         """As `catch_up`, in an event loop."""
-        for node in self._stamps:
-            if is_on_slow_host(node) and node in self._nodes():
-                await await_(Internals(node).lookups.catch_up(USUAL))
+        for node in self._nodes():
+            await await_(Internals(node).lookups.catch_up(USUAL))
 
     def take_over(self, node: Node[Any, Any], wait_s: float, to: Reach) -> bool:
         """Whether the end of the request will wait for `node`. If so, at least for `wait_s`, and for `to`."""
@@ -69,8 +71,13 @@ class Writes:
             self._to = to
         return True
 
+    def are_new(self) -> bool:
+        """Whether a node has written since the last wait. From now on, adapters wait by themselves."""
+        self.takes_waits = False
+        return last_writes() != self._stamps
+
     def wait(self) -> None:
-        """Wait for the region, if there are writes that were not waited for."""
+        """Wait until the region has the writes that `are_new`."""
         for node in self._take_writers():
             Internals(node).waiting.wait_region(self._wait_s, self._to)
 
@@ -80,11 +87,7 @@ class Writes:
             await Internals(node).waiting.await_region(self._wait_s, self._to)
 
     def _take_writers(self) -> list[Node[Any, Any]]:
-        """The nodes that have written since the last call."""
-        self.takes_waits = False
         before, self._stamps = self._stamps, last_writes()
-        if before == self._stamps:
-            return []
         return [node for node in self._nodes() if self._stamps.get(node, 0) != before.get(node, 0)]
 
 
