@@ -41,7 +41,8 @@ class Keeping:
             return True
         if write.ended > read.began or not write.ok or self._remembers_a_miss(read):
             return False
-        uses = [use for use in self._uses(write, hits) if use.ended <= read.began and self._is_reported(use, read)]
+        uses = self._uses(write, self._hits_that_count(write, hits))
+        uses = [use for use in uses if use.ended <= read.began and self._is_reported(use, read)]
         for host in self._asked_by(read):
             if self._is_on_disk(host, write, read):
                 return True
@@ -72,6 +73,26 @@ class Keeping:
             return False
         crawls = [call for call in named(self._traffic, "crawl") if trouble.began <= call.began <= trouble.ended]
         return sum(call.args[1] for call in crawls if trouble.separates(call.host, hit.host)) > _INDEXED_PAGES
+
+    def _hits_that_count(self, write: Call, hits: list[Call]) -> list[Call]:
+        """A hit in shared memory leaves no copy in the worker, which cannot give back a value that is evicted next.
+
+        So the value may be lost before the worker has reported that hit (docs/guarantees.md).
+        """
+        if not (self._set_up.shared_memory and self._set_up.one_copy_per_host):
+            return hits
+        counted = []
+        for hit in hits:
+            if not self._may_be_evicted_unreported(hit, [write, *counted]):
+                counted.append(hit)
+        return counted
+
+    def _may_be_evicted_unreported(self, hit: Call, earlier: list[Call]) -> bool:
+        """Whether pages overfill the cache before the report of `hit`, and no earlier use on its host protects it."""
+        report = replace(hit, ended=hit.ended + _REPORT_S)
+        if not (self.is_full(report) and self._pages(hit, report)):
+            return False
+        return not any(use.host == hit.host and self._lasts_until(use, report) for use in earlier)
 
     def _uses(self, write: Call, hits: list[Call]) -> list[Call]:
         """Key GC may forget an idle value before a follower has reported a hit on its copy (docs/guarantees.md)."""

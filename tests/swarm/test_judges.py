@@ -174,6 +174,23 @@ def test_key_gc_may_not_forget_a_value_once_a_follower_has_reported_its_hit(evic
     assert bool(broken(calls, max_bytes=160_000, one_copy_per_host="process")) != is_exempt
 
 
+@pytest.mark.parametrize(
+    ("hits_at", "crawled_at", "shared_memory", "is_exempt"),
+    [
+        ([5], 6, True, True),
+        ([5], 6, False, False),
+        ([5], 6.5, True, False),
+        ([3, 5], 6, True, False),
+        ([5, 8], 6, True, False),
+    ],
+)
+def test_a_hit_in_shared_memory_counts_unless_pages_outrun_its_report(hits_at, crawled_at, shared_memory, is_exempt):
+    hits = [call(at, 2, "get", "one", result="old") for at in hits_at]
+    calls = [PUT, *hits, call(crawled_at, 1, "crawl", 200), call(20, 1, "get", "one")]
+    rules = broken(calls, maxsize=200, one_copy_per_host="process", shared_memory=shared_memory)
+    assert rules == ([] if is_exempt else ["a value in use stays"])
+
+
 @pytest.mark.parametrize(("user", "used_at", "is_exempt"), [(1, 3, True), (1, 9, False), (2, 3, False)])
 def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(user, used_at, is_exempt):
     hit = call(used_at, user, "get", "one", result="old")
