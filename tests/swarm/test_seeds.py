@@ -39,6 +39,8 @@ HINTS = {
     "dogpile-stores-invalidated-load": 3,
     "close-gives-up-in-an-outage": 443,
     "replaced-host-ends-distrust": 184,
+    "slow-host-does-not-catch-up": 47,
+    "choked-link-unnoticed": 65,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
 }
