@@ -283,7 +283,8 @@ def test_both_sides_see_the_lag_of_values(count, size):
     assert 10_500 < ocean.peer(1, 0).lag_ms < 13_000
     assert 11_500 < ocean.peer(0, 1).send_lag_ms < 12_500
     ocean.run(7_000)
-    assert ocean.peer(1, 0).lag_ms == ocean.peer(0, 1).send_lag_ms == 0
+    assert ocean.peer(0, 1).send_lag_ms == 0
+    assert ocean.peer(1, 0).lag_ms == pytest.approx(80, abs=10)  # the way alone
 
 
 def test_a_gateway_stays_one_until_its_backlog_ends():
@@ -538,7 +539,7 @@ def test_the_lag_stays_visible_when_the_writer_is_killed():
     assert 10_000 < ocean.peer(3, 2).lag_ms < 15_000
     ocean.until(ocean.has(1_000, 1, 3))
     ocean.run(2_000)
-    assert ocean.peer(1, 2).lag_ms == ocean.peer(3, 2).lag_ms == 0
+    assert all(80 <= ocean.peer(reader, 2).lag_ms < 250 for reader in (1, 3))  # by the recent round trips alone
 
 
 @pytest.mark.long

@@ -84,6 +84,15 @@ class Detours:
         is_first_hop = writer is None or writer.record.region == link.hello.region
         return self._received.get(link.number, _NONE).forward if is_first_hop else ()
 
+    def transit_ms(self, link: Link) -> int:
+        """How long the writes of the peer on `link` take to arrive, by the detour if its region has one."""
+        first_hop = None if link.bypass is None else self._state.links.get(link.bypass)
+        if first_hop is None:
+            return self.costs.transit_ms(link.hello.origin)
+        routes = self._received.get(first_hop.number, _NONE)
+        onward_ms = dict(zip(routes.regions, routes.round_trips_ms, strict=False)).get(link.hello.region, 0)
+        return self.costs.transit_ms(first_hop.hello.origin) + onward_ms // 2
+
     def review(self, now_ns: int) -> int:
         """Choose the routes, and send ROUTES to the peers for which it has changed.
 

@@ -182,6 +182,14 @@ class LinkCosts:
         cost = self._costs.get(member)
         return 0 if cost is None else cost.usual_round_trip_ms
 
+    def transit_ms(self, member: int) -> int:
+        """How long a frame of a member of any region now takes to arrive, or 0 while that is not measured.
+
+        It is half a round trip, unless the frames show that most of a delay is on the way here.
+        """
+        cost = self._costs.get(member)
+        return 0 if cost is None else max(cost.usual_round_trip_ms, cost.quickest_ms + cost.standing_ms) // 2
+
     def sees_loss(self, region: str, now_ns: int) -> bool:
         """Whether this replica has itself seen that the links to all members of `region` lose packets."""
         return region in self._losses and now_ns < self._losses[region].seen_until_ns
