@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
 from math import inf
 from typing import Final
@@ -30,8 +31,9 @@ class NodeConditions:
 
     def __init__(self, state: NodeState, loads: LoaderApi, roles: Roles, lifecycle: Lifecycle) -> None:
         self._state, self._loads, self._roles, self._lifecycle = state, loads, roles, lifecycle
-        #: The logged conditions by kind and subject, each with its text and the time at which it last held.
-        self._logged: dict[tuple[str, str], tuple[str, float]] = {}
+        #: The logged conditions by kind and subject, each with its text, the time at which it last held, and the
+        #: causes that were logged for it.
+        self._logged: dict[tuple[str, str], tuple[str, float, set[str]]] = {}
         self._polled_s = -inf
 
     def current(self) -> list[Condition]:
@@ -58,7 +60,7 @@ class NodeConditions:
         ]
 
     def log_changes(self) -> None:
-        """Log when the cluster's conditions begin and end. It polls, because no event announces them."""
+        """Log when the cluster's conditions begin, get a new cause, and end. It polls: no event announces them."""
         now_s = now()
         if now_s - self._polled_s < _POLL_S:
             return
@@ -68,10 +70,12 @@ class NodeConditions:
         peers = cluster.peers(fresh=False) if self._roles.replica is not None else []
         found = [*cluster.conditions(), *self._loads.partition.conditions(), *self._of_default_maxsize()]
         for kind, subject, text in [*found, *lag_conditions(peers)]:
-            if (kind, subject) not in self._logged:
+            _, _, causes = self._logged.get((kind, subject), (text, now_s, set()))
+            cause = re.sub(r"\d+", "", text) if kind == "link" else ""  # only a link has several
+            if cause not in causes:
                 _log.warning("%s", text)
-            self._logged[kind, subject] = text, now_s
-        for case, (text, seen_s) in list(self._logged.items()):
+            self._logged[kind, subject] = text, now_s, causes | {cause}
+        for case, (text, seen_s, _) in list(self._logged.items()):
             if now_s - seen_s > _OVER_S:
                 _log.info("no longer so: %s", text)
                 del self._logged[case]

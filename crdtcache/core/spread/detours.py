@@ -51,14 +51,13 @@ class Detours:
         self.costs = LinkCosts(state)
         #: For each region that is reached by a detour, the region that forwards our writes to it.
         self.via: dict[str, str] = {}
-        #: Since when each of these regions has been reached by a detour.
-        self.since_ns: dict[str, int] = {}
         #: The members of other regions that cost much more than the best one there.
         self.slow_members: dict[int, None] = {}
         #: The cost of the best member of each region that is not silent.
         self.direct: dict[str, LinkCost] = {}
         self._state = state
         self._regroup = regroup
+        self._since_ns: dict[str, int] = {}  # since when each region in `via` has been reached by a detour
         self._received: dict[int, Routes] = {}  # the latest ROUTES message from each link
         self._sent: dict[int, Routes] = {}
 
@@ -84,6 +83,10 @@ class Detours:
         is_first_hop = writer is None or writer.record.region == link.hello.region
         return self._received.get(link.number, _NONE).forward if is_first_hop else ()
 
+    def has_lasted(self, region: str, now_ns: int) -> bool:
+        """Whether `region` has had a detour for a while. One for a moment is normal while the hosts there restart."""
+        return now_ns - self._since_ns.get(region, now_ns) >= self._state.tuning.silent_ms * MS
+
     def transit_ms(self, link: Link) -> int:
         """How long the writes of the peer on `link` take to arrive, by the detour if its region has one."""
         first_hop = None if link.bypass is None else self._state.links.get(link.bypass)
@@ -107,7 +110,7 @@ class Detours:
         ways = self._best_ways(working)
         self.direct = {region: way.cost for region, way in ways.items()}
         self.via = self._select(working)
-        self.since_ns = {region: self.since_ns.get(region, now_ns) for region in self.via}
+        self._since_ns = {region: self._since_ns.get(region, now_ns) for region in self.via}
         for link in far:
             via = self.via.get(link.hello.region)
             link.bypass = None if via is None else ways[via].link.number

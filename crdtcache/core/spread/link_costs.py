@@ -23,7 +23,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable
-from enum import StrEnum
+from enum import Enum, auto
 from typing import Final
 
 from crdtcache.core.clock import MS
@@ -54,14 +54,14 @@ _SHARE_FRAMES: Final = 32  # a region's share of lost frames is a moving average
 _CLEAN_RUN: Final = 10  # a member with so many timely frames in a row has no part in the loss of its region
 
 
-class Trouble(StrEnum):
-    """What has last raised the cost of a link. Each value completes the sentence "The link ..."."""
+class Trouble(Enum):
+    """What has last raised the cost of a link. It is only reported, and no route depends on it."""
 
-    SILENT = "is silent"
-    INTERRUPTED = "was interrupted"
-    LOSSY = "loses packets"
-    OVERLOADED = "is overloaded"
-    SLOW = "is slow"
+    SILENT = auto()
+    INTERRUPTED = auto()
+    LOSSY = auto()
+    OVERLOADED = auto()
+    SLOW = auto()
 
 
 class _Peak:
@@ -140,6 +140,16 @@ class LinkCost:
         """The median of the last round trips, or 0 while there are too few."""
         samples = sorted(self._round_trips_ms)
         return samples[_ROUND_TRIPS // 2] if len(samples) == _ROUND_TRIPS else 0
+
+    @property
+    def is_steadily_late(self) -> bool:
+        """Whether the latest frames were all late, although none of them waited for a retransmission."""
+        return self.standing_ms >= NOISE_MS and self.timely_run >= _INTERVALS
+
+    @property
+    def has_long_round_trips(self) -> bool:
+        """Whether the latest round trips were all longer than the quickest. That shows a delay in either direction."""
+        return min(self._round_trips_ms, default=0) >= self.quickest_ms + NOISE_MS
 
 
 class _RegionLoss:
@@ -301,16 +311,22 @@ class LinkCosts:
             cost.present_ms = cost.quickest_ms + max(excess_ms, cost.peer_excess_ms)
             cost.peak.note(cost.present_ms, now_ns)
             cost.held_ms = cost.peak.at(now_ns)
+        cost.trouble = self._trouble_of(cost, backlog_ms, loss_ms)
+
+    def _trouble_of(self, cost: LinkCost, backlog_ms: int, loss_ms: int) -> Trouble | None:
+        """The former trouble stays while the held cost shows it, unless a delay has taken its place."""
         if cost.is_silent:
-            cost.trouble = Trouble.SILENT
-        elif backlog_ms:
-            cost.trouble = Trouble.OVERLOADED
-        elif loss_ms:
-            cost.trouble = Trouble.LOSSY
-        elif cost.held_ms < cost.quickest_ms + NOISE_MS:
-            cost.trouble = None
-        elif cost.trouble is None or cost.standing_ms >= self._penalty_ms:
-            cost.trouble = Trouble.SLOW
+            return Trouble.SILENT
+        if backlog_ms:
+            return Trouble.OVERLOADED
+        if loss_ms:  # the verdict outlasts the loss, and the start of a delay looks like a lost packet too
+            return Trouble.SLOW if cost.is_steadily_late else Trouble.LOSSY
+        if cost.held_ms < cost.quickest_ms + NOISE_MS:
+            return None
+        if cost.trouble is None or cost.standing_ms >= self._penalty_ms:
+            return Trouble.SLOW
+        is_explained = cost.trouble is Trouble.OVERLOADED  # an overload causes some delay itself
+        return Trouble.SLOW if cost.has_long_round_trips and not is_explained else cost.trouble
 
     def _backlogs_ms(self, far: Iterable[Link], now_ns: int) -> dict[str, int]:
         """The age of the oldest write that waits for each region's gateway. It shows that the whole way is too narrow.

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtcache.core.clock import MS
 from crdtcache.core.members.redial import host_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
-from crdtcache.core.spread.link_costs import LinkCost, Trouble
+from crdtcache.core.spread.link_costs import NOISE_MS, LinkCost, Trouble
 from crdtcache.telemetry.conditions import Condition
 
 _SLOW_ROUND_TRIP_MS: Final = 1_000  # no two places on earth are so far apart
@@ -19,6 +18,15 @@ _SLOW_ROUND_TRIP_MS: Final = 1_000  # no two places on earth are so far apart
 _SLOW_STANDING_MS: Final = 550
 _DEAD_SILENCES: Final = 3  # a link without a detour is reported after this multiple of `Tuning.silent_ms`
 _SLOW_NEIGHBOUR: Final = 5  # the other one of two hosts is reported at this multiple of `Tuning.slow_ms`
+
+# What a link does while it has a trouble, and what it did once that is over.
+_FAULTS: Final = {
+    Trouble.INTERRUPTED: ("was interrupted", "was interrupted"),
+    Trouble.SILENT: ("is silent", "was interrupted"),
+    Trouble.LOSSY: ("loses packets", "lost packets"),
+    Trouble.OVERLOADED: ("is overloaded", "was overloaded"),
+    Trouble.SLOW: ("is slow (a round trip takes up to {ms} ms)", "was slow"),
+}
 
 
 def bad_links_of(replica: Replica, now_ns: int) -> list[Condition]:
@@ -40,25 +48,36 @@ def _region_text(replica: Replica, region: str, peers: list[Peer], now_ns: int) 
     silent_ms = min(peer.silent_ms or 0 for peer in peers)
     fault = f"has been silent for {silent_ms // 1_000} s" if cost is None else _fault_of(cost)
     if (via := detours.via.get(region)) is not None:
-        # A detour for a moment is normal while the hosts of a region restart.
-        has_lasted = now_ns - detours.since_ns[region] >= replica.tuning.silent_ms * MS
-        return f"the link to {region} {fault}: writes take a detour through {via}" if fault and has_lasted else ""
+        is_reported = fault and detours.has_lasted(region, now_ns)
+        return f"the link to {region} {fault}: writes take a detour through {via}" if is_reported else ""
     if cost is None:
         is_bad = silent_ms >= _DEAD_SILENCES * replica.tuning.silent_ms
     else:
         is_slow = cost.standing_ms >= _SLOW_STANDING_MS or cost.quickest_ms >= _SLOW_ROUND_TRIP_MS
         is_bad = is_slow or cost.trouble is Trouble.LOSSY
+    if not is_bad:
+        return ""
+    if cost is not None and _has_recovered(cost):
+        return f"the link to {region} {fault}"
     effect = "writes cross late, and calls that wait for that region are slow"
-    return f"the link to {region} {fault}, and no third region offers a better way: {effect}" if is_bad else ""
+    return f"the link to {region} {fault}, and no third region offers a better way: {effect}"
+
+
+def _has_recovered(cost: LinkCost) -> bool:
+    """Whether a link is good at present, and only its held cost still shows its trouble.
+
+    A link that has been slow from its start has no excess either, so its round trip counts too.
+    """
+    is_good = cost.present_ms < cost.quickest_ms + NOISE_MS and cost.quickest_ms < _SLOW_ROUND_TRIP_MS
+    return is_good and cost.trouble is not None
 
 
 def _fault_of(cost: LinkCost) -> str:
     """What is wrong with a link. It is empty if the link is merely longer than its detour."""
-    if cost.trouble not in (None, Trouble.SLOW):
-        return str(cost.trouble)
     if cost.trouble is None and cost.quickest_ms < _SLOW_ROUND_TRIP_MS:
         return ""
-    return f"{Trouble.SLOW} (a round trip takes up to {cost.held_ms} ms)"
+    present, past = _FAULTS[cost.trouble or Trouble.SLOW]
+    return f"{past}, and is on trial" if _has_recovered(cost) else present.format(ms=cost.held_ms)
 
 
 def _slow_neighbour(replica: Replica, neighbours: list[Peer]) -> list[Condition]:
