@@ -138,8 +138,8 @@ class Conditions:
         if count >= _FLAPS:
             self.begin(
                 f"flapping {name}",
-                f"the link to {name} keeps breaking ({count} times in a minute), so writes may not cross it: check "
-                "the path for packet loss, resets or an MTU below 1280, and both processes for stalls",
+                f"the link to {name} keeps breaking ({count} times in a minute), which delays writes that have no "
+                "other way: check the path for packet loss, resets or an MTU below 1280, and both processes for stalls",
                 lasts_s=PASSING_S,
             )
 

@@ -14,6 +14,7 @@ import pytest
 from crdtcache import JoinRefused, Node
 from crdtcache.config import addresses
 from crdtcache.network.connecting import listen_and_dial, tcp_sockets
+from crdtcache.testing import Simulation, sleep
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -62,6 +63,17 @@ def test_replicas_and_followers_work_behind_the_smallest_mtu_of_ipv6():
 
 def test_a_link_that_keeps_breaking_is_a_condition_on_both_sides():
     behind_tunnel(1_000, both_report_the_link)
+
+
+def test_a_link_that_keeps_breaking_beside_its_detour_is_one_condition():
+    with Simulation(lambda node: node, 3, regions=["eu", "us", "ap"]) as sim:
+        sleep(3)
+        for _ in range(4):
+            sim.fault("cut", "eu", 4, towards="us")
+            sleep(8)
+        assert sim.call("status", at="eu-1")["conditions"] == [
+            "the link to us was interrupted, and is on trial: writes take a detour through ap"
+        ]
 
 
 @pytest.mark.parametrize("differs", [{"cluster": "second"}, {"secret": "another one"}])
