@@ -9,6 +9,7 @@ from itertools import combinations, pairwise, product
 
 import pytest
 
+from crdtcache.runtime.views.link_conditions import bad_links_of
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check
 from sim.engine.machines import Machine
@@ -91,6 +92,15 @@ class Earth:
         at = self.world.checks[0].at
         return [(at.get((reader, key), float("inf")) - since) / MS for key, since in writes for reader in readers]
 
+    def lags_ms(self, index):
+        """The lag of each peer of a node, by name."""
+        peers = self[index].report.peers(self.world.nodes[index].reading().mono_ns)
+        return {peer.name: peer.lag_ms for peer in peers}
+
+    def said(self, index):
+        """The texts of a node's conditions about links."""
+        return [each.text for each in bad_links_of(self[index], self.world.nodes[index].reading().mono_ns)]
+
     def crossed(self):
         return sum(self.network.crossed.values())
 
@@ -111,6 +121,43 @@ def test_a_detour_begins_once_stays_while_the_link_is_bad_and_ends_once(fault):
     _, routes = earth.traffic(30)
     assert all(later <= earlier for earlier, later in pairwise(routes))
     assert routes[-1] == set()
+
+
+@pytest.mark.parametrize("writers", [(), (US,), (EU,)])
+def test_during_a_detour_each_region_has_the_lag_of_its_own_route(writers):
+    earth, lags = Earth(3), []
+    earth.spoil([(EU, US)], delay_ms=1_000)
+    earth.traffic(6, writers)
+    earth.traffic(6, writers, each_step=lambda: lags.append(earth.lags_ms(EU)))
+    assert all(each == pytest.approx({"n1": DETOUR_MS, "n2": 80}, rel=0.15) for each in lags)
+
+
+@pytest.mark.parametrize("delay_ms", [300, 1_000])
+def test_the_condition_follows_a_link_from_loss_to_delay_to_its_trial(delay_ms):
+    earth = Earth(3)
+    earth.spoil([(EU, US)], loss_ppm=300_000)
+    earth.traffic(10)
+    assert earth.said(EU) == ["the link to us loses packets: writes take a detour through ap"]
+    earth.spoil([(EU, US)], delay_ms=delay_ms)
+    earth.traffic(4)
+    for _ in range(12):
+        earth.traffic(1)
+        assert earth.said(EU)[0].startswith("the link to us is slow")
+    earth.spoil([(EU, US)])
+    earth.traffic(3)
+    assert earth.said(EU) == ["the link to us was slow, and is on trial: writes take a detour through ap"]
+    earth.traffic(16)
+    assert earth.said(EU) == []
+
+
+def test_a_link_without_a_detour_is_not_said_to_delay_writes_once_its_loss_is_over():
+    earth = Earth(2)
+    earth.spoil([(EU, US)], loss_ppm=300_000)
+    earth.traffic(10)
+    assert earth.said(US)[0].startswith("the link to eu loses packets, and no third region offers a better way")
+    earth.spoil([(EU, US)])
+    earth.traffic(13)
+    assert earth.said(US) == ["the link to eu lost packets, and is on trial"]
 
 
 def test_a_detour_at_most_doubles_the_bytes_between_regions():

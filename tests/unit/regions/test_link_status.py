@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdtcache.cli.output import status_lines
 from crdtcache.server.http.metrics import exposition
 from tests.memory import MemoryCluster
@@ -87,3 +89,31 @@ def test_two_hosts_say_why_their_waits_are_slow():
         cluster.latency(0)
         cluster.advance("5s")
         assert not records(one, "link")
+
+
+@pytest.mark.parametrize("regions", [["eu", "us"], ["eu"]])
+def test_the_lag_is_the_time_that_a_write_takes(regions):
+    with MemoryCluster(2, regions=regions) as cluster:
+        for delay_ms in (1_000, 40):
+            cluster.latency(f"{delay_ms}ms")
+            cluster.advance("8s")
+            assert cluster[0].status()["regions"][regions[-1]]["lag_ms"] == pytest.approx(delay_ms, abs=10)
+
+
+def test_the_own_region_of_a_lone_node_has_no_lag():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        cluster.advance("3s")
+        status = cluster[0].status()
+        assert (status["regions"]["eu"]["peers"], status["regions"]["eu"]["lag_ms"]) == (0, None)
+        assert f'crdtcache_lag_seconds{{node="{cluster[0].name}",region="eu"}}' not in exposition([status])
+
+
+def test_each_cause_of_a_bad_link_is_logged_once(caplog):
+    with MemoryCluster(3, regions=["eu", "us", "ap"]) as cluster:
+        cluster.advance("3s")
+        cluster.latency("600ms", "eu", "us")
+        cluster.advance("9s")
+        cluster.cut("eu", "us")
+        cluster.advance("7s")
+        lines = [line for line in caplog.messages if line.startswith("the link to us ")]
+        assert [line.split()[4:7] for line in lines] == [["is", "slow", "(a"], ["has", "been", "silent"]]
