@@ -124,16 +124,9 @@ class Deployment:
 def _in_production(folder: Path) -> list[dict[str, str]]:
     """The variables of each host, as in docs/production.md. Processes with the same TMPDIR form a host."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(_HOSTS)]
-    shared = {
-        "CRDTCACHE_PEERS": ",".join(addresses),
-        "CRDTCACHE_CLUSTER": "bench",
-        "CRDTCACHE_SECRET": secrets.token_urlsafe(32),
-        "CRDTCACHE_ONE_COPY_PER_HOST": "process",
-        "CRDTCACHE_JOIN_TIMEOUT": "1d",
-        "CRDTCACHE_CLOSE_TIMEOUT": "25s",
-    }
+    url = f"crdtcache://:{secrets.token_urlsafe(32)}@{','.join(addresses)}/bench?preset=production"
     hosts = []
     for address in addresses:
         home = tempfile.mkdtemp(dir=folder)
-        hosts.append({**shared, "TMPDIR": home, "CRDTCACHE_PATH": f"{home}/cache", "CRDTCACHE_LISTEN": address})
+        hosts.append({"TMPDIR": home, "CRDTCACHE_URL": f"{url}&path={home}/cache&listen={address}"})
     return hosts

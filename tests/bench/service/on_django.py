@@ -1,4 +1,4 @@
-"""The site on Django: sessions in the cache, `get_or_set` and `delete`. Only the backend differs for Redis."""
+"""The site on Django: sessions in the cache, `get_or_set` and `delete`. The views are the same for Redis."""
 
 import secrets
 from functools import partial
@@ -23,15 +23,17 @@ from tests.bench.service.catalog import (
     render,
 )
 
+middleware = ["django.contrib.sessions.middleware.SessionMiddleware"]
 if REDIS_URL:
     backend = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": REDIS_URL}
 else:
     backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
+    middleware.insert(0, "crdtcache.contrib.django.CrdtCacheMiddleware")
 
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     CACHES={"default": {**backend, "TIMEOUT": TTL_S}},
-    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    MIDDLEWARE=middleware,
     ROOT_URLCONF=__name__,
     SECRET_KEY="the key of a site that serves only a benchmark on loopback",
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
@@ -61,7 +63,7 @@ def page(request):
 def chosen(request):
     user = request.session["user"]
     products, ttl = listed(request.GET)
-    if request.GET["way"] == "batched":
+    if request.GET["way"] in ("batched", "get_many"):
         rows = rows_at_once(products, query, ttl)
     elif request.GET["way"] == "cached":
         rows = list(map(cached_queries[ttl], products))
@@ -89,4 +91,4 @@ urlpatterns = [path(view.__name__.replace("_", "-"), view) for view in (page, ch
 app = get_wsgi_application()
 if not REDIS_URL:
     cached_queries = {ttl: cache.node.cached(key=f"{ttl}:{{product}}", ttl=ttl)(query) for ttl in (SHORT_TTL_S, TTL_S)}
-    cache.node.start().wait_ready(60)
+    cache.node.wait_ready(60)

@@ -7,8 +7,8 @@ from functools import partial
 from fastapi import FastAPI, Request
 from fastapi.responses import PlainTextResponse
 
-from crdtcache import Node
-from crdtcache.contrib.fastapi import lifespan
+import crdtcache
+from crdtcache.contrib.middleware import CrdtCacheASGI
 from crdtcache.contrib.sessions import Sessions
 from tests.bench.service.catalog import (
     ON_A_PAGE,
@@ -27,8 +27,7 @@ from tests.bench.service.catalog import (
 
 class OnNode:
     def __init__(self):
-        self.node = Node.from_env()
-        self.lifespan = lifespan(self.node)
+        self.node = crdtcache.connect()
         sessions = Sessions(self.node, ttl=TTL_S)
         self.log_in = sessions.alog_in
         self.session = sessions.aget
@@ -40,9 +39,15 @@ class OnNode:
         async def aquery(product):
             return query(product)
 
+        async def aquery_all(products):
+            return {product: query(product) for product in products}
+
         self.row = row
         self.queries = {
             ttl: self.node.cached(key=f"{ttl}:{{product}}", ttl=ttl)(aquery) for ttl in (SHORT_TTL_S, TTL_S)
+        }
+        self.batches = {
+            ttl: self.node.cached_many(key=f"batch:{ttl}:{{}}", ttl=ttl)(aquery_all) for ttl in (SHORT_TTL_S, TTL_S)
         }
 
     async def invalidate(self, product):
@@ -50,8 +55,6 @@ class OnNode:
 
 
 class OnRedis:
-    lifespan = None
-
     def __init__(self):
         from redis.asyncio import Redis
 
@@ -85,7 +88,9 @@ class OnRedis:
 
 
 shop = OnRedis() if REDIS_URL else OnNode()
-app = FastAPI(lifespan=shop.lifespan)
+app = FastAPI()
+if not REDIS_URL:
+    app.add_middleware(CrdtCacheASGI)
 
 
 @app.get("/page")
@@ -106,6 +111,9 @@ async def chosen(request: Request):
     products, ttl = listed(request.query_params)
     if request.query_params["way"] == "batched":
         rows = await shop.rows(products, query, ttl)
+    elif request.query_params["way"] == "cached_many":
+        found = await shop.batches[ttl](products)
+        rows = [found[product] for product in products]
     else:
         rows = [await shop.queries[ttl](product) for product in products]
     return PlainTextResponse(render(session["user"], rows))

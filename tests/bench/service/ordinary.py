@@ -22,7 +22,7 @@ _CONNECTIONS = 8  # to each host, so that both of its workers get some
 _RECENT = _RATE // 2  # the hits are among so many of the latest products
 _LAP = _RATE * SHORT_TTL_S * 5 // 4  # after so many requests, a product with the short TTL has expired
 _CASES = ("none", "new keys", "expiry")
-_WAYS = {"FastAPI": ("cached",), "Django": ("cached", "get_or_set")}
+_WAYS = {"FastAPI": ("cached", "cached_many"), "Django": ("cached", "get_many", "get_or_set")}
 _RIVALS = ("one-by-one", "batched")
 
 _unused_products = count()
