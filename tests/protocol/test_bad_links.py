@@ -160,6 +160,17 @@ def test_a_link_without_a_detour_is_not_said_to_delay_writes_once_its_loss_is_ov
     assert earth.said(US) == ["the link to eu lost packets, and is on trial"]
 
 
+def test_a_delay_that_lasts_for_minutes_keeps_its_detour_until_it_ends():
+    earth = Earth(3)
+    earth.spoil([(EU, US)], delay_ms=300)
+    earth.run(300_000)
+    assert earth.routes() == {(EU, "us", "ap"), (US, "eu", "ap")}
+    assert earth.said(EU)[0].startswith("the link to us is slow")
+    earth.spoil([(EU, US)])
+    earth.run(20_000)
+    assert not earth.routes()
+
+
 def test_a_detour_at_most_doubles_the_bytes_between_regions():
     def crossed(**fault):
         earth = Earth()

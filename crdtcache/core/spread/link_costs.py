@@ -27,7 +27,7 @@ from enum import Enum, auto
 from typing import Final
 
 from crdtcache.core.clock import MS
-from crdtcache.core.link_state import Link
+from crdtcache.core.link_state import FrameTimes, Link
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread import versions_ahead
 
@@ -103,6 +103,8 @@ class LinkCost:
         self._round_trips_ms: deque[int] = deque(maxlen=_ROUND_TRIPS)
         self._least_late_ms = deque([0] * _INTERVALS, maxlen=_INTERVALS)  # for each of the last intervals
         self._interval_ns = 0  # when the last interval began
+        self._baseline_ms: int | None = None  # `FrameTimes.age_ms` at the last frame
+        self._absorbed_ms = 0  # the delay that this baseline has taken for a drift of the clocks
 
     def follow(self, link: Link) -> None:
         """Measure anew if `link` has replaced the former one. Its quickest round trip serves until then."""
@@ -111,6 +113,7 @@ class LinkCost:
             self._round_trips_ms.clear()
             self._least_late_ms.extend([0] * _INTERVALS)
             self.peer_excess_ms, self.peer_sees_loss = 0, False
+            self._baseline_ms, self._absorbed_ms = None, 0
 
     def note_round_trip(self, round_trip_ms: int) -> None:
         """The first round trip of a link does not count alone, because it may include a retransmission."""
@@ -120,6 +123,20 @@ class LinkCost:
             self.quickest_ms = min(samples)
         elif len(samples) > 2:
             self.quickest_ms = min(self.quickest_ms, samples[-1])
+        self._absorbed_ms = min(self._absorbed_ms, max(0, round_trip_ms - self.quickest_ms))
+
+    def lateness_ms(self, times: FrameTimes) -> int:
+        """By how much the last frame was later than the link's quickest.
+
+        The baseline of `times` rises to a delay that lasts for minutes. A drift of the clocks raises it only in small
+        steps, so a large step still counts as a delay, for as long as the round trips confirm it.
+        """
+        if times.age_ms != self._baseline_ms:
+            rise_ms = 0 if times.age_ms is None or self._baseline_ms is None else times.age_ms - self._baseline_ms
+            self._baseline_ms = times.age_ms
+            if 2 * rise_ms >= NOISE_MS:
+                self._absorbed_ms += rise_ms
+        return times.late_ms + self._absorbed_ms
 
     def note_lateness(self, late_ms: int, now_ns: int, interval_ns: int) -> None:
         """Note by how much a frame was later than the link's quickest."""
@@ -215,7 +232,8 @@ class LinkCosts:
         cost = self.of(link)
         before_ms = cost.late_ms
         standing_ms = cost.standing_ms
-        cost.note_lateness(max(0, link.times.late_ms - self._own_stalls.at(now_ns)), now_ns, self._interval_ns)
+        late_ms = max(0, cost.lateness_ms(link.times) - self._own_stalls.at(now_ns))
+        cost.note_lateness(late_ms, now_ns, self._interval_ns)
         is_newly_lossy = self._weigh(cost, cost.late_ms - before_ms, now_ns)
         if self._needs_frames(cost, now_ns) and link.probes - link.answers <= 1:
             link.probe()
