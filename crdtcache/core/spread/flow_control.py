@@ -81,8 +81,11 @@ class Window:
 
     @property
     def has_idle_room(self) -> bool:
-        """Whether more bytes can be sent without a queue that would delay the next ones."""
-        return not (self.full or (self._is_delayed and 2 * (self._sent - self._arrived) >= self.size))
+        """Whether more bytes can be sent without a queue that would delay the next ones.
+
+        Two thirds of the window just keep a link busy. With half of it, a quarter of the bandwidth would stay unused.
+        """
+        return not (self.full or (self._is_delayed and 3 * (self._sent - self._arrived) >= 2 * self.size))
 
     def was_used(self, since_ns: int) -> bool:
         """Whether a good part of the window was in flight after this time."""
