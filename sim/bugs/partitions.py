@@ -77,7 +77,7 @@ def g1_hearsay_counts_at_once() -> list[Patch]:
 @bug("waits")
 def every_timer_is_late() -> list[Patch]:
     """The stall rule: a timer that is on time counts as a stall, so no silent member is declared down."""
-    return [Patch(timers, "_LATE_NS", -MS)]
+    return [Patch(timers, "_LATE_NS", -MS), Patch(timers, "_BUSY_NS", -MS)]
 
 
 @bug("waits")
