@@ -47,6 +47,26 @@ def test_what_it_has_stored_after_the_lease_outlasts_the_end_of_the_connection(w
     assert [*map(process.get, ["k", "written", "loaded"])] == ["v", "own", None]
 
 
+def test_a_write_that_is_stamped_again_after_the_lease_leaves_no_copy_with_its_old_expiry():
+    world = cluster("a", corrected=True)
+    process = world.follower("a")
+    world.put("a", "k", "v")
+    process.get("k")
+    world.offset_ms["a"] = -3_600_000
+    world.put("a", "k", "new")
+    process.report()
+    world.now_ms += FAST.silent_ms
+    process.put("brief", "own", ttl_ms=1_000)
+    with pytest.raises(Broken, match="the clock of this process is corrected"):
+        process.read()
+    process.detach()
+    assert process.held("brief") is None
+    process.attach("a")
+    assert process.get("brief") == "own"
+    world.run(1_000)
+    assert process.get("brief") is None
+
+
 def test_a_change_that_is_read_after_the_lease_leaves_no_own_write_behind(world, process):
     world.put("a", "k", "first")
     world.now_ms += FAST.silent_ms
