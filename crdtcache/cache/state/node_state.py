@@ -276,6 +276,15 @@ class NodeState:
         finally:
             self._unsaved.pop(thread, None)
 
+    def in_one_frame(self, call: Callable[[], object]) -> None:
+        """Make the changes of `call`, and then send them together and `save` once."""
+        try:
+            owes_save = self.waiters.defer(partial(self.without_saving, call))
+        finally:
+            self.changed()
+        if owes_save:
+            self.save()
+
     def without_waiting(self, call: Callable[[], object]) -> None:
         """Make `call` without waiting for the upstream or the disk. It is for a cancelled task, which cannot await."""
         self.remote.without_waiting(partial(self.without_saving, call))

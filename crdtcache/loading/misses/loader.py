@@ -10,20 +10,22 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, Final
 
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.misses.cluster_single_flight import SLOW_S
 from crdtcache.loading.misses.miss import Miss
 from crdtcache.loading.misses.regional_keys import regional_keys
 from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
-from crdtcache.loading.results import Load, store, store_natively
+from crdtcache.loading.results import Load, store, store_natively, suppress_not_saved
 from crdtcache.loading.routes.side_effects import probes_of
 from crdtcache.loading.runs import Run, results_read
 from crdtcache.loading.single_flight import Flight, Flights
 from crdtcache.loading.transactions.tracking import current, unseen
 from crdtcache.process.request_scope import RequestScope
 from crdtcache.process.steps import await_, block
+
+_MOST_IN_ONE_FRAME: Final = 16  # more results leave while they are stored, so that they cannot overflow a send queue
 
 
 class Loader(Source):
@@ -183,8 +185,7 @@ class Loader(Source):
                 if batch is None:
                     self._store_plain(loads[0], result, run)
                 else:
-                    for load, value in zip(loads, batch.split(result, loads), strict=True):
-                        self._store_plain(load, value, run)
+                    self._store_batch(loads, batch.split(result, loads), run)
                 return None
             execution = batch or Execution(self, loads, produce)
             execution.finish(loads, run, ())
@@ -193,6 +194,19 @@ class Loader(Source):
         finally:
             self._end_flights(loads)
             self.note_loads(loads)
+
+    def _store_batch(self, loads: list[Load], values: Sequence[object], run: Run) -> None:
+        """Store the results of a batch. A few share one frame, or the second would wake the driver's thread."""
+
+        def store_each() -> None:
+            for load, value in zip(loads, values, strict=True):
+                self._store_plain(load, value, run)
+
+        if 1 < len(loads) <= _MOST_IN_ONE_FRAME:
+            with suppress_not_saved(self.cache, self.rule.name):
+                self.cache.in_one_frame(store_each)
+        else:
+            store_each()
 
     def _store_plain(self, load: Load, value: object, run: Run) -> None:
         cache = self.cache

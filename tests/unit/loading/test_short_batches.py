@@ -7,6 +7,8 @@ import trio.testing
 from crdtcache import MISSING, ArgumentTypeError, Node
 from crdtcache.loading.misses import loader
 from crdtcache.loading.misses.miss import Miss
+from crdtcache.node import assembly_of
+from crdtcache.process.wait import StartOnUse
 
 
 @pytest.fixture
@@ -99,3 +101,15 @@ async def test_a_batch_that_overlaps_another_loads_only_the_rest(node, is_cancel
         may_end.set()
     assert asked == [[1, 2], [3], *[[2]] * is_cancelled]
     assert {3: -3, 2: -2} in results
+
+
+@pytest.mark.parametrize(("count", "sent"), [(1, [1]), (3, [3]), (17, [*range(1, 18)])])
+def test_a_few_results_leave_together_and_many_leave_while_they_are_stored(monkeypatch, count, sent):
+    monkeypatch.setattr(loader, "store_natively", lambda *_: False)  # as in a worker
+    node, stored = Node(listen=None), []
+    state = assembly_of(node).state
+    if state.remote.exists:
+        pytest.skip("the test replaces the driver, which a follower needs")
+    state.driver = StartOnUse(lambda: state.waiters.deferring or stored.append(state.writes))
+    node.cached_many(key="n:{}")(lambda ids: dict.fromkeys(ids, "row"))(range(count))
+    assert [writes for writes in stored if writes] == sent
