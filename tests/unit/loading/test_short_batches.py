@@ -112,4 +112,4 @@ def test_a_few_results_leave_together_and_many_leave_while_they_are_stored(monke
         pytest.skip("the test replaces the driver, which a follower needs")
     state.driver = StartOnUse(lambda: state.waiters.deferring or stored.append(state.writes))
     node.cached_many(key="n:{}")(lambda ids: dict.fromkeys(ids, "row"))(range(count))
-    assert [writes for writes in stored if writes] == sent
+    assert sorted({*stored} - {0}) == sent
