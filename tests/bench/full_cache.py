@@ -107,6 +107,7 @@ def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, 
             time.sleep(max(0, next_page - time.monotonic()))
         loads = workload.loads_for_100_reads(read, write)
         early = (f"row:{row}" for row in dict.fromkeys(workload.reads[:10_000]))
+        # `peek` brings back the values that the page cache has.
         on_disk = [key for key in early if node.peek(key) is None]
         cpu_ms = _cpu_ms(node.fetch, on_disk, replica.pid)
     replica.terminate()
@@ -145,7 +146,7 @@ def main() -> None:
     redis_loads, redis_ms = on_redis(workload, scale)
     print("| | crdtcache | Redis |\n|---|---|---|")
     print(f"| loads for 100 reads | {our_loads:.0f} | {redis_loads:.0f} |")
-    print(f"| CPU of a hit on the disk, from the page cache; of a `GET` | {our_ms:.2f} ms | {redis_ms:.2f} ms |")
+    print(f"| CPU of a hit that must wait for the disk; of a `GET` | {our_ms:.2f} ms | {redis_ms:.2f} ms |")
 
 
 if __name__ == "__main__":
