@@ -17,27 +17,29 @@ import pytest
 import trio
 
 from crdtcache import MISSING, Node
+from tests.waiting import LIMIT_S
 
 SECONDS = 30.0 if os.environ.get("FULL_SIZES", "") not in ("", "0") else 3.0
 KEYS = 1_000
 ROOM = 300  # values: most keys are evicted most of the time
+EVENTS = {"evicted", "expired", "overwritten"}
 
 
 class Work:
     """What one thread or task does to a node, and which of its sets of each key had the greatest version."""
 
-    def __init__(self, node, number, end):
+    def __init__(self, node, number, is_over):
         self.node = node
         self.number = number
         self.rng = random.Random(number)
         self.greatest = {}
         self.steps = 0
-        self.end = end
+        self.is_over = is_over
 
     @property
     def goes_on(self):
         self.steps += 1
-        return time.monotonic() < self.end
+        return not self.is_over()
 
     def wrote(self, key, value, version):
         self.greatest[key] = max(self.greatest.get(key, ((0, 0), None)), (version, value), key=lambda found: found[0])
@@ -119,9 +121,13 @@ def put_to_work(node, peer, told):
     async def double(n):
         return 2 * n
 
-    numbers, end = itertools.count(1), time.monotonic() + SECONDS
-    in_threads = [InThread(where, next(numbers), end) for where in (node, node, node, peer)]
-    loops = {run: [InLoop(node, next(numbers), end) for _ in range(3)] for run in (in_asyncio, in_trio)}
+    def is_over():
+        # Two writes conflict only by chance. A busy machine makes too few of them in the usual time.
+        return time.monotonic() - began > (SECONDS if told >= EVENTS else SECONDS + LIMIT_S)
+
+    numbers, began = itertools.count(1), time.monotonic()
+    in_threads = [InThread(where, next(numbers), is_over) for where in (node, node, node, peer)]
+    loops = {run: [InLoop(node, next(numbers), is_over) for _ in range(3)] for run in (in_asyncio, in_trio)}
     failures = []
 
     def guarded(call, *arguments):
@@ -136,7 +142,7 @@ def put_to_work(node, peer, told):
     for thread in threads:
         thread.start()
     while any(thread.is_alive() for thread in threads):
-        with node.on("evicted", "expired", "overwritten", call=lambda event: told.add(event.kind)):
+        with node.on(*EVENTS, call=lambda event: told.add(event.kind)):
             time.sleep(0.2)
         time.sleep(0.2)  # nobody listens: a `set` takes its shortest way
         with node._assembly.state.lock:
@@ -188,6 +194,6 @@ def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(
             with where._assembly.state.lock:
                 where._assembly.roles.replica.check()  # sums against entries, among much else
         assert seen > 100
-        assert {"evicted", "expired", "overwritten"} <= reported
+        assert reported >= EVENTS
         assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []
         print({key: node.stats()[key] for key in ("writes", "hits", "misses", "evicted", "expired")})
