@@ -99,9 +99,6 @@ def test_one_of_the_waiting_callers_takes_over(fate, monkeypatch):
             first.delete("report")
         else:
             first.invalidate_tags("sales")
-            # The clock moves as long as a lease lasts, and may outrun the thread that extends that of the next run.
-            monkeypatch.setattr("crdtcache.loading.misses.cluster_single_flight._LEASE_MS", 600_000)
-            report.cluster.advance(8)
         eventually(lambda: len(report.runs) > 1)
         report.runs[1].set()
         assert (results(calls), len(report.runs)) == ({1}, 2)

@@ -175,6 +175,21 @@ def test_an_announced_load_without_a_result_expires() -> None:
     world.check()
 
 
+@pytest.mark.parametrize("end", ["withdrawn", "expired"])
+def test_a_late_withdrawal_does_not_end_the_announcement_of_the_node_that_takes_over(end: str) -> None:
+    world = linked()
+    announce(world, "a", 300)
+    if end == "withdrawn":
+        assert announce(world, "a", 0)
+    world.run(320)
+    assert announce(world, "b")
+    world.now_ms += 1
+    assert not announce(world, "a", 0)
+    world.run(100)
+    assert is_elsewhere(world, "a")
+    world.check()
+
+
 def test_a_load_from_before_a_clear_of_its_namespace_is_not_stored_after_the_clear_was_forgotten() -> None:
     world = World("a")
     as_of = began(world, "a", "page:1")
