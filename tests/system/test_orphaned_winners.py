@@ -151,3 +151,50 @@ def test_the_expired_reservation_of_a_stand_in_is_no_release_of_a_renewed_lock(s
         assert not sim.call(take, "early", at="eu-2")
         sim.settle()
         assert holder.result
+
+
+def contest_just_before_a_cut(sim, winner, cut_s):
+    """`winner` is cut off while the lock of America, which is released at once, is on its way to Europe."""
+    sim.fault("delay", "us", 2, by=0.2)
+    assert sim.call(take, "of eu", at=winner)
+    sleep(0.05)
+    assert sim.call(take, "of us", at="us-1")
+    sim.call(release, "of us", at="us-1")
+    sim.fault("cut", winner, cut_s)
+
+
+# One of the two is the gateway for America's writes, and the other gets them later.
+either_host = pytest.mark.parametrize(("winner", "neighbour"), [("eu-1", "eu-2"), ("eu-2", "eu-1")])
+
+
+@either_host
+def test_a_neighbour_stands_in_if_the_conflict_arrives_before_it_has_noticed_the_loss(winner, neighbour):
+    with hosts(3) as sim:
+        contest_just_before_a_cut(sim, winner, 7)
+        sleep(4)
+        sim.fault("crash", winner, 1)
+        sim.settle()
+        assert_taken_until_released(sim, [neighbour, winner, "us-1"])
+
+
+@either_host
+def test_the_neighbour_grants_no_lock_while_it_has_not_noticed_the_loss(winner, neighbour):
+    with hosts(3) as sim:
+        contest_just_before_a_cut(sim, winner, 7)
+        for _ in range(8):
+            sleep(0.4)
+            assert not sim.call(take, "early", at=neighbour)
+        sim.settle()
+        assert_taken_until_released(sim, [winner, neighbour])
+
+
+@either_host
+@pytest.mark.parametrize(("fault", "after_s"), [("deploy", 0), ("crash", 5)])
+def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, neighbour, fault, after_s):
+    with hosts(3) as sim:
+        contest_just_before_a_cut(sim, winner, 0.5)
+        sim.call(release, "of eu", at=winner)
+        sleep(1.5 + after_s)
+        sim.fault(fault, winner, 1)
+        sim.settle()
+        assert sim.call(take, "next", at=neighbour)

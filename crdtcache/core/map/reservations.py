@@ -12,6 +12,9 @@ the ack. The replica has then received the rival's `add`, so it either has the g
 If that replica is gone, each one that loses the entry stands in for it. A stand-in cannot know whether the `add` had
 won, so it reserves only an entry with an expiry. The key would have been taken until then without the conflict, too.
 
+It takes seconds to notice that a replica is gone. So its neighbours remember an entry that another region has replaced
+as *contested*, until that replica has reserved the key or has had the time to.
+
     (b"reserved", stamp, origin)     the key of a reservation, from the version of the winner's entry
 
 A reservation has the state LOADING, which every release replicates, and none evicts or shows.
@@ -23,8 +26,7 @@ and the memory of all locks and codes, and every delete would have to find those
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgpack
 
@@ -82,25 +84,46 @@ class _Displaced(NamedTuple):
     version: Version
 
 
+class _Contested(NamedTuple):
+    """A neighbour's proposal that one of another region has replaced.
+
+    If the neighbour's frontier reaches the stamp `settled_at` without a reservation, the proposal has lost or ended.
+    """
+
+    lost: Entry
+    settled_at: int
+
+
+class Electors(Protocol):
+    """What the membership knows of the replicas that run elections."""
+
+    def is_orphan(self, version: Version) -> bool:
+        """Whether this replica must be the stand-in (Q4) for the one that wrote `version`."""
+
+    def is_neighbour(self, origin: int) -> bool:
+        """Whether `origin` is in this region, and has not left."""
+
+    def is_far(self, origin: int) -> bool:
+        """Whether `origin` is in another region."""
+
+
 def fingerprint(stored: Value) -> int:
     """The hash by which the holder of a lock recognizes its reservation."""
     return value_hash(stored)[0]
 
 
 class Reservations:
-    """Keeps a key taken while its earlier winner relies on it: writes this replica's reservations, and finds all.
+    """Keeps a key taken while its earlier winner relies on it: writes this replica's reservations, and finds all."""
 
-    `is_orphan` says whether this replica must be the stand-in (Q4) for the one that wrote a version.
-    """
-
-    def __init__(self, lwwmap: LWWMap, is_orphan: Callable[[Version], bool]) -> None:
+    def __init__(self, lwwmap: LWWMap, electors: Electors) -> None:
         self.due_ns = NEVER  # when `review` must next run
         self._map = lwwmap
-        self._is_orphan = is_orphan
+        self._electors = electors
         self._wins: dict[Key, int] = {}  # the stamps of the entries that have won an election here
         self._most_wins = _FEW_WINS
         self._winners: OrderedDict[Key, dict[Version, int]] = OrderedDict()  # of each reserved key, with fingerprints
         self._displaced: dict[Version, _Displaced] = {}
+        self._contested: OrderedDict[Key, dict[int, _Contested]] = OrderedDict()  # by key, and then by neighbour
         lwwmap.on_note = self._index
         lwwmap.on_displaced = self._protect
 
@@ -123,6 +146,11 @@ class Reservations:
             if entry is not None and not _has_expired(entry, reading) and not self._was_changed(key, winner):
                 found.append(Reservation(*winner, hashed, entry[EXPIRES]))
         return found
+
+    def possible_holders(self, key: Key, reading: Reading) -> list[int]:
+        """The neighbours that may have won `key`, and may not know yet that they have to reserve it."""
+        contested = self._contested.get(key, {})
+        return [origin for origin, each in contested.items() if self._is_unsettled(key, each, reading)]
 
     def touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> bool:
         """Apply a touch of `version` to its reservation. Returns whether it has one. Rule: "follow the holder" (Q2)."""
@@ -151,13 +179,32 @@ class Reservations:
             self._map.delete((RESERVED, *version), reading)
 
     def review(self, reading: Reading) -> None:
-        """For some keys in turn, end the reservations that are void, and restore the entries of the others."""
+        """For some keys in turn, stand in for lost neighbours, end void reservations, and restore the other entries."""
+        for _ in range(min(len(self._contested), _KEYS_PER_REVIEW)):
+            self._review_contested(next(iter(self._contested)), reading)
         for _ in range(min(len(self._winners), _KEYS_PER_REVIEW)):
             key = next(iter(self._winners))
             self._winners.move_to_end(key)
             for winner in list(self._winners[key]):
                 self._review(key, winner, reading)
-        self.due_ns = reading.mono_ns + _REVIEW_NS if self._winners else NEVER
+        self.due_ns = reading.mono_ns + _REVIEW_NS if self._winners or self._contested else NEVER
+
+    def _review_contested(self, key: Key, reading: Reading) -> None:
+        for origin, contested in self._contested.pop(key).items():
+            if not self._is_unsettled(key, contested, reading):
+                continue
+            if self._electors.is_orphan(version_of(contested.lost)):
+                self._stand_in(key, contested.lost, reading)
+            else:
+                self._contested.setdefault(key, {})[origin] = contested
+
+    def _is_unsettled(self, key: Key, contested: _Contested, reading: Reading) -> bool:
+        """Whether a winner may rely on the contested entry, and nobody has reserved the key for it."""
+        winner = version_of(contested.lost)
+        if (RESERVED, *winner) in self._map.table.entries or self._has_ended(key, contested.lost, reading):
+            return False
+        has_had_time = self._map.context.covers(contested.settled_at, winner.origin)
+        return not has_had_time and self._electors.is_neighbour(winner.origin)
 
     def _review(self, key: Key, winner: Version, reading: Reading) -> None:
         entry = self._entry_of(winner)
@@ -181,17 +228,29 @@ class Reservations:
             del self._wins[key]
             if self._reserve(key, lost, reading):
                 self._displaced[winner] = _Displaced(lost[VALUE], winner)
-        elif self._stands_in(key, lost, reading):
+        elif _is_proposal(lost) and lost[EXPIRES] and not self._has_ended(key, lost, reading):
+            if self._electors.is_orphan(winner):
+                self._stand_in(key, lost, reading)
+            elif self._electors.is_neighbour(winner.origin):
+                self._note_contest(key, lost, reading)
+
+    def _note_contest(self, key: Key, lost: Entry, reading: Reading) -> None:
+        """Remember `lost` if another region has replaced it. A rival in this region has asked its writer itself."""
+        rival = self._map.table.entries.get(key)
+        if rival is None or not self._electors.is_far(rival[ORIGIN]) or len(self._contested) >= _MOST_KEYS:
+            return
+        settled_at = (reading.wall_ms + self._map.tuning.silent_ms) << COUNTER_BITS
+        self._contested.setdefault(key, {})[lost[ORIGIN]] = _Contested(lost, settled_at)
+        self.due_ns = min(self.due_ns, reading.mono_ns + _REVIEW_NS)
+
+    def _stand_in(self, key: Key, lost: Entry, reading: Reading) -> None:
+        """Reserve `key` for `lost`, whose replica is gone, unless that one has a reservation. Rule: "stand-in" (Q4)."""
+        if all(each.origin != lost[ORIGIN] for each in self.of(key, reading)):
             self._reserve(key, lost, reading)
 
-    def _stands_in(self, key: Key, lost: Entry, reading: Reading) -> bool:
-        """Whether `lost` may be the winner of a replica that is gone, and has no reservation yet.
-
-        Rule: "stand-in" (Q4).
-        """
-        if not (_is_proposal(lost) and lost[EXPIRES] and self._is_orphan(version_of(lost))):
-            return False
-        return all(each.origin != lost[ORIGIN] for each in self.of(key, reading))
+    def _has_ended(self, key: Key, lost: Entry, reading: Reading) -> bool:
+        """Whether `lost` would not keep `key` taken even without the conflict."""
+        return lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, version_of(lost))
 
     def _reserve(self, key: Key, lost: Entry, reading: Reading) -> bool:
         """Write the reservation for `lost`, unless that has ended. Returns whether it was written."""
@@ -201,7 +260,7 @@ class Reservations:
         # That of a stand-in, perhaps expired, or a delete. Rule: "follow the holder" (Q2).
         earlier = lwwmap.table.entries.get(name)
         was_released = earlier is not None and earlier[AS_OF] == earlier[STAMP]
-        if was_released or lost[STATE] != LIVE or _has_expired(lost, reading) or self._was_changed(key, winner):
+        if was_released or self._has_ended(key, lost, reading):
             return False
         # No hash of a regional value (H1) may leave.
         if len(self._winners) >= _MOST_KEYS or key_region(key) is not None:

@@ -160,7 +160,7 @@ class Election:
         key, replica = self._proposal.key, self._replica
         if not replica.report.is_latest(key, self._proposal.version):
             return False
-        if replica.reservations.of(key, reading):
+        if replica.reservations.of(key, reading) or self._has_skipped_a_holder(reading):
             expire_version(replica.operations, key, self._proposal.version, reading)
             return False
         if not self._is_current():  # the others have skipped this node meanwhile, and may have a winner of their own
@@ -173,6 +173,12 @@ class Election:
             replica.operations.put_loaded(key, 0, entry[EXPIRES], entry[AS_OF], reading)
             replica.operations.add(key, self._proposal.counted, entry[EXPIRES], reading)
         return True
+
+    def _has_skipped_a_holder(self, reading: Reading) -> bool:
+        """Whether a neighbour that may hold the key has not answered. Rule: "stand-in" (Q4)."""
+        replica, proposal = self._replica, self._proposal
+        holders = replica.reservations.possible_holders(proposal.key, reading)
+        return not all(replica.acks.has(holder, proposal.version, visible=False, asked=True) for holder in holders)
 
     def _count_won(self, reading: Reading) -> bool:
         key, version, wall_ms, counted, _ = self._proposal
