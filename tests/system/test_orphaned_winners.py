@@ -6,6 +6,7 @@ import pytest
 
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
+from crdtcache.core.map.reservations import Reservations
 from crdtcache.testing import Simulation, sleep
 
 pytestmark = pytest.mark.slow
@@ -153,14 +154,13 @@ def test_the_expired_reservation_of_a_stand_in_is_no_release_of_a_renewed_lock(s
         assert holder.result
 
 
-def contest_just_before_a_cut(sim, winner, cut_s):
-    """`winner` is cut off while the lock of America, which is released at once, is on its way to Europe."""
+def contest(sim, winner):
+    """`winner` takes the lock. America takes and releases it too, and that news is still on its way to Europe."""
     sim.fault("delay", "us", 2, by=0.2)
     assert sim.call(take, "of eu", at=winner)
     sleep(0.05)
     assert sim.call(take, "of us", at="us-1")
     sim.call(release, "of us", at="us-1")
-    sim.fault("cut", winner, cut_s)
 
 
 # One of the two is the gateway for America's writes, and the other gets them later.
@@ -170,7 +170,8 @@ either_host = pytest.mark.parametrize(("winner", "neighbour"), [("eu-1", "eu-2")
 @either_host
 def test_a_neighbour_stands_in_if_the_conflict_arrives_before_it_has_noticed_the_loss(winner, neighbour):
     with hosts(3) as sim:
-        contest_just_before_a_cut(sim, winner, 7)
+        contest(sim, winner)
+        sim.fault("cut", winner, 7)
         sleep(4)
         sim.fault("crash", winner, 1)
         sim.settle()
@@ -180,7 +181,8 @@ def test_a_neighbour_stands_in_if_the_conflict_arrives_before_it_has_noticed_the
 @either_host
 def test_the_neighbour_grants_no_lock_while_it_has_not_noticed_the_loss(winner, neighbour):
     with hosts(3) as sim:
-        contest_just_before_a_cut(sim, winner, 7)
+        contest(sim, winner)
+        sim.fault("cut", winner, 7)
         for _ in range(8):
             sleep(0.4)
             assert not sim.call(take, "early", at=neighbour)
@@ -190,11 +192,27 @@ def test_the_neighbour_grants_no_lock_while_it_has_not_noticed_the_loss(winner, 
 
 @either_host
 @pytest.mark.parametrize(("fault", "after_s"), [("deploy", 0), ("crash", 5)])
-def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, neighbour, fault, after_s):
+def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, neighbour, fault, after_s, monkeypatch):
+    # A delta has only the latest entry of a key, so the neighbour may never get the release itself.
+    monkeypatch.setattr(Reservations, "_follow_contested", lambda *_: None)
     with hosts(3) as sim:
-        contest_just_before_a_cut(sim, winner, 0.5)
+        contest(sim, winner)
+        sim.fault("cut", winner, 0.5)
         sim.call(release, "of eu", at=winner)
         sleep(1.5 + after_s)
         sim.fault(fault, winner, 1)
+        sim.settle()
+        assert sim.call(take, "next", at=neighbour)
+
+
+@either_host
+def test_a_release_that_reaches_the_neighbour_after_the_conflict_counts_there(winner, neighbour):
+    with hosts(3) as sim:
+        contest(sim, winner)
+        sim.fault("delay", winner, 1, by=0.3)
+        sleep(0.1)
+        sim.call(release, "of eu", at=winner)
+        sleep(1.5)
+        sim.fault("crash", winner, 1)
         sim.settle()
         assert sim.call(take, "next", at=neighbour)

@@ -47,6 +47,7 @@ from crdtcache.core.entry import (
     is_key,
     is_pinned,
     live_entry,
+    merge,
     pack,
     value_hash,
     version_of,
@@ -126,10 +127,12 @@ class Reservations:
         self._contested: OrderedDict[Key, dict[int, _Contested]] = OrderedDict()  # by key, and then by neighbour
         lwwmap.on_note = self._index
         lwwmap.on_displaced = self._protect
+        lwwmap.on_beaten = self._follow_contested
 
     def note_win(self, key: Key, stamp: int) -> None:
         """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
         self._wins[key] = stamp
+        self._contested.pop(key, None)  # each possible holder has answered, and has reserved nothing
         if len(self._wins) > self._most_wins:
             self._wins = {each: at for each, at in self._wins.items() if self._is_visible(each, at)}
             self._most_wins = max(_FEW_WINS, 2 * len(self._wins))
@@ -242,6 +245,12 @@ class Reservations:
         settled_at = (reading.wall_ms + self._map.tuning.silent_ms) << COUNTER_BITS
         self._contested.setdefault(key, {})[lost[ORIGIN]] = _Contested(lost, settled_at)
         self.due_ns = min(self.due_ns, reading.mono_ns + _REVIEW_NS)
+
+    def _follow_contested(self, key: Key, beaten: Entry) -> None:
+        """Apply a release or renewal that the neighbour has sent before it knew of the conflict."""
+        contested = self._contested.get(key, {}).get(beaten[ORIGIN])
+        if contested is not None and version_of(beaten) == version_of(contested.lost):
+            self._contested[key][beaten[ORIGIN]] = contested._replace(lost=merge(contested.lost, beaten))
 
     def _stand_in(self, key: Key, lost: Entry, reading: Reading) -> None:
         """Reserve `key` for `lost`, whose replica is gone, unless that one has a reservation. Rule: "stand-in" (Q4)."""
