@@ -71,6 +71,7 @@ class Selection:
         self._oldest_taken = NEVER
         self._victims: list[Key] = []
         self._displaced = 0  # the own values before this position have made room
+        self._skips_left = 0  # how many more of them the current batch may pass over, so that its step stays short
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
         budget = lwwmap.table.budget
         maxsize, max_bytes = budget.maxsize or NEVER, budget.max_bytes or NEVER
@@ -109,12 +110,18 @@ class Selection:
         return self.own.get(key, now_ms)
 
     def choose(self, message: Drain, reading: Reading) -> DrainReply:
-        """Decide on the keys of a batch in their order, until one is not worth its room."""
+        """Decide on the keys of a batch in their order, until one is not worth its room.
+
+        A long search for a victim ends the batch too. It goes on when the sender names the other keys again.
+        """
+        self._skips_left = 16 * self._map.tuning.step_entries
         reply = self._choose(message, reading)
         self._coming.update(reply.keys)
         if not self.is_complete:
-            self.is_stuck = reply.decided < len(message.keys)
+            self.is_stuck = reply.decided < len(message.keys) and self._skips_left > 0
             return reply._replace(full=False)
+        if not self._skips_left:
+            reply = reply._replace(full=False)
         # Taken values have moved past the own ones. Those that are earlier than the next victim must go before it.
         victim_ms = NEVER if (victim := self._next_victim()) is None else self.own[victim]
         for key in message.keys[: reply.decided]:
@@ -123,12 +130,16 @@ class Selection:
         return reply
 
     def _next_victim(self) -> Key | None:
-        """The least recently used of the own values that have not made room, and were not taken."""
+        """The least recently used of the own values that have not made room, and were not taken.
+
+        If no skips are left, it is the value that the search has reached, which was used no later than the victim.
+        """
         while self._displaced < len(self._victims):
             victim = self._victims[self._displaced]
-            if victim not in self.taken and self._map.table.is_used(victim):
+            if not self._skips_left or (victim not in self.taken and self._map.table.is_used(victim)):
                 return victim
             self._displaced += 1
+            self._skips_left -= 1
         return None
 
     def _choose(self, message: Drain, reading: Reading) -> DrainReply:
@@ -158,11 +169,13 @@ class Selection:
         return DrainReply(wanted, len(message.keys), full=False)
 
     def _make_room(self, size: int, time: int) -> bool:
-        """Reserve the room for a value that was used at `time`. False if it would displace a later one."""
+        """Reserve the room for a value that was used at `time`. False if no earlier one is found to displace."""
         table = self._map.table
         knows = self.is_complete
         while not (self._count.fits(1, knows_share=knows) and self._bytes.fits(size, knows_share=knows)):
             victim = self._next_victim()
+            if not self._skips_left:
+                return False
             victim_ms = self.own[victim] if victim is not None else NEVER
             is_stale = self._oldest_taken < victim_ms and self._oldest_taken < time
             self.is_stale = is_stale and self.is_complete
