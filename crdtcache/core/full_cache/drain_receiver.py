@@ -15,10 +15,10 @@ those that were taken, the receiver sorts before it goes on.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from crdtcache.core import shares
 from crdtcache.core.clock import MS, NEVER, Reading
@@ -33,6 +33,47 @@ from crdtcache.core.wire.messages import Drain, DrainReply
 _POLL_NS: Final = 5 * MS
 _FIRST_STEPS: Final = 32  # after so many steps of used values, the receiver begins to answer
 _USE_TIMES: Final = 512  # so many of the sorted values keep their time
+_MOST_AT_ONCE: Final = 170_000  # the keys that one step may rehash or free; a dict grows next at 174,763
+
+
+class _Times:
+    """Maps keys to times, in several dicts. A single one would hold the lock for long when it grows or is freed."""
+
+    def __init__(self) -> None:
+        self.parts: list[dict[Key, int]] = [{}]  # the newest first, which overrides the others
+
+    def __contains__(self, key: Key) -> bool:
+        for part in self.parts:  # noqa: SIM110 - `any` takes several times as long
+            if key in part:
+                return True
+        return False
+
+    def get(self, key: Key, default: int) -> int:
+        for part in self.parts:
+            if key in part:
+                return part[key]
+        return default
+
+    def __setitem__(self, key: Key, time: int) -> None:
+        self.parts[0][key] = time
+
+    def update(self, pairs: Iterable[tuple[Key, int]]) -> None:
+        self.parts[0].update(pairs)
+
+    def end_part(self) -> None:
+        """Begin another dict if the newest is full. Call it before each batch."""
+        if len(self.parts[0]) >= _MOST_AT_ONCE:
+            self.parts.insert(0, {})
+
+
+def _free(items: list[Any], keys_per_item: int = 1) -> Iterator[int]:
+    """Empty a list, in several steps if it holds many keys."""
+    count = max(1, _MOST_AT_ONCE // keys_per_item)
+    if len(items) <= count:
+        items.clear()
+    while items:
+        del items[-count:]
+        yield 0
 
 
 @dataclass(slots=True)
@@ -56,15 +97,15 @@ class _FreeMemory:
 class Selection:
     """Decides which values of a leaving member to take: those used later than the own values that they would evict.
 
-    `own` has the times of the values that are used here, the earliest first. `learn` fills it.
+    `own` has the times of the values that are used here. `learn` fills it.
     """
 
     def __init__(self, lwwmap: LWWMap) -> None:
         self._map = lwwmap
-        self.own: dict[Key, int] = {}
+        self.own = _Times()
         self.is_complete = False  # `own` has all used values
         self.is_stuck = False  # nothing more can be decided before that
-        self.taken: dict[Key, int] = {}  # the values that a sender has used later than this replica, with its times
+        self.taken = _Times()  # the values that a sender has used later than this replica, with its times
         self.is_stale = False  # a taken value should give way next, so the table must be sorted first
         self.fresh: dict[Key, int] = {}  # the values that were used here during the drain, the latest last
         self._coming: set[Key] = set()  # the requested values, whose arrival looks like a use
@@ -85,6 +126,7 @@ class Selection:
     def learn(self, run: LastUses) -> None:
         """Note the next of the values that are used here."""
         table = self._map.table
+        self.own.end_part()
         self.own.update(zip(*run, strict=True))
         self._victims += run.keys
         values = [entry[VALUE] for entry in map(table.entries.__getitem__, run.keys)]
@@ -105,8 +147,8 @@ class Selection:
         """When a value was last used, here or at a sender. One that is unknown is new."""
         if key in self.fresh:
             return self.fresh[key]
-        if key in self.taken:
-            return max(self.taken[key], self.own.get(key, 0))
+        if (taken_ms := self.taken.get(key, NEVER)) != NEVER:
+            return max(taken_ms, self.own.get(key, 0))
         return self.own.get(key, now_ms)
 
     def choose(self, message: Drain, reading: Reading) -> DrainReply:
@@ -115,6 +157,7 @@ class Selection:
         A long search for a victim ends the batch too. It goes on when the sender names the other keys again.
         """
         self._skips_left = 16 * self._map.tuning.step_entries
+        self.taken.end_part()
         reply = self._choose(message, reading)
         self._coming.update(reply.keys)
         if not self.is_complete:
@@ -123,11 +166,17 @@ class Selection:
         if not self._skips_left:
             reply = reply._replace(full=False)
         # Taken values have moved past the own ones. Those that are earlier than the next victim must go before it.
-        victim_ms = NEVER if (victim := self._next_victim()) is None else self.own[victim]
+        victim_ms = NEVER if (victim := self._next_victim()) is None else self.own.get(victim, 0)
         for key in message.keys[: reply.decided]:
             if self.taken.get(key, NEVER) < victim_ms and key not in self.fresh:
                 self._map.table.demote(key)
         return reply
+
+    def free(self) -> Iterator[int]:
+        """Free the keys in steps, once nothing is left to decide or sort."""
+        yield from _free(self.own.parts, _MOST_AT_ONCE)
+        yield from _free(self.taken.parts, _MOST_AT_ONCE)
+        yield from _free(self._victims)
 
     def _next_victim(self) -> Key | None:
         """The least recently used of the own values that have not made room, and were not taken.
@@ -149,7 +198,7 @@ class Selection:
             if entry is None or entry[STATE] not in (LIVE, GHOST):
                 continue
             if key in self.taken:
-                self.taken[key] = max(self.taken[key], time)
+                self.taken[key] = max(self.taken.get(key, 0), time)
                 continue
             if entry[STATE] == GHOST:
                 if isinstance(large := entry[VALUE], tuple) and large[0] > self._map.large.largest:
@@ -176,7 +225,7 @@ class Selection:
             victim = self._next_victim()
             if not self._skips_left:
                 return False
-            victim_ms = self.own[victim] if victim is not None else NEVER
+            victim_ms = self.own.get(victim, 0) if victim is not None else NEVER
             is_stale = self._oldest_taken < victim_ms and self._oldest_taken < time
             self.is_stale = is_stale and self.is_complete
             if victim is None or is_stale or victim_ms >= time:
@@ -249,6 +298,7 @@ class DrainReceiver:
             selection = Selection(self._map)
             for wait_ns in self._select_and_sort(selection):
                 yield from self._watch_uses(selection, wait_ns)
+            yield from selection.free()
 
     def _watch_uses(self, selection: Selection, wait_ns: int) -> Iterator[int]:
         """Release the lock between two steps, and note the values that are used meanwhile."""
@@ -265,7 +315,7 @@ class DrainReceiver:
     def _select_and_sort(self, selection: Selection) -> Iterator[int]:
         for run in self._uses.walk():
             selection.learn(run)
-            if len(selection.own) > _FIRST_STEPS * self._uses.step:
+            if sum(map(len, selection.own.parts)) > _FIRST_STEPS * self._uses.step:
                 if self._batches and not selection.is_stuck:
                     self._choose(selection)
                 self._follow_senders()
@@ -276,7 +326,7 @@ class DrainReceiver:
                 self._choose(selection)
             self._follow_senders()
             yield 0 if may_choose else _POLL_NS
-        if selection.taken:
+        if any(selection.taken.parts):
             self._uses.resume((yield from self._sort(selection)))
 
     def _choose(self, selection: Selection) -> None:
@@ -323,7 +373,9 @@ class DrainReceiver:
             order += [key for key, _ in batch]
             use_times.update(batch[:: count // _USE_TIMES + 1])
             yield 0
+        yield from _free(runs, uses.step)
         yield from self._reorder(order, fresh)
+        yield from _free(order)
         for keys in uses.batches(iter(list(fresh))):
             for key in keys:
                 self._map.table.promote(key)
