@@ -23,6 +23,7 @@ from crdtcache.core.wire.messages import Fetch
 from crdtcache.core.wire.regional import is_foreign
 
 _BATCH = 256
+_MOST_CHECKED = 2_048  # of the queued keys, for one batch; after a start from a disk, most have their values already
 _TIMEOUT_NS = 1_000_000_000  # how long to wait for one batch of values before requesting the next
 
 _MOST_WAITING = 1_024  # the most requests of peers that wait for the disk; further ones are answered without it
@@ -81,8 +82,10 @@ class Refetch:
         self._map.journal.missed += missed
         self._rests = self._rests or len(missed) == _BATCH
         self._asked, self._unread = [], {}
-        while lacking and not self._rests and len(self._asked) < _BATCH and table.budget.has_room(len(self._asked)):
-            key, _ = lacking.popitem()
+        for _ in range(_MOST_CHECKED):
+            if not lacking or self._rests or len(self._asked) == _BATCH or not table.budget.has_room(len(self._asked)):
+                break
+            key = lacking.popitem()[0]
             if not self._is_evicted(key):
                 continue
             stamp, origin = version = table.entries[key][:2]

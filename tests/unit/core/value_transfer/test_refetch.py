@@ -61,3 +61,15 @@ def test_a_value_is_fetched_although_two_of_its_versions_have_waited_for_deltas_
     assert not lwwmap.journal.lacking
     world.step(1_000)
     assert list(lwwmap.journal.lacking) == ["k"]
+
+
+def test_keys_that_need_no_value_any_more_leave_the_queue_in_steps():
+    world = World("ab")
+    world.link_all()
+    world.calm()
+    journal = world["a"].map.journal
+    journal.note_missing_values(range(10_000))
+    world["a"].advance(world.reading("a"))
+    assert 7_000 < len(journal.lacking) < 10_000
+    world.run(1_000)
+    assert not journal.lacking
