@@ -91,3 +91,19 @@ def test_a_peer_forgets_all_cleared_keys_by_itself(monkeypatch):
     world.calm()
     assert not world["b"].table.entries
     world.check()
+
+
+@pytest.mark.parametrize("clears", [1, 2])
+def test_the_prefix_index_waits_for_one_scan_but_not_for_several(clears):
+    world = World("a", new_table=new_table)
+    replica, reading = world["a"], world.reading("a")
+    for key in ["other:1", *(f"n:{number}" for number in range(COUNT))]:
+        replica.operations.put(key, "old", 0, reading)
+    for _ in range(clears):
+        replica.operations.clear_namespace("n", reading)
+    replica.advance(reading)
+    assert replica.table.scans == clears
+    assert bool(replica.table.prefixes.levels[1]) == (clears > 1)
+    while replica.map.clears.pending or replica.table.prefixes.waiting:
+        replica.advance(reading)
+    assert list(replica.table.prefixes.bucket("other:")) == ["other:1"]
