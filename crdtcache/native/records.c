@@ -9,6 +9,7 @@
 #define LEAST_BUCKETS 16
 #define MOST_RECORDS (UINT32_MAX / 2)
 #define MAX_KEY_DEPTH 4
+#define LEAST_SKIPS 4096
 
 /* It differs between processes, as the hash of a str does. So nobody can choose ints that share a bucket. */
 static uint64_t salt;
@@ -271,12 +272,16 @@ void records_remove(Table *table, Record *record)
     shrink_index(table);
 }
 
-/* Append the keys of a list of records to `keys`, until that has `most`. It runs no Python code. */
+/* Append the keys of a list of records to `keys`, until that has `most`. It runs no Python code.
+ * A scan may have a million records left to hide. So a call that wants only some keys gives up after many of those. */
 int keys_append(Table *table, PyObject *keys, List list, Order order, bool backwards, Py_ssize_t most)
 {
-    for (Number number = backwards ? list.last : list.first; number && PyList_GET_SIZE(keys) < most;) {
+    Py_ssize_t skips_left = Py_MAX(most, LEAST_SKIPS);
+    for (Number number = backwards ? list.last : list.first; number && skips_left && PyList_GET_SIZE(keys) < most;) {
         Record *record = record_at(table, number);
-        if ((order != BY_USE || record_is_visible(table, record)) && PyList_Append(keys, record->key) < 0)
+        if (order == BY_USE && !record_is_visible(table, record))
+            skips_left--;
+        else if (PyList_Append(keys, record->key) < 0)
             return -1;
         number = backwards ? record->links[order].earlier : record->links[order].later;
     }

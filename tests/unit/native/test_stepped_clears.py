@@ -107,3 +107,12 @@ def test_the_prefix_index_waits_for_one_scan_but_not_for_several(clears):
     while replica.map.clears.pending or replica.table.prefixes.waiting:
         replica.advance(reading)
     assert list(replica.table.prefixes.bucket("other:")) == ["other:1"]
+
+
+def test_a_look_at_the_latest_keys_does_not_visit_all_cleared_ones():
+    table = new_table(None, None, seed=1)
+    for key in ["far", *(f"n:{number}" for number in range(COUNT)), "near", "n:last"]:
+        table.replace(key, OLD, None)
+    table.hide_cleared("n", CLEAR_VERSION, None)
+    assert table.recent(2) == ["near"]
+    assert table.recent() == ["near", "far"]
