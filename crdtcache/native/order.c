@@ -53,9 +53,30 @@ static void note_use(Table *table, Record *record)
     make_young(table, record);
 }
 
+/* Join the two lists, and visit the records in the order of memory, which is many times as fast as that of use. */
+static void make_all_old(Table *table)
+{
+    List *young = &table->groups[YOUNG], *old = &table->groups[OLD];
+    Record *first = first_of(table, *young);
+    list_insert(table, old, BY_USE, first, (Links){old->last, first->links[BY_USE].later});
+    old->last = young->last;
+    *young = (List){NO_RECORD, NO_RECORD};
+    table->group_size[OLD] += table->group_size[YOUNG];
+    table->group_size[YOUNG] = 0;
+    for (Number number = 1; number <= table->count; number++) {
+        Record *record = record_in_scan(table, number, 1, false);
+        if (record->group == YOUNG)
+            record->group = OLD;
+    }
+}
+
 /* Make the earliest young values old. There are at least `count`. */
 void order_make_old(Table *table, int64_t count)
 {
+    if (count == table->group_size[YOUNG] && count > table->count / 8) {
+        make_all_old(table);
+        return;
+    }
     while (count-- > 0)
         move_to_group(table, first_of(table, table->groups[YOUNG]), OLD, false);
 }

@@ -153,6 +153,21 @@ def test_the_collector_visits_no_stored_value_and_no_entry():
     assert not gc.is_tracked(entry[7])
 
 
+def test_many_young_values_become_old_without_being_moved_one_by_one():
+    table = filled(0)
+    keys = [f"key:{number}" for number in range(100)]
+    for key in keys:
+        table.replace(key, ENTRY, None)
+        table.promote(key)
+    table.age(10)
+    snapshot = table.snapshot(by_use=True)  # it takes a reference to the key of each record whose links change
+    before = sum(map(sys.getrefcount, keys))
+    table.rest()
+    assert sum(map(sys.getrefcount, keys)) - before <= 3
+    assert list(table.old) == list(snapshot) == keys
+    table.check()
+
+
 def test_a_snapshot_outlives_its_table():
     table = filled(600)
     keys = table.snapshot()
