@@ -29,6 +29,7 @@ _ROOMY_SAMPLE_NS: Final = 250 * MS  # the same while the cache is far from full,
 _ROOMY_VALUES: Final = 10_000
 _ROOMY_BYTES: Final = 32_000_000
 _HEAD: Final = 16  # a sample consists of so many of the most recently used keys
+_LONGEST_BURST: Final = 50_000  # a sample looks at no more keys, so that it holds the lock briefly
 _AGING_NS: Final = 500 * MS  # the interval at which young values age with time
 _MOST_USE_TIMES: Final = 2_048
 _RESOLUTION: Final = 64  # use times are thinned out until their distance is this fraction of their age
@@ -118,7 +119,7 @@ class LastUse:
         keys = head[:count]
         if count > _HEAD and reading.mono_ns >= self._burst_ns:
             self._burst_ns = reading.mono_ns + 5 * _SAMPLE_NS
-            keys = self._table.recent(min(count, len(self._table.young) + len(self._table.old)))
+            keys = self._table.recent(min(count, _LONGEST_BURST, len(self._table.young) + len(self._table.old)))
         for key in keys[:: -max(1, len(keys) // _HEAD)]:
             if self._table.is_used(key):
                 self._use_times.pop(key, None)
