@@ -13,19 +13,30 @@ import os
 import sys
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from crdtcache.native.sources import fingerprint
 
 if TYPE_CHECKING:
     from crdtcache.native import _compiled as compiled
 
-__all__ = ["NOT_BUILT", "SWITCH", "TABLE", "compiled", "describe", "extension", "warn_of_fallback", "why_not"]
+__all__ = [
+    "NOT_BUILT",
+    "SWITCH",
+    "TABLE",
+    "compiled",
+    "describe",
+    "extension",
+    "untracked",
+    "warn_of_fallback",
+    "why_not",
+]
 
 SWITCH = "CRDTCACHE_PURE_PYTHON"
 NOT_BUILT = "the extension was not built for this Python"
 
 _NAME = "crdtcache.native._compiled"
+_Items = TypeVar("_Items", bound=list[Any] | dict[Any, Any])
 
 
 def _load() -> tuple[Any, str]:
@@ -62,6 +73,16 @@ def warn_of_fallback() -> None:
     if SWITCH not in why_not:
         text = "using the slower and larger Python table, because %s; %s=1 accepts that"
         logging.getLogger("crdtcache").warning(text, why_not, SWITCH)
+
+
+def untracked(items: _Items) -> _Items:
+    """Hide a large list or dict from Python's garbage collector, which would stop all threads to visit each item.
+
+    The items must be unable to form a cycle, as keys and entries are. A dict may be tracked again when it gets an item.
+    """
+    if extension is not None:
+        compiled.untrack(items)
+    return items
 
 
 def describe() -> str:

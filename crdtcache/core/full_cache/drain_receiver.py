@@ -29,6 +29,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.table.budget import weight, weights
 from crdtcache.core.wire.messages import Drain, DrainReply
+from crdtcache.native import untracked
 
 _POLL_NS: Final = 5 * MS
 _FIRST_STEPS: Final = 32  # after so many steps of used values, the receiver begins to answer
@@ -63,6 +64,7 @@ class _Times:
     def end_part(self) -> None:
         """Begin another dict if the newest is full. Call it before each batch."""
         if len(self.parts[0]) >= _MOST_AT_ONCE:
+            untracked(self.parts[0])
             self.parts.insert(0, {})
 
 
@@ -110,7 +112,7 @@ class Selection:
         self.fresh: dict[Key, int] = {}  # the values that were used here during the drain, the latest last
         self._coming: set[Key] = set()  # the requested values, whose arrival looks like a use
         self._oldest_taken = NEVER
-        self._victims: list[Key] = []
+        self._victims: list[Key] = untracked([])
         self._displaced = 0  # the own values before this position have made room
         self._skips_left = 0  # how many more of them the current batch may pass over, so that its step stays short
         self._given_up: set[Key] = set()  # their room is promised, although they stay until the new values arrive
@@ -366,7 +368,7 @@ class DrainReceiver:
             times = [selection.last_use(key, self._now.wall_ms) for key in keys]
             runs.append(LastUses(keys, times).sorted(latest_first=False))
             yield 0
-        order: list[Key] = []
+        order: list[Key] = untracked([])
         use_times: dict[Key, int] = {}
         count = sum(len(run.keys) for run in runs)
         for batch in uses.batches(merged(runs, latest_first=False)):

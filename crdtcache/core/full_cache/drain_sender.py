@@ -40,6 +40,7 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Drain, DrainReply, Hello
+from crdtcache.native import untracked
 
 _MOST_RECEIVERS: Final = 4
 _FRAMES_PER_BATCH: Final = 4  # a batch ends when its values fill so many frames
@@ -55,7 +56,7 @@ class _Share:
     """
 
     link: Link
-    run: LastUses = field(default_factory=lambda: LastUses([], array("q")))
+    run: LastUses = field(default_factory=lambda: LastUses(untracked([]), array("q")))
     decided: int = 0  # the receiver has taken, or has no need of, the keys before this position
     named: dict[Key, int] = field(default_factory=dict)  # the keys of the unanswered DRAIN, with their positions
     asked_ns: int = 0
@@ -186,7 +187,7 @@ class DrainSender:
             for share in shares:
                 self._resume(share)
             yield 0
-        runs.clear()  # or the collector would visit each key twice
+        runs.clear()
 
     def _resume(self, share: _Share) -> None:
         if not (share.is_asked or share.is_confirmed) and self._stays(share.link):

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, TypeVar
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, ORIGIN, Key
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.native import untracked
 
 _SAMPLE_NS: Final = 10 * MS  # the least time between two samples
 _ROOMY_SAMPLE_NS: Final = 250 * MS  # the same while the cache is far from full, so that no value displaces another
@@ -50,7 +51,7 @@ class LastUses(NamedTuple):
         order = sorted(range(len(self.keys)), key=self.times.__getitem__)
         if latest_first:
             order.reverse()
-        return LastUses([self.keys[i] for i in order], array("q", [self.times[i] for i in order]))
+        return LastUses(untracked([self.keys[i] for i in order]), array("q", [self.times[i] for i in order]))
 
 
 def merged(runs: Iterable[LastUses], *, latest_first: bool) -> Iterator[tuple[Key, int]]:

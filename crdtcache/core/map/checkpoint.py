@@ -25,6 +25,7 @@ from crdtcache.core.map.eviction import drop, take_back
 from crdtcache.core.map.expiry import uncover
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.messages import Frontier
+from crdtcache.native import untracked
 
 
 class Accounted(NamedTuple):
@@ -73,7 +74,7 @@ def take(lwwmap: LWWMap, hosts: int = 0, untrusted: tuple[tuple[int, int], ...] 
     accounted = Accounted(
         lwwmap.clock.last, context.clear_version, *known, lwwmap.isolated, lwwmap.horizon.since, hosts
     )
-    return Checkpoint(changed, accounted._replace(untrusted=untrusted, origin=lwwmap.origin))
+    return Checkpoint(untracked(changed), accounted._replace(untrusted=untrusted, origin=lwwmap.origin))
 
 
 def restore(lwwmap: LWWMap, entries: EntryColumns, clear_version: tuple[int, int], stamp: int, now: Reading) -> None:

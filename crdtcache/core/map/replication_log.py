@@ -29,6 +29,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from crdtcache.core.entry import Key, Order
+from crdtcache.native import untracked
 
 BACKLOG_FACTOR = 4
 """By this factor a log may exceed its cap while another region lacks its records."""
@@ -46,7 +47,7 @@ class Column:
         # An array saves memory. The native table holds no int objects that a list could share, so a list would need a
         # new object for each stamp.
         self.stamps = array("Q")
-        self.keys: list[Key | None] = []
+        self.keys: list[Key | None] = untracked([])
         self.bases: dict[int, Order] = {}
         self.sinces: dict[int, int] = {}
         self.floor = 0

@@ -15,6 +15,7 @@ from typing import Final
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
+from crdtcache.native import untracked
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.storage.change_log.disk_format import (
@@ -165,6 +166,7 @@ class LogWriter:
         changes = parts[0]
         for part in parts[1:]:
             changes |= part
+            untracked(changes)
         del self._parts[1 : len(parts)]
         self._keeper.write_evicted(before=changes)
         yield from self._rows(piece | changes if piece else changes, waiting)

@@ -43,7 +43,7 @@ class ValueIndex:
     """The positions of records by their ids. All versions of a key share one of the `buckets`."""
 
     def __init__(self, buckets: int) -> None:
-        self.buckets = [b""] * buckets
+        self.buckets = native.untracked([b""] * buckets)
         self.count = 0
 
     def _bucket_of(self, record_id: bytes) -> int:
@@ -79,7 +79,7 @@ class ValueIndex:
             outcomes = self._load_singly(segments)
         else:
             buckets, outcomes = native.compiled.index_slots(len(self.buckets), tuple(segments))
-            self.buckets = list(buckets)
+            self.buckets = native.untracked(list(buckets))
         self.count = sum(map(len, self.buckets)) // _ITEM.size
         return outcomes
 
