@@ -45,6 +45,7 @@ from crdtcache.native import untracked
 _MOST_RECEIVERS: Final = 4
 _FRAMES_PER_BATCH: Final = 4  # a batch ends when its values fill so many frames
 _WINDOW: Final = 32  # the values of so many steps are sorted together
+_MOST_FREED: Final = 65_536  # keys in one step
 _POLL_NS: Final = 20 * MS
 
 
@@ -64,6 +65,15 @@ class _Share:
     is_asked: bool = False  # a DRAIN is unanswered
     is_full: bool = False
     is_confirmed: bool = False
+
+
+def _drop_first(run: LastUses, count: int) -> Iterator[int]:
+    """Remove the first `count` keys of `run`, in several steps if they are many."""
+    while count > _MOST_FREED:
+        del run.keys[:_MOST_FREED], run.times[:_MOST_FREED]
+        count -= _MOST_FREED
+        yield 0
+    del run.keys[:count], run.times[:count]
 
 
 class DrainSender:
@@ -157,7 +167,10 @@ class DrainSender:
                 self._resume(share)
             while any(map(self._is_pending, shares)):
                 yield _POLL_NS
-            windows = [[self._left_over(share, latest_ms) for share in shares]]
+            self._shares = {}
+            for share, count in [(share, self._settle(share, latest_ms)) for share in shares]:
+                yield from _drop_first(share.run, count)
+            windows = [[share.run for share in shares]]
 
     def _rank_values(self) -> Iterator[list[LastUses] | None]:
         """Yield the sorted runs of each window, the most recently used first, and None after the steps in between."""
@@ -187,7 +200,8 @@ class DrainSender:
             for share in shares:
                 self._resume(share)
             yield 0
-        runs.clear()
+        for run in runs:
+            yield from _drop_first(run, len(run.keys))
 
     def _resume(self, share: _Share) -> None:
         if not (share.is_asked or share.is_confirmed) and self._stays(share.link):
@@ -197,16 +211,16 @@ class DrainSender:
         is_late = self._now_ns - share.asked_ns >= self._map.tuning.session_idle_ms * MS
         return self._stays(share.link) and not (share.is_confirmed or is_late)
 
-    def _left_over(self, share: _Share, latest_ms: int) -> LastUses:
-        """The keys of an ended share that need another receiver."""
+    def _settle(self, share: _Share, latest_ms: int) -> int:
+        """Note the outcome of an ended share. Returns how many of its first keys need no other receiver."""
         if not (share.is_confirmed and self._stays(share.link)):
             self._failed[share.link.number] = None
-            return share.run
-        rest = LastUses(share.run.keys[share.decided :], share.run.times[share.decided :])
-        if rest.keys:
+            return 0
+        if share.decided < len(share.run.keys):
+            refused_ms = share.run.times[share.decided]
             # Values that are hardly newer than the refused one are not worth another sort of the receiver's table.
-            self._floors[share.link.number] = rest.times[0] + (latest_ms - rest.times[0]) // 8
-        return rest
+            self._floors[share.link.number] = refused_ms + (latest_ms - refused_ms) // 8
+        return share.decided
 
     def _name_next(self, share: _Share) -> None:
         """Send the next DRAIN of a share. Values that have left the memory meanwhile are skipped."""
