@@ -154,7 +154,7 @@ def test_the_expired_reservation_of_a_stand_in_is_no_release_of_a_renewed_lock(s
         assert holder.result
 
 
-def contest(sim, winner):
+def take_in_both_regions(sim, winner):
     """`winner` takes the lock. America takes and releases it too, and that news is still on its way to Europe."""
     sim.fault("delay", "us", 2, by=0.2)
     assert sim.call(take, "of eu", at=winner)
@@ -170,7 +170,7 @@ either_host = pytest.mark.parametrize(("winner", "neighbour"), [("eu-1", "eu-2")
 @either_host
 def test_a_neighbour_stands_in_if_the_conflict_arrives_before_it_has_noticed_the_loss(winner, neighbour):
     with hosts(3) as sim:
-        contest(sim, winner)
+        take_in_both_regions(sim, winner)
         sim.fault("cut", winner, 7)
         sleep(4)
         sim.fault("crash", winner, 1)
@@ -181,7 +181,7 @@ def test_a_neighbour_stands_in_if_the_conflict_arrives_before_it_has_noticed_the
 @either_host
 def test_the_neighbour_grants_no_lock_while_it_has_not_noticed_the_loss(winner, neighbour):
     with hosts(3) as sim:
-        contest(sim, winner)
+        take_in_both_regions(sim, winner)
         sim.fault("cut", winner, 7)
         for _ in range(8):
             sleep(0.4)
@@ -196,7 +196,7 @@ def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, ne
     # A delta has only the latest entry of a key, so the neighbour may never get the release itself.
     monkeypatch.setattr(Reservations, "_follow_contested", lambda *_: None)
     with hosts(3) as sim:
-        contest(sim, winner)
+        take_in_both_regions(sim, winner)
         sim.fault("cut", winner, 0.5)
         sim.call(release, "of eu", at=winner)
         sleep(1.5 + after_s)
@@ -208,7 +208,7 @@ def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, ne
 @either_host
 def test_a_release_that_reaches_the_neighbour_after_the_conflict_counts_there(winner, neighbour):
     with hosts(3) as sim:
-        contest(sim, winner)
+        take_in_both_regions(sim, winner)
         sim.fault("delay", winner, 1, by=0.3)
         sleep(0.1)
         sim.call(release, "of eu", at=winner)

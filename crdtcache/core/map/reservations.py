@@ -235,9 +235,9 @@ class Reservations:
             if self._electors.is_orphan(winner):
                 self._stand_in(key, lost, reading)
             elif self._electors.is_neighbour(winner.origin):
-                self._note_contest(key, lost, reading)
+                self._note_contested(key, lost, reading)
 
-    def _note_contest(self, key: Key, lost: Entry, reading: Reading) -> None:
+    def _note_contested(self, key: Key, lost: Entry, reading: Reading) -> None:
         """Remember `lost` if another region has replaced it. A rival in this region has asked its writer itself."""
         rival = self._map.table.entries.get(key)
         if rival is None or not self._electors.is_far(rival[ORIGIN]) or len(self._contested) >= _MOST_KEYS:
