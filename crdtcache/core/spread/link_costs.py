@@ -159,6 +159,11 @@ class LinkCost:
         return samples[_ROUND_TRIPS // 2] if len(samples) == _ROUND_TRIPS else 0
 
     @property
+    def lasting_round_trip_ms(self) -> int:
+        """The least of the last round trips, which a brief stall does not raise. It is 0 while there are too few."""
+        return min(self._round_trips_ms) if len(self._round_trips_ms) == _ROUND_TRIPS else 0
+
+    @property
     def is_steadily_late(self) -> bool:
         """Whether the latest frames were all late, although none of them waited for a retransmission."""
         return self.standing_ms >= NOISE_MS and self.timely_run >= _INTERVALS
@@ -204,10 +209,10 @@ class LinkCosts:
         cost.follow(link)
         return cost
 
-    def usual_round_trip_ms(self, member: int) -> int:
-        """The median of the last round trips to a member of any region, or 0 while there are too few."""
+    def lasting_round_trip_ms(self, member: int) -> int:
+        """The least of the last round trips to a member of any region, or 0 while there are too few."""
         cost = self._costs.get(member)
-        return 0 if cost is None else cost.usual_round_trip_ms
+        return 0 if cost is None else cost.lasting_round_trip_ms
 
     def transit_ms(self, member: int) -> int:
         """How long a frame of a member of any region now takes to arrive, or 0 while that is not measured.

@@ -87,7 +87,7 @@ def _slow_neighbour(replica: Replica, neighbours: list[Peer]) -> list[Condition]
     others = linked if len(linked) == 1 else [peer for peer in linked if host_of(peer.address) != own_host]
     if len({host_of(peer.address) for peer in others}) != 1 or replica.slow_hosts.names():
         return []
-    round_trip_ms = min(replica.detours.costs.usual_round_trip_ms(peer.origin) for peer in others)
+    round_trip_ms = min(replica.detours.costs.lasting_round_trip_ms(peer.origin) for peer in others)
     if round_trip_ms < _SLOW_NEIGHBOUR * replica.tuning.slow_ms:
         return []
     text = (

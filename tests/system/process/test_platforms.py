@@ -37,7 +37,9 @@ def on_windows(script: str, *arguments: object) -> tuple[list[str], str]:
 def test_on_windows_nodes_share_entries_and_serve_both_ports(tmp_path):
     script = """
         import http.client, redis
+        from crdtcache.tuning import Tuning
         common = {"listen": "127.0.0.1:0", "secret": "Zx8vQm2LpR7sT4wY9bN1cD6fG3hJ5kA0", "path": sys.argv[1]}
+        common["tuning"] = Tuning(slow_ms=60_000)  # on a busy machine, the long value really slows the link
         with Node(resp="127.0.0.1:0", http="127.0.0.1:0", **common) as one:
             with Node([one.status()["address"]], **common) as two:
                 client = redis.Redis(*one.status()["resp"].split(":"))

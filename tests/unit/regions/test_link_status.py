@@ -77,6 +77,15 @@ def test_two_regions_say_why_their_waits_are_slow_and_advise_forget_only_for_a_s
         assert "crdtcache forget" in records(eu, "partition-ttl")[0]["text"]
 
 
+def test_two_hosts_do_not_report_a_brief_delay():
+    with MemoryCluster(2) as cluster:
+        cluster.advance("5s")
+        for tenth in range(60):
+            cluster.latency("150ms" if tenth < 10 else 0)
+            cluster.advance("100ms")
+            assert not records(cluster[0], "link")
+
+
 def test_two_hosts_say_why_their_waits_are_slow():
     with MemoryCluster(2) as cluster:
         one, other = cluster
