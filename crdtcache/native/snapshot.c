@@ -6,14 +6,15 @@
  */
 #include "parts.h"
 
-/* What a record was. `key` is NULL until it is copied, and after it was taken. */
-typedef struct { PyObject *key; Number next; bool is_copied; } Copy;
+/* What a record was. `key` is NULL after it was taken. */
+typedef struct { PyObject *key; Number next; } Copy;
 
 struct Snapshot {
     PyObject_HEAD
     Table *table;          /* borrowed; NULL once no record is needed any more */
     Snapshot *other;       /* the next one of that table */
-    Copy *copies;          /* by number; the system gives it memory page by page */
+    Copy *copies;          /* by number; it is not zeroed, which would take as long as to copy the keys */
+    bool *is_copied;       /* by number: whether that item of `copies` is set */
     Number starts[GROUPS]; /* the next record of each list, in the order in which the lists are taken */
     Number count, owned;   /* of the records at that moment; of the keys in `copies` */
     Order order;
@@ -23,10 +24,11 @@ struct Snapshot {
 static Copy *copy_of(Snapshot *snapshot, Number number)
 {
     Copy *copy = &snapshot->copies[number];
-    if (!copy->is_copied) {
+    if (!snapshot->is_copied[number]) {
         const Record *record = record_at(snapshot->table, number);
         Links links = record->links[snapshot->order];
-        *copy = (Copy){Py_NewRef(record->key), snapshot->backwards ? links.earlier : links.later, true};
+        *copy = (Copy){Py_NewRef(record->key), snapshot->backwards ? links.earlier : links.later};
+        snapshot->is_copied[number] = true;
         snapshot->owned++;
     }
     return copy;
@@ -57,7 +59,9 @@ PyObject *snapshot_take(Table *table, PyObject *arguments, PyObject *keywords)
     Snapshot *snapshot = (Snapshot *)SnapshotType.tp_alloc(&SnapshotType, 0);
     if (snapshot == NULL)
         return NULL;
-    if ((snapshot->copies = PyMem_Calloc((size_t)table->count + 1, sizeof(Copy))) == NULL) {
+    snapshot->copies = PyMem_New(Copy, (size_t)table->count + 1);
+    snapshot->is_copied = PyMem_Calloc((size_t)table->count + 1, sizeof(bool));
+    if (snapshot->copies == NULL || snapshot->is_copied == NULL) {
         Py_DECREF(snapshot);
         return PyErr_NoMemory();
     }
@@ -83,12 +87,15 @@ static void release(Snapshot *snapshot)
         *reference = snapshot->other;
         snapshot->table = NULL;
     }
-    for (Copy *copy = snapshot->copies; snapshot->owned > 0; copy++) {
-        snapshot->owned -= copy->key != NULL;
-        Py_XDECREF(copy->key);
+    for (Number number = 1; snapshot->owned > 0; number++) {
+        PyObject *key = snapshot->is_copied[number] ? snapshot->copies[number].key : NULL;
+        snapshot->owned -= key != NULL;
+        Py_XDECREF(key);
     }
     PyMem_Free(snapshot->copies);
+    PyMem_Free(snapshot->is_copied);
     snapshot->copies = NULL;
+    snapshot->is_copied = NULL;
 }
 
 static PyObject *snapshot_next(Snapshot *snapshot)
