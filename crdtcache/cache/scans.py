@@ -10,20 +10,24 @@ Decision: a node that does not run scans its own copy, and warns. The fixture of
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final, TypeVar
 
-from crdtcache.cache.interfaces.cluster_view import Readiness
+from crdtcache.cache.interfaces.cluster_view import Readiness, Skips
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.waits import cancel
 from crdtcache.errors import JoinRefused, NoAnswer
+from crdtcache.process import request_scope
 from crdtcache.process.steps import Poll, StepsTo, block
 from crdtcache.process.wait import now
-from crdtcache.timeouts import TIMEOUTS
+from crdtcache.timeouts import TIMEOUTS, WAIT_S
 
 T = TypeVar("T")
 
 _JOINING: Final = (Readiness.BOOTSTRAPPING, Readiness.ALONE)
+_PROBE: Final = ("__renewal__", b"scan")  # a key that never has a value
 _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replica has ended
 
 
@@ -54,6 +58,8 @@ class Scans:
             return scan()
         for _ in range(_ATTEMPTS):
             has_all_keys = block(self.wait()) if state.can_wait() else self._has_all_keys()
+            if has_all_keys:
+                block(self.hear_region())
             partial_lists = self._reader.partial_lists
             result = scan()
             if not has_all_keys:
@@ -61,6 +67,24 @@ class Scans:
             if self._reader.partial_lists == partial_lists and state.cluster.readiness() not in _JOINING:
                 return result
         raise NoAnswer(f"a scan has covered only the keys that this process knows, because {self._reason()}")
+
+    def hear_region(self) -> StepsTo[None]:
+        """Under the middleware, get the results that earlier requests have stored without a wait.
+
+        They come before the acks of a new write, on the same links.
+        """
+        state, scope = self._state, request_scope.current()
+        if scope is None or scope.writes is None or not state.can_wait():
+            return
+        if state.disabled or self._is_private():
+            return
+        state.change_now(partial(state.unawaited, lambda now: state.backend.delete(_PROBE, now)), None)
+        acks = state.cluster.replicated(None, "region", WAIT_S, skips=Skips.STALLED)
+        try:
+            yield Poll(state.waiters, acks.step, WAIT_S)
+            acks.result()
+        finally:
+            cancel(acks)
 
     def wait(self) -> StepsTo[bool]:
         """Wait until this node knows all keys. Returns False if the time runs out, or its peers refuse it."""

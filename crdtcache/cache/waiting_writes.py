@@ -206,11 +206,19 @@ class BlockingCalls:
         """Wait for the acks of the region, or of `to`, and return whether they came. It may block an event loop."""
         if not self._state.can_wait():
             return False
-        return self.wait(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated").ok
+        stamp = self._state.last_awaited_write()
+        return self._noted(stamp, self.wait(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated"))
 
     async def await_region(self, timeout_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
         """As `wait_region`, in trio or asyncio."""
-        return (await self.await_(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated")).ok
+        stamp = self._state.last_awaited_write()
+        acks = self.acks(None, to, timeout_s, skips)
+        return self._noted(stamp, await self.await_(acks, timeout_s, "wait_replicated"))
+
+    def _noted(self, stamp: int, result: Replicated) -> bool:
+        if result.ok:
+            self._state.confirmed = stamp
+        return result.ok
 
     def write_confirmed(self, write: Callable[[], T], timeout_s: float, to: Reach = "region") -> T:
         """Call `write`, and then `wait_region`. The changes and the request for acks travel in one frame."""

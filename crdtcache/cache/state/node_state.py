@@ -70,12 +70,14 @@ class NodeState:
 
     __slots__ = (
         "_flush",
+        "_unawaited",
         "_unsaved",
         "backend",
         "batches",
         "can_wait",
         "clock",
         "cluster",
+        "confirmed",
         "countdown",
         "disabled",
         "driver",
@@ -146,6 +148,9 @@ class NodeState:
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
         self.hits = self.misses = self.writes = 0
+        self._unawaited = 0, 0  # the stamp of the last `unawaited` write, and that of the last other write before it
+        #: The `last_awaited_write` at the start of the last wait that the region has confirmed.
+        self.confirmed = 0
         self.usage: Final = Usage(self.lock)
         #: The lookups until the next sample for the hot keys. Sampling begins when the node starts.
         self.until_sample = NEVER_SAMPLED
@@ -168,6 +173,22 @@ class NodeState:
         """The version of the last own write."""
         with self.lock:
             return self.backend.written
+
+    def last_awaited_write(self) -> int:
+        """The stamp of the last own write for which a web response must wait."""
+        with self.lock:
+            stamp = self.backend.written_stamp()
+            return self._unawaited[1] if stamp == self._unawaited[0] else stamp
+
+    def unawaited(self, change: Callable[[Reading], T], reading: Reading) -> T:
+        """Under the lock: make a `change` for which no web response waits, because no host shows a wrong value without.
+
+        A later wait of this process covers it all the same, since an ack stands for all earlier writes.
+        """
+        before = self.last_awaited_write()
+        result = change(reading)
+        self._unawaited = self.backend.written_stamp(), before
+        return result
 
     def use_fast_path(self, fast_path: compiled.FastPath, flush: Callable[[], None]) -> None:
         """Let `fast_path` read and write the table. `flush` accounts for its writes."""

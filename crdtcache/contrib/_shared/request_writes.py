@@ -1,6 +1,10 @@
 """Lets a request wait once, at its end, until the region has its writes. The middleware makes that wait.
 
 Until then the adapters leave their waits after deletes and saves to it, so 25 invalidations cost one round trip.
+
+Decision: no response waits for a result that a cached function has stored after a miss. A host that lacks it runs the
+function, and an invalidation beats it in any order (`load_order`). Only a scan and a `refresh` must have heard of
+it (`Scans.hear_region`). Refused: the same for a `set` after a missed `get`, which may begin a cart.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ from typing import Any, Self, TypeAlias
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Reach
-from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes
+from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes, send_writes
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
 from crdtcache.process.steps import await_
@@ -74,7 +78,10 @@ class Writes:
     def are_new(self) -> bool:
         """Whether a node has written since the last wait. From now on, adapters wait by themselves."""
         self.takes_waits = False
-        return last_writes() != self._stamps
+        if last_writes() != self._stamps:
+            return True
+        send_writes(self._stamps)
+        return False
 
     def wait(self) -> None:
         """Wait until the region has the writes that `are_new`."""
@@ -88,7 +95,14 @@ class Writes:
 
     def _take_writers(self) -> list[Node[Any, Any]]:
         before, self._stamps = self._stamps, last_writes()
-        return [node for node in self._nodes() if self._stamps.get(node, 0) != before.get(node, 0)]
+        writers = [node for node in self._nodes() if self._is_unconfirmed(node, before.get(node, 0))]
+        send_writes(self._stamps.keys() - writers)
+        return writers
+
+    def _is_unconfirmed(self, node: Node[Any, Any], before: int) -> bool:
+        """False if a call has already waited for the last write, as a log-in does."""
+        stamp = self._stamps.get(node, 0)
+        return stamp != before and (self._to != "region" or stamp != Internals(node).waiting.state.confirmed)
 
 
 def _of_request() -> Writes | None:
