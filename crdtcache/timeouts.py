@@ -96,6 +96,9 @@ class Timeouts:
     shared_frame_s: float = 0.008
     """The interval at which a steady stream of writes is sent, so that they share frames."""
 
+    held_write_s: float = 0.001
+    """How long a set or delete under the middleware waits for the end of its request, to share a frame."""
+
     shared_absence_ms: int = 100
     """For how long after its replica's last turn a worker misses without asking. A stalled replica may lack the key."""
 

@@ -8,6 +8,7 @@
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
 #include <sys/socket.h>
+#include <sys/timerfd.h>
 
 #define MOST_READY 64
 #define LOOK_NS 50000 /* lookups ask the kernel at most so often */
@@ -67,6 +68,30 @@ PyObject *signal_event(PyObject *module, PyObject *file)
     if (PyErr_Occurred())
         return NULL;
     eventfd_write(descriptor, 1);
+    Py_RETURN_NONE;
+}
+
+/* new_timer(): the descriptor of a new timerfd. Python has these only from 3.13 on. */
+PyObject *new_timer(PyObject *module, PyObject *unused)
+{
+    int descriptor = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
+    PyObject *number = descriptor >= 0 ? PyLong_FromLong(descriptor) : PyErr_SetFromErrno(PyExc_OSError);
+    if (number == NULL && descriptor >= 0)
+        close(descriptor);
+    return number;
+}
+
+/* set_timer(file, seconds): make it readable after less than a second, or with 0 never. Nothing if it is closed. */
+PyObject *set_timer(PyObject *module, PyObject *arguments)
+{
+    PyObject *file;
+    double seconds;
+    if (!PyArg_ParseTuple(arguments, "Od:set_timer", &file, &seconds))
+        return NULL;
+    int descriptor = descriptor_of(file);
+    if (PyErr_Occurred())
+        return NULL;
+    timerfd_settime(descriptor, 0, &(struct itimerspec){.it_value.tv_nsec = (long)(Py_MIN(seconds, 0.999) * 1e9)}, NULL);
     Py_RETURN_NONE;
 }
 

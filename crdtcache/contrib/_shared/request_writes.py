@@ -18,6 +18,7 @@ from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
 from crdtcache.process.steps import await_
+from crdtcache.timeouts import TIMEOUTS
 
 Nodes: TypeAlias = Callable[[], list[Node[Any, Any]]]
 """Returns the nodes that a middleware looks after. A request may add one, by the first use of an adapter."""
@@ -74,6 +75,12 @@ class Writes:
         if to == "all":
             self._to = to
         return True
+
+    def hold_s(self) -> float:
+        """How long the last write may wait for the end of the request. The results of misses are less urgent."""
+        if not self.takes_waits:
+            return 0.0
+        return TIMEOUTS.shared_frame_s if last_writes() == self._stamps else TIMEOUTS.held_write_s
 
     def are_new(self) -> bool:
         """Whether a node has written since the last wait. From now on, adapters wait by themselves."""
