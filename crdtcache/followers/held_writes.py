@@ -41,6 +41,12 @@ class HeldWrites:
             self.until_s = at_s + seconds
         return True
 
+    def extend(self, seconds: float) -> None:
+        """The request has ended, and its event loop will send the writes in its next iteration."""
+        if self.until_s and self.timer is not None:
+            compiled.set_timer(self.timer, seconds)
+            self.until_s = now() + seconds
+
     def end(self, *, by_loop: bool) -> None:
         """The writes are being sent, perhaps by the connection thread."""
         until_s, self.until_s = self.until_s, 0.0

@@ -9,10 +9,11 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from math import inf
-from types import FrameType
-from typing import TypeVar, cast
+from types import BuiltinFunctionType, FrameType
+from typing import Any, TypeVar, cast
 
 from crdtcache.errors import WouldBlock
 
@@ -32,6 +33,14 @@ def event_loop() -> str | None:
     # None where `get_running_loop` would raise.
     running = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     return "asyncio" if running is not None and running() is not None else None
+
+
+def loop_in_real_time() -> Any:
+    """The caller's loop of asyncio or uvloop, unless a test has replaced its clock. Otherwise None."""
+    if event_loop() != "asyncio" or type(time.monotonic) is not BuiltinFunctionType:
+        return None
+    loop = sys.modules["asyncio"].get_running_loop()
+    return loop if getattr(loop.time, "__module__", "") in ("asyncio.base_events", "uvloop.loop") else None
 
 
 def current_task() -> object | None:

@@ -9,6 +9,7 @@ it (`Scans.hear_region`). Refused: the same for a `set` after a missed `get`, wh
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import Any, Self, TypeAlias
 
@@ -17,6 +18,7 @@ from crdtcache.cache.interfaces.cluster_view import Reach
 from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes, send_writes
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
+from crdtcache.process.event_loops import event_loop
 from crdtcache.process.steps import await_
 from crdtcache.timeouts import TIMEOUTS
 
@@ -98,7 +100,10 @@ class Writes:
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
         for node in self._take_writers():
-            await Internals(node).waiting.await_region(self._wait_s, self._to)
+            if event_loop() == "asyncio":
+                await _await_together(node, self._wait_s, self._to)
+            else:
+                await Internals(node).waiting.await_region(self._wait_s, self._to)
 
     def _take_writers(self) -> list[Node[Any, Any]]:
         before, self._stamps = self._stamps, last_writes()
@@ -110,6 +115,35 @@ class Writes:
         """False if a call has already waited for the last write, as a log-in does."""
         stamp = self._stamps.get(node, 0)
         return stamp != before and (self._to != "region" or stamp != Internals(node).waiting.state.confirmed)
+
+
+# The futures of the requests that have joined a wait which has yet to begin, by its loop, node, timeout and reach.
+_joined: dict[tuple[object, ...], list[Any]] = {}
+
+
+async def _await_together(node: Node[Any, Any], wait_s: float, to: Reach) -> None:
+    """Let all requests that end in one iteration of the loop share one wait, which begins after their writes."""
+    asyncio, internals = sys.modules["asyncio"], Internals(node)
+    loop = asyncio.get_running_loop()
+    group = loop, id(node), wait_s, to
+    internals.hold_writes(TIMEOUTS.shared_frame_s)
+    while (others := _joined.get(group)) is not None:
+        others.append(outcome := loop.create_future())
+        if await outcome:
+            return
+    others = _joined[group] = []
+    has_waited = False  # if this request is cancelled, one of the others takes its place
+    try:
+        try:
+            await asyncio.sleep(0)
+        finally:
+            del _joined[group]
+        await internals.waiting.await_region(wait_s, to)
+        has_waited = True
+    finally:
+        for outcome in others:
+            if not outcome.done():
+                outcome.set_result(has_waited)
 
 
 def _of_request() -> Writes | None:

@@ -395,7 +395,7 @@ class _Asking(Generic[T]):
 
     def step(self) -> bool:
         if not self._call.done or self._connection.follower.calls.unsent:
-            self._connection.exchange()
+            self._connection.exchange(reads=self._call.sent or not self._connection.upstream_link.welcomed)
         if self._call.done and self._call.result is not None and self._next is None:
             return True
         # A follower that becomes a replica ends its open calls and sets `successor` under this lock. Read both under
