@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -144,6 +145,15 @@ class Lookups:
         # Meanwhile a new replica may have answered, with an old entry of its disk.
         may_be_stale = self.is_behind() or (cluster.in_sync.is_out and self.owes_catch_up())
         return UNTRUSTED if may_be_stale else value
+
+    def look_all(self, keys: Collection[Any]) -> list[Any] | None:
+        """`look` for each of `keys`, with one check for all. None if a lookup may have to wait."""
+        fast_path, cluster = self._state.fast_path, self._state.cluster
+        if fast_path is None or cluster.readiness().is_behind or cluster.in_sync.is_out:
+            return None
+        if not all(map(fast_path.is_local, keys)):
+            return None
+        return [*map(self._mapping.get, keys, repeat(MISSING))]
 
     def look_here(self, key: Any, *, strict: bool = False) -> Any:
         """As `look`, for an event loop: the result is also UNTRUSTED if a follower would have to ask its upstream."""

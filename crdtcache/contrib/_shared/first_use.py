@@ -28,7 +28,7 @@ from crdtcache.cache.waiting_reads import UNTRUSTED, WaitPolicy
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib._shared.outages import USUAL
-from crdtcache.contrib._shared.rewrites import note_read
+from crdtcache.contrib._shared.rewrites import note_read, note_reads
 from crdtcache.contrib.locations import Location, inherited, moved, resolved
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
@@ -170,6 +170,20 @@ class FirstUse:
         if value is MISSING or value is UNTRUSTED:
             value = self._wait_for(key, self._in_this_thread(wait_policy), missed=value is MISSING)
         return note_read(key, value, default)
+
+    def fetch_all(self, keys: Sequence[str], wait_policy: WaitPolicy) -> list[Any] | None:
+        """The value of each key or MISSING, if this process has all entries. Otherwise None: `request` and `fetch`."""
+        self.node()
+        values = None if wait_policy.strict else self._lookups.look_all(keys)
+        if values is None:
+            return None
+        is_missing = self._lookups.is_missing
+        if evicted := [at for at, value in enumerate(values) if value is MISSING and not is_missing(keys[at])]:
+            with self.request([keys[at] for at in evicted], wait_policy):
+                for at in evicted:
+                    values[at] = self._wait_for(keys[at], self._in_this_thread(wait_policy), missed=True)
+        note_reads([key for key, value in zip(keys, values, strict=True) if value is not MISSING])
+        return values
 
     def _wait_for(self, key: str, wait_policy: WaitPolicy, *, missed: bool) -> Any:
         may_read_disk = missed and wait_policy.value_s and not wait_policy.strict

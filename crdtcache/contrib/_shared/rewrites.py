@@ -53,6 +53,13 @@ def note_read(key: Any, value: object, default: object) -> Any:
     return value
 
 
+def note_reads(keys: list[Any]) -> None:
+    """Note that the caller has found the values of `keys`."""
+    if keys:
+        note_read(keys[0], None, None)
+        (_reads.get() or {}).update(dict.fromkeys(keys[-_MOST_KEYS // 2 :], monotonic()))
+
+
 def forget_reads(*_: object, **__: object) -> None:
     """Forget what the caller has read. A request or job begins with this, as its thread has served others before.
 
