@@ -145,7 +145,8 @@ def test_the_commands_of_the_manual_restore_all_clusters_into_an_empty_volume(sa
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     ours, theirs = pty.openpty()
     for script, folder in (backup, saved), (restore, tmp_path / "volume"):
-        variables = {**os.environ, "PATH": path, "CRDTCACHE_PATH": str(folder), "BACKUP": str(tmp_path / "a backup")}
+        url = f"crdtcache://localhost/shop?preset=production&path={folder}"
+        variables = {**os.environ, "PATH": path, "CRDTCACHE_URL": url, "BACKUP": str(tmp_path / "a backup")}
         subprocess.run(["sh", "-c", script], env=variables, stderr=theirs, timeout=60, check=True)
         assert b"#] 100% " in os.read(ours, 65_536)
     os.close(ours)
