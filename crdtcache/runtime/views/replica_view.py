@@ -1,4 +1,4 @@
-"""The cluster as a replica sees it (`Cluster`). The same methods answer the calls of its followers."""
+"""The cluster as a replica sees it (`ClusterView`). The same methods answer the calls of its followers."""
 
 from __future__ import annotations
 

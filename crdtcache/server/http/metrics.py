@@ -38,7 +38,7 @@ _COUNTERS: Final = {
     "begun_anew": "New origins after a clock was set back",
     "compared_unequal": "Comparisons that had to exchange entries",
     "contexts_sent": "Contexts sent",
-    "duplicates": "Entries received twice",
+    "duplicates": "Deltas received twice",
     "entries_received": "Entries received",
     "entries_sent": "Entries encoded to be sent",
     "frames_bad": "Unreadable frames, each of which ended its connection",

@@ -121,7 +121,7 @@ def decode_changes(row: bytes, max_value_bytes: int) -> list[Change]:
 def decode_row(row: bytes, max_value_bytes: int) -> Row:
     """Decode `row`, or raise ValueError. Values above `max_value_bytes` become ghosts.
 
-    Only the shape is checked, because `Database` has verified the row's checksum.
+    Only the shape is checked, because `ChangeLogFile` has verified the row's checksum.
     """
     try:
         _, stored, (second, _, forgotten, *more), *_ = msgpack.unpackb(row, use_list=False)

@@ -20,7 +20,7 @@ _TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.02
 
 
-class _KeyWriter(NamedTuple):
+class _WritingTransaction(NamedTuple):
     task: Task
     connection: Any  # of the driver
     is_open: Callable[[], object]
@@ -30,7 +30,7 @@ class Writers:
     """The turns of one simulation. Those of sqlite3 are in `virtual.sqlite`."""
 
     def __init__(self) -> None:
-        self._open: list[_KeyWriter] = []
+        self._open: list[_WritingTransaction] = []
 
     def install(self, patches: Patches) -> None:
         """Take part in the statements of the ORMs that the test has imported."""
@@ -59,7 +59,7 @@ class Writers:
         if not _LOCKING.search(str(sql)):
             return
         task = current()
-        writer = _KeyWriter(task, connection, is_open)
+        writer = _WritingTransaction(task, connection, is_open)
         task.scheduler.at_query()
         end_s = task.scheduler.now + _TIMEOUT_S
         while self._must_wait(writer) and task.scheduler.now < end_s:
@@ -68,12 +68,12 @@ class Writers:
             self._open.append(writer)
             task.process.at_death.append(partial(self._roll_back, writer))
 
-    def _must_wait(self, writer: _KeyWriter) -> bool:
+    def _must_wait(self, writer: _WritingTransaction) -> bool:
         self._open = [each for each in self._open if each.is_open()]
         has_turn = any(each.task is writer.task or each.connection is writer.connection for each in self._open)
         return bool(self._open) and not has_turn
 
-    def _roll_back(self, writer: _KeyWriter) -> None:
+    def _roll_back(self, writer: _WritingTransaction) -> None:
         """What the server does when its client dies."""
         if writer in self._open and writer.is_open() and not writer.task.scheduler.is_ending:
             self._open.remove(writer)

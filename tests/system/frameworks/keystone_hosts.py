@@ -8,6 +8,7 @@ import json
 import os
 import pwd
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -101,7 +102,6 @@ class Host:
 
     def _filled(self, text: str) -> str:
         for theirs, ours in {
-            "=SECRET": "=tests-only-4f1c9a7be02d6358a1b7",
             ":SECRET": ":tests-only-4f1c9a7be02d6358a1b7",
             "PICKLE-KEY": "tests-only-7b1a8536d20eb7a9c1f4",
             "10.0.0.2,10.0.0.3,10.1.0.2": self._peer,
@@ -124,7 +124,7 @@ class Host:
 
     def start_replica(self, stack: ExitStack) -> None:
         [text] = examples(PAGE, "sh")
-        variables = dict(line.split("=") for line in self._filled(text).splitlines())
+        variables = dict(word.split("=", 1) for word in shlex.split(self._filled(text)))
         variables |= {"CRDTCACHE_LISTEN": self._listen, "CRDTCACHE_ADVERTISE": self._advertise}
         stack.callback(self.kill)
         self._run(["crdtcache", "serve"], variables)
