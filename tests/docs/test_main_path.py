@@ -66,6 +66,7 @@ def ask(web, cookie, method, path, **options):
 def check_two_users_on_two_hosts(modules, *paths):
     with Simulation("service:app", 2, modules=modules) as sim:
         one, other = sim.hosts
+        assert sim.call(ask, "", "GET", "/readyz", at=one).text == "ready\n"
         sim.fault("delay", other, 60, by=0.01)
         cookies = {
             user: sim.call(ask, "", "POST", f"/in/{user}", at=one).headers["Set-Cookie"].partition(";")[0]

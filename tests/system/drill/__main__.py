@@ -140,7 +140,8 @@ def drill_units(site):
 
 def run_inside(chosen):
     checkout = chosen.checkout.resolve()
-    page = "".join((checkout / "docs" / name).read_text() for name in ("production.md", "deploying.md"))
+    names = ("production.md", "deploying.md", "guide/web.md", "guide/django.md")
+    page = "".join((checkout / "docs" / name).read_text() for name in names)
     has_pods = chosen.supervisor == "kubernetes"
     recipe = (recipes.kubernetes if has_pods else recipes.systemd)(page, chosen.framework)
     site = Site(recipe, checkout, has_pods=has_pods)

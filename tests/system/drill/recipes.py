@@ -93,6 +93,7 @@ def write_service(page, framework, directory):
     """Write the package `shop`: the start-up code of the manual, with the views of the drill."""
     shop = directory / "shop"
     shop.mkdir()
+    (shop / "__init__.py").write_text("database = None\ndef current_user_id(): ...\n")  # the guide's app imports them
     for site in Path(__file__).parent.glob("site_*.py"):
         (shop / site.name).write_text(site.read_text())
     (shop / "settings.py").write_text(_block(page, "CrdtCacheMiddleware"))

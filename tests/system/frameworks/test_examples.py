@@ -15,10 +15,7 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
-    ("docs/production.md", "CrdtCacheWSGI"): """
-        assert app.test_client().get("/readyz").text == "ready\\n" and cache["known"] == 1
-    """,
-    ("docs/production.md", "CrdtCacheMiddleware"): """
+    ("docs/guide/django.md", "CrdtCacheMiddleware"): """
         from django.conf import settings
         from django.core.cache import cache
         from django.core.wsgi import get_wsgi_application
@@ -28,41 +25,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         settings.configure(CACHES=CACHES, MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF=__name__, SECRET_KEY="k" * 50)
         answer = get_wsgi_application().get_response(RequestFactory().get("/readyz"))
         assert answer.content == b"ready\\n" and cache.node["known"] == 1
-    """,
-    ("docs/production.md", "CrdtCacheASGI"): """
-        import asyncio
-
-        said = []
-        async def send(message):
-            said.append(message.get("status") or message["body"])
-        async def main():
-            await app({"type": "http", "method": "GET", "path": "/readyz"}, None, send)
-
-        asyncio.run(main())
-        assert said == [200, b"ready\\n"]
-    """,
-    ("docs/frameworks.md", "FastAPI("): """
-        import asyncio
-
-        async def ask(method, state, user=b"ada"):
-            said = []
-            scope = {"type": "http", "method": method, "path": "/price/tea", "query_string": b"cents=8"}
-            scope |= {"headers": [(b"authorization", user)], "state": state}
-            async def receive():
-                return {"type": "http.request"}
-            async def send(message):
-                said.append(message.get("body", b""))
-            await app(scope, receive, send)
-            return b"".join(said)
-
-        async def main():
-            async with app.router.lifespan_context(app) as state:
-                assert cache["known"] == 1
-                assert await ask("GET", state) == b"7" and cache["price:tea"] == 7
-                assert await ask("GET", state, b"bob") == b"7" and load_price.cache_info().hits == 1
-                assert await ask("PUT", state, b"bob") == b"null" and "price:tea" not in cache
-
-        asyncio.run(main())
     """,
     ("docs/responses.md", "FastAPI("): """
         import asyncio, httpx
@@ -129,14 +91,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         asyncio.run(main())
     """,
-    ("docs/django.md", '{"default": {"BACKEND"'): """
-        from django.conf import settings
-        settings.configure(CACHES=CACHES)
-        from django.core.cache import cache
-        assert cache.node["known"] == 1
-        cache.set("a", [1])
-        assert cache.get("a") == [1]
-    """,
     ("docs/frameworks.md", "def current_user"): """
         import warnings
         warnings.filterwarnings("ignore", "Using `httpx` with")
@@ -148,9 +102,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         ada.delete("/token")
         assert [each.get("/token").json() for each in (ada, bob)] == [None, "bob"]
         engine.dispose()
-    """,
-    ("docs/frameworks.md", "have filled this process"): """
-        assert app.test_client().get("/readyz").text == "ready\\n" and cache["known"] == 1
     """,
     ("docs/frameworks.md", "Celery("): """
         assert price(2.0, "USD") == price.apply([2.0, "USD"]).get() == 2.2
@@ -226,7 +177,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1] and cache.node.maxsize == 50_000 and cache.node.cluster == "shop"
     """,
-    ("docs/django.md", "# Django with two aliases"): """
+    ("docs/guide/django.md", "NAMESPACE"): """
         from django.conf import settings
         settings.configure(CACHES=CACHES, SESSION_CACHE_ALIAS=SESSION_CACHE_ALIAS, SECRET_KEY="tests only")
         from django.contrib.sessions.backends.cache import SessionStore
@@ -301,17 +252,14 @@ BEFORE = {  # what the rest of the project would have done
     """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
 }
-# `tests/docs/test_main_path.py` runs the apps of the guide, on two hosts.
-FOUND = [
-    (page, example)
-    for page in PAGES
-    for example in examples(page)
-    if needs_a_host(example) and "dask" not in example and not page.startswith("docs/guide")
-]
+FOUND = [(page, example) for page in PAGES for example in examples(page) if needs_a_host(example)]
 
 
 def test_all_of_them_are_used_here():
-    assert len(FOUND) == len(USED)
+    """`tests/docs/test_main_path.py` runs the apps of the guide, on two hosts."""
+    found = [page for page, example in FOUND if "dask" not in example and not page.startswith("docs/guide")]
+    used = [page for page, _ in USED if not page.startswith("docs/guide")]
+    assert sorted(found) == sorted(used)
 
 
 @pytest.fixture(scope="module")
