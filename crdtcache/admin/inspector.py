@@ -63,7 +63,7 @@ class Inspector:
         if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
             why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
             return f"{key!r} is not here: {why} after the value was made"
-        refused = [each for each in list(self._loads.refused) if each[0] == key]
+        refused = [each for each in list(self._loads.outcomes.refused) if each[0] == key]
         return sentence(
             key,
             entry,

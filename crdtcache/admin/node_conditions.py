@@ -114,7 +114,7 @@ class NodeConditions:
         return [Condition("maxsize", "", text)]
 
     def _of_results(self) -> Iterator[Condition]:
-        for name, fault in list(self._loads.faults.items()):
+        for name, fault in list(self._loads.outcomes.faults.items()):
             if fault:
                 text = f"results of {name} are never cached: {fault}; the log says more"
                 yield Condition("uncached", without_tokens(name), without_tokens(text))

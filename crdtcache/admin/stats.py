@@ -22,7 +22,7 @@ def stats_of(state: NodeState, loads: LoaderApi, port_counts: object) -> dict[st
     }
     for name in "hits", "misses", "writes":
         own[name] += getattr(port_counts, name)
-    own |= {"unstored": loads.unstored, "unstored_in_transaction": loads.unstored_in_transaction}
-    own |= {"stale_answers": loads.stale_answers, "failed_renewals": loads.failed_refreshes}
+    own |= {"unstored": loads.outcomes.unstored, "unstored_in_transaction": loads.outcomes.unstored_in_transaction}
+    own |= {"stale_answers": loads.outcomes.stale_answers, "failed_renewals": loads.outcomes.failed_refreshes}
     own |= {"handlers_failed": state.subscriptions.failed}
     return {**own, **counts}

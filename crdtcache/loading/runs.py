@@ -19,7 +19,8 @@ from typing import Any, Final, TypeAlias
 
 from crdtcache.cache.tags import VOID
 from crdtcache.context_variables import assign
-from crdtcache.loading.loader_api import LoaderApi, Moment
+from crdtcache.loading.invalidations import Moment
+from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.process import request_scope
 from crdtcache.process.request_scope import ResultsRead
 from crdtcache.process.steps import StepsTo
@@ -167,7 +168,7 @@ class Run:
             self._learn_unchanged(new)
 
     def _learn_unchanged(self, keys: list[str]) -> None:
-        self.learn(self.cache.tag_versions_since(keys, self.began))
+        self.learn(self.cache.invalidations.tag_versions_since(keys, self.began))
 
     def _leave(self) -> None:
         # Free the arguments. A task that the function has started may keep this run alive through its context.
@@ -242,7 +243,7 @@ def inherit(cache: LoaderApi, tag_versions: TagVersions, until_ms: float) -> Non
 @contextmanager
 def learning(cache: LoaderApi) -> Iterator[Run]:
     """Collect the tags that the code in the block inherits or adds. An enclosing load inherits them too."""
-    run = Run(cache, "", bool, [], cache.moment(), 0.0)
+    run = Run(cache, "", bool, [], cache.invalidations.moment(), 0.0)
     try:
         assign(inside, (*running(), run))
         yield run

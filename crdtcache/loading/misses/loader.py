@@ -160,7 +160,7 @@ class Loader(Source):
             flights.append(flight)
             moment = moment or began[1]
         self.misses += len(loads)
-        return Run(cache, rule.name, produce, flights, moment or cache.moment(), flights[0].began_s)
+        return Run(cache, rule.name, produce, flights, moment or cache.invalidations.moment(), flights[0].began_s)
 
     def _undo_begin(self, loads: list[Load]) -> None:
         """Leave `loads` to a `Miss`, as if none of them had begun."""

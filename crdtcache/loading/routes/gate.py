@@ -196,7 +196,7 @@ class RouteGate:
         if terms.lacking:
             fault = f"its key lacks {', '.join(terms.lacking)}, which FastAPI takes from the request"
         ignored = [*sorted(self.key_of.ignored), *(terms.lacking or terms.requests)]
-        self._cache.note_result(name, fault)
+        self._cache.outcomes.note_result(name, fault)
         self._cache.note_once(
             f"request {name}",
             f"the route {name} is not cached: {fault}; add that to key=, or write "

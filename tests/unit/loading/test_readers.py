@@ -110,7 +110,7 @@ def test_the_default_ttl_of_a_reader_competes_for_the_shortest(default, expected
 
 
 def test_a_namespace_for_each_user_leaves_a_bounded_number_of_records(cache, monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.loader_api._MOST_NAMES", 5)
+    monkeypatch.setattr("crdtcache.loading.outcomes._MOST_NAMES", 5)
     for user in range(20):
         cache.namespace(f"user{user}").get_or_set("cart", 1)
-    assert len(cache._loads.faults) == 5
+    assert len(cache._loads.outcomes.faults) == 5

@@ -1,0 +1,72 @@
+"""Decides whether a stored result is fresh, and for how long a lagging database may have outdated it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import Any
+
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.special_tag_versions import PROVISIONAL
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import EXPIRES, STAMP, Entry
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.map.source_lag import SourceLag
+from crdtcache.values.tag_envelope import TagVersions
+
+
+class Freshness:
+    """Reads from the times of an entry how long its value can be trusted."""
+
+    def __init__(self, state: NodeState, converter: ArgumentConverter, reader: Reader) -> None:
+        self._state = state
+        self._converter = converter
+        self._reader = reader
+
+    def is_fresh(self, key: Any, stale_ms: int, share: float = 1.0, longest_ms: float = inf) -> bool:
+        """Whether `key` is visible, and younger than `share` of its fresh time.
+
+        The fresh time is the lifetime of the entry without the final `stale_ms`, and at most `longest_ms`.
+
+        An entry whose whole time to live is at most `stale_ms` came from `set`, which adds no stale time. It is fresh.
+        """
+        entry = self._reader.visible(key)
+        return entry is not None and self._state.wall_ms() < fresh_until_ms(entry, stale_ms, share, longest_ms)
+
+    def left_s(self, key: Any) -> float:
+        """The time until `key` expires; 0 if it is gone, or never does."""
+        entry = self._reader.visible(key)
+        return max(0, entry[EXPIRES] - self._state.wall_ms()) / 1_000 if entry is not None else 0.0
+
+    def lag_end_ms(self, keys: Sequence[Any], lag: SourceLag) -> float:
+        """The Unix ms by which the lagging database has the latest change of `keys`.
+
+        It is infinite if the database already had that change when the load began.
+        """
+        state, own = self._state, list(map(self._converter.as_key, keys))
+        return state.decide(lambda _: lag.expiry(state.backend, own, 0), own, full_wait=False) or inf
+
+    def trusted_until_ms(self, key: Any, tag_versions: TagVersions, lag_ms: int) -> float:
+        """The latest expiry of a result that is computed from the cached value of `key`; usually infinite.
+
+        If the value or a part of it was loaded during a `source_lag`, it may be outdated, and expires early. A result
+        that uses it must expire at the same time.
+        """
+        is_provisional = any(is_tag(tag_version[0]) and tag_version[0] == PROVISIONAL for tag_version in tag_versions)
+        if not (is_provisional or lag_ms):
+            return inf
+        now_ms, entry = self._state.wall_ms(), self._reader.visible(key)
+        expires = 0 if entry is None else entry[EXPIRES] or inf
+        if is_provisional or entry is None:
+            return expires
+        end_ms = self.lag_end_ms([key, *(tag_version[0] for tag_version in tag_versions)], SourceLag(lag_ms, now_ms))
+        return expires if expires <= end_ms < inf else inf
+
+
+def fresh_until_ms(entry: Entry, stale_ms: int, share: float, longest_ms: float = inf) -> float:
+    """The Unix ms at which `Freshness.is_fresh` turns false for `entry`, unless it has expired before."""
+    written_ms = stamp_ms(entry[STAMP])
+    fresh_ms = entry[EXPIRES] - written_ms - stale_ms
+    return written_ms + share * min(fresh_ms if fresh_ms > 0 else inf, longest_ms)

@@ -1,0 +1,141 @@
+"""Invalidates tags and results, and reads the tag versions by which a result notices that."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
+
+from crdtcache.cache import tags as tagging
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.interfaces.backend import NodeMapping
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.writing import Writer
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Key, Value, is_guard
+from crdtcache.core.wire.regional import key_region
+from crdtcache.errors import EncodeError
+from crdtcache.values.format import size
+from crdtcache.values.tag_envelope import TagVersions, is_tagged, tag_versions_in, unwrap, wrap
+
+Moment: TypeAlias = tuple[int, int]
+"""A point in the life of a node: its time in Unix ms, and the stamp of its last own write."""
+
+
+class Invalidations:
+    """Reads and changes the versions of tags, for the loads of one node."""
+
+    def __init__(
+        self, mapping: NodeMapping, state: NodeState, converter: ArgumentConverter, reader: Reader, writer: Writer
+    ) -> None:
+        self._mapping = mapping
+        self._state = state
+        self._converter = converter
+        self._reader = reader
+        self._writer = writer
+
+    def value_with_tag_versions(
+        self, key: Any, found: object, checked: Callable[[TagVersions], TagVersions]
+    ) -> tuple[object, TagVersions, tuple[int, int], bool]:
+        """The value of `key` or MISSING, its tag versions, its own version, and whether it is valid.
+
+        A value that is not valid is given only if `keep_stale` has kept it. `found` is what a lookup has just
+        returned, and `checked` is `SharedTagVersions.checked`.
+        """
+        entry = self._reader.peek_entry(key)
+        if entry is None:
+            return MISSING, (), (0, 0), False
+        stored, tag_versions, version = entry[VALUE], tag_versions_in(entry), (entry[STAMP], entry[ORIGIN])
+        if not (tag_versions and is_tagged(stored)):
+            value = found if found is not MISSING else self._reader.open(stored, key)
+            return value, (), version, value is not MISSING
+        invalid = [tag_version for tag_version in checked(tag_versions) if not self._reader.accepts(*tag_version, key)]
+        value = self._reader.open(unwrap(stored)[0], key) if all(map(self.is_kept, invalid)) else MISSING
+        return value, tag_versions, version, value is not MISSING and not invalid
+
+    def is_kept(self, tag_version: tuple[Key, int, int]) -> bool:
+        """Whether all invalidations of `tag_version` had `keep_stale`, so that its value may be a fallback."""
+        if tag_version == tagging.VOID:
+            return True
+        tag = self._reader.visible(tag_version[0])
+        return tag is not None and tagging.is_kept(tag_version[0], tag, tag_version[1])
+
+    def invalidate_keeping_stale(self, key: Any) -> bool:
+        """Invalidate `key`, but keep its value as a fallback in case the source fails. Returns whether it was visible.
+
+        The value is written again with a void tag version. Lookups then miss it, also on nodes of older releases, but
+        `value_with_tag_versions` still finds it.
+        """
+        own, *others = self._converter.as_keys(key)
+        was_visible = key in self._mapping
+        if key_region(key) is not None or is_guard(self._reader.visible(key)):
+            self._invalidate(others or [own], keep_stale=True)
+            return was_visible
+
+        def hide(reading: Reading) -> None:
+            backend = self._state.backend
+            entry = backend.entry(own, reading)
+            kept = _behind_void(entry[VALUE]) if entry is not None and entry[STATE] == LIVE else None
+            if entry is not None and kept is not None and size(kept) <= self._converter.largest:
+                backend.put(own, kept, entry[EXPIRES], reading)
+            else:
+                backend.delete(own, reading)
+            for other in others:
+                backend.delete(other, reading)
+
+        self._state.change(hide, None, (own,))
+        return was_visible
+
+    def invalidate_tags(self, tags: list[str], *, keep_stale: bool = False) -> None:
+        """Give `tags` new versions, on every node."""
+        keys = [own for key in tagging.tag_keys(tags) for own in self._converter.as_keys(key)]
+        self._invalidate(keys, keep_stale=keep_stale)
+
+    def _invalidate(self, keys: list[Key], *, keep_stale: bool) -> None:
+        if keys:
+            state = self._state
+            state.change(lambda now: tagging.invalidate(state.backend, keys, now, keep_stale=keep_stale), None, keys)
+
+    def tag_versions_now(self, tags: Sequence[Key], lasting_ms: int | None = 0) -> TagVersions:
+        """The versions that the tags with these keys have now; a void one if no value can be stored with them."""
+        return (self._writer.tag_versions_by_key(tags, lasting_ms) or (tagging.VOID,)) if tags else ()
+
+    def tag_versions_since(self, tags: Sequence[str], since: Moment) -> TagVersions:
+        """As `tag_versions_now`, for a run that began `since` then. Void if a tag may have changed meanwhile."""
+        if not tags:
+            return ()
+        if any(self.may_have_changed(tag, since) for tag in tags):
+            return (tagging.VOID,)
+        began_ms, _ = since
+        return self._writer.tag_versions_by_key(tags, age_ms=max(0, self._state.wall_ms() - began_ms)) or (
+            tagging.VOID,
+        )
+
+    def moment(self) -> Moment:
+        """The current time and the last own write, which `may_have_changed` later compares with."""
+        return self._state.wall_ms(), self._state.written()[0]
+
+    def may_have_changed(self, tag: str, since: Moment) -> bool:
+        """Whether the tag with this key may have been invalidated `since` then.
+
+        That is known exactly of this node's own writes. The clock of another node may be behind, so its writes count
+        from half of `max_drift` earlier.
+        """
+        state, (wall_ms, written) = self._state, since
+        backend, entry, latest = state.decide(
+            lambda _: (state.backend, state.backend.table.entries.get(tag), state.backend.latest(tag)), (tag,)
+        )
+        is_own, stamp = (entry[ORIGIN] == backend.origin, entry[STAMP]) if entry else (state.driver is None, 0)
+        if is_own and max(latest, stamp) <= written:
+            return False
+        return stamp_ms(latest) >= wall_ms - backend.tuning.max_drift_ms // 2
+
+
+def _behind_void(stored: Value) -> Value | None:
+    """Add a void tag version to the value `stored`, so that lookups miss it. None if its envelope is damaged."""
+    try:
+        inner, tag_versions = unwrap(stored) if is_tagged(stored) else (stored, ())
+    except EncodeError:
+        return None
+    return wrap(inner, tag_versions if tagging.VOID in tag_versions else (*tag_versions, tagging.VOID))

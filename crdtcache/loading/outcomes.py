@@ -1,0 +1,48 @@
+"""Records which results of cached functions were not stored or were served stale, for `stats()` and `status()`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+# The most functions and namespaces in `Outcomes.faults`. A program may make a namespace for each user.
+_MOST_NAMES: Final = 10_000
+
+
+class Outcomes:
+    """Counts and explains the loads of one node that did not end with a fresh, stored result."""
+
+    def __init__(self, wall_ms: Callable[[], int], note_once: Callable[[str, str], None]) -> None:
+        #: The results that could not be stored.
+        self.unstored = 0
+        #: The results that were not stored because the caller's transaction may see other rows than others do.
+        self.unstored_in_transaction = 0
+        #: The former results that callers got after their TTL or an invalidation.
+        self.stale_answers = 0
+        #: The refreshes that stored nothing.
+        self.failed_refreshes = 0
+        #: For each function, why none of its results was stored; "" once one was.
+        self.faults: dict[str, str] = {}
+        #: The last results that could not be stored, each with key, Unix ms and reason.
+        self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
+        self._wall_ms = wall_ms
+        self._note_once = note_once
+
+    def not_stored(self, name: str, key: object, error: Exception) -> None:
+        """Count a result of the function `name` that could not be stored, and log its first such failure.
+
+        The key and the reason are kept, so that `inspect` can explain why the key is missing.
+        """
+        self.unstored += 1
+        self.refused.append((key, self._wall_ms(), str(error).partition(": ")[0]))
+        self._note_once(f"unstored {name}", f"a result of {name} is not cached: {error}")
+
+    def note_result(self, name: str, fault: str) -> None:
+        """Record for `status()` why a result of `name` was not stored, or "" if it was.
+
+        Once a result was stored, later faults of that function are not reported.
+        """
+        known = self.faults.get(name)
+        if known or (known is None and len(self.faults) < _MOST_NAMES):
+            self.faults[name] = fault
