@@ -6,10 +6,20 @@ A start restores about a million entries. Builtins check a whole column in a fra
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import compress
+from itertools import compress, repeat
 from typing import NamedTuple, cast
 
-from crdtcache.core.entry import Entry, Key, Value
+from crdtcache.core.entry import LIVE, Entry, Key, Value
+
+
+def plain_entries(origin: int, stamps: Sequence[int], expiries: Sequence[int], values: Sequence[Value]) -> list[Entry]:
+    """The entries that these `set`s of `origin` write.
+
+    >>> plain_entries(1, [7], [0], ["x"])
+    [(7, 1, 7, 1, 0, 7, 0, 'x')]
+    """
+    origins = repeat(origin)
+    return list(zip(stamps, origins, stamps, origins, expiries, stamps, repeat(LIVE), values, strict=False))
 
 
 class EntryColumns(NamedTuple):
