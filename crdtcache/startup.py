@@ -14,11 +14,11 @@ import os
 from collections.abc import Mapping
 from typing import Any, Final, Unpack
 
-from crdtcache.config.addresses import own_port
-from crdtcache.config.env_and_url import PREFIX, from_env, own_url, own_variables, secrets_hidden
-from crdtcache.config.private import with_privacy
-from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.env_and_url import own_url, own_variables
+from crdtcache.config.resolution import Resolution, resolve
+from crdtcache.config.secrecy import SecretText, hides_secrets
 from crdtcache.errors import JoinRefused
+from crdtcache.network.other_clusters import warn_of_other_cluster
 from crdtcache.node import Node, assembly_of
 from crdtcache.process.app_servers import forks_unsafely
 from crdtcache.process.reloads import close_former
@@ -27,15 +27,19 @@ from crdtcache.runtime.node_arguments import NodeArguments
 from crdtcache.timeouts import TIMEOUTS
 
 _PROGRESS_S: Final = 2.0  # a long wait ends when no entry has arrived for this time
+_LISTEN_S: Final = 60.0  # generous, because a caller on an overloaded machine has no argument to raise it
+_WITHOUT_URL: Final = "connect() without a URL"
 
 _log = logging.getLogger("crdtcache")
 
 
-def connect(url: str | None = None, **arguments: Unpack[NodeArguments]) -> Node[Any, Any]:
+@hides_secrets
+def connect(url: str | SecretText | None = None, **arguments: Unpack[NodeArguments]) -> Node[Any, Any]:
     """The started node of this process, with the entries of its peers.
 
     The settings come from `url`, or else from CRDTCACHE_URL and the other variables. `arguments` are those of `Node`,
-    and override them. If nothing names peers or a port, the processes of this machine share the cache.
+    and override them. If nothing names peers or a port, the processes of this machine share the cache. With a URL
+    without hosts, such as crdtcache:///blog, those of one project do.
 
     It waits for the entries for 10 seconds, and for up to 20 while more arrive. If no peer answers, the node begins
     with what it has, and goes on calling. The call blocks also in an event loop. A forked child waits in the same way,
@@ -52,8 +56,7 @@ def connect(url: str | None = None, **arguments: Unpack[NodeArguments]) -> Node[
     'Ada'
     >>> cache.close()
     """
-    with secrets_hidden():
-        return _connection(own_url(url), arguments).open()
+    return _connection(own_url(url), arguments).open()
 
 
 class _SharedNode:
@@ -62,33 +65,29 @@ class _SharedNode:
     def __init__(self, url: str | None, arguments: Mapping[str, Any]) -> None:
         self.call = _call(url, arguments)
         self._arguments = arguments
-        self._is_local = url is None and _names_no_place(arguments)
+        self._resolution = resolve(url, arguments)
         self._has_default_port = False
         self._deadlines: dict[int, float] = {}  # by pid, because a forked child waits anew
         self._has_timed_out = False
         self._callers = 0
-        if url is not None:
-            self._adopt(Node.from_url(url, **arguments))
-        elif not self._is_local:
-            self._adopt(Node.from_env(**arguments))
-        elif (cluster := _settings(arguments).get("cluster")) not in (None, "default"):
-            self._use_own_port(ARGUMENTS["cluster"].checked(cluster, "cluster"))
+        if not self._resolution.provenance.lacks_url:
+            self._build(self._resolution)
+        elif self._resolution.arguments.get("cluster", "default") != "default":
+            self._use_own_port()
         else:
             self._has_default_port = True
-            self._adopt(Node.from_env(**{**arguments, "peers": "localhost"}))
+            self._build(self._resolution.adjusted(_WITHOUT_URL, {"peers": "localhost"}))
 
-    def _adopt(self, node: Node[Any, Any]) -> None:
-        self.node = node
-        self._assembly = assembly_of(node)
+    def _build(self, resolution: Resolution) -> None:
+        self.node: Node[Any, Any] = resolution.build(Node)
+        self._assembly = assembly_of(self.node)
         # No replica can run under gevent. As for an adapter, the node then follows one in a process of its own.
         self._assembly.roles.adapted = self._arguments.get("one_copy_per_host") is not False
         self._assembly.lifecycle.on_resume = self._wait_in_child
 
-    def _use_own_port(self, cluster: str) -> None:
-        """Meet the processes of this machine at a port that other clusters leave free."""
-        address = f"localhost:{own_port(cluster)}"
+    def _use_own_port(self) -> None:
         self._has_default_port = False
-        self._adopt(Node.from_env(**{**self._arguments, "peers": address, "listen": address}))
+        self._build(self._resolution.on_this_machine(_WITHOUT_URL))
 
     @property
     def is_closed(self) -> bool:
@@ -102,14 +101,14 @@ class _SharedNode:
 
     def open(self) -> Node[Any, Any]:
         """Start the node and wait for it, unless that was done. A failure leaves nothing running."""
-        if self._is_local:
-            _say_once_that_it_is_local()
         try:
             if forks_unsafely():
                 self._assembly.lifecycle.starts_after_fork = True
                 self._assembly.lifecycle.start_later(self._start_in_worker)
             else:
                 self._start()
+                if self._resolution.provenance.lacks_url and not self._callers:
+                    warn_of_other_cluster({peer.name for peer in self.node.peers})
         except Exception:
             self._give_up()
             _connections.pop(id(self), None)
@@ -121,14 +120,14 @@ class _SharedNode:
         return self.node
 
     def _start(self) -> None:
-        self.node.start()
+        self.node.start(_LISTEN_S)
         try:
             self._wait()
         except JoinRefused:
             if not self._has_default_port:
                 raise
             self._give_up()  # another service of this machine has the port
-            self._use_own_port("default")
+            self._use_own_port()
             self._deadlines.clear()
             self._start()
 
@@ -140,7 +139,7 @@ class _SharedNode:
         if forks_unsafely():
             self._assembly.state.await_use(self._start_in_worker, may_follow=self._assembly.roles.may_follow)
         else:
-            self.node.start()
+            self.node.start(_LISTEN_S)
             self._wait_in_child()
 
     def _wait_in_child(self) -> None:
@@ -181,7 +180,6 @@ class _SharedNode:
 
 # The connections of this process by their `id`, the oldest first. There is no lock, which a fork could find taken.
 _connections: Final[dict[int, _SharedNode]] = {}
-_said: Final[set[str]] = set()
 
 
 def _connection(url: str | None, arguments: Mapping[str, Any]) -> _SharedNode:
@@ -207,23 +205,3 @@ def _find(call: tuple[object, ...]) -> _SharedNode | None:
         elif each.call == call:
             return each
     return None
-
-
-def _settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    given = with_privacy(dict(arguments))
-    return {**from_env(PREFIX, os.environ, given), **given}
-
-
-def _names_no_place(arguments: Mapping[str, Any]) -> bool:
-    """Whether neither the variables nor `arguments` say whom to call or where to listen."""
-    return f"{PREFIX}URL" not in os.environ and _settings(arguments).keys().isdisjoint(("peers", "listen"))
-
-
-def _say_once_that_it_is_local() -> None:
-    """In production a forgotten variable would leave each host with a cache of its own, so this is a warning."""
-    if not _said:
-        _said.add("local")
-        _log.warning(
-            "CRDTCACHE_URL is not set, so only the processes of this machine share this cache. "
-            "`crdtcache init` prints a URL for several hosts; CRDTCACHE_PEERS=localhost ends this message"
-        )

@@ -54,4 +54,5 @@ def status_of(
         **peers_json(settings["region"], peers, driver.traffic if driver is not None else {}),
         "stats": stats,
         "settings": settings,
+        "setting_sources": roles.settings.sources(),
     }

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from crdtcache.config.host_defaults import WORKER
+from crdtcache.config.secrecy import has_secret
 from crdtcache.config.times_and_sizes import QUOTES
 from crdtcache.errors import ConfigError
 
@@ -80,6 +81,17 @@ def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:
     return Address(host, int(port))
 
 
+def is_host(address: Address) -> bool:
+    """Whether a host could have this name or IP address.
+
+    >>> is_host(Address("web-1.example", 80)), is_host(Address("10.0.0.256", 80))
+    (True, False)
+    """
+    labels = address.host.removesuffix(".").split(".")
+    is_name = all(re.fullmatch(r"\w[\w-]*", label) for label in labels) and not labels[-1].isdecimal()
+    return is_name or address.ip is not None
+
+
 def has_port(text: str) -> bool:
     """Whether the address in `text` names a port. Raises `ConfigError` if it is malformed."""
     return bool(_host_and_port(text, "peers")[1])
@@ -93,6 +105,8 @@ def _host_and_port(text: str, what: str) -> tuple[str, str]:
         raise ConfigError(f"{what}: a URL with {scheme}:// is not an address; write 'host' or 'host:port'")
     if "=" in host:  # do not quote the text, which may hold a secret
         raise ConfigError(f"{what}: text with a = is not an address; give each variable a line of its own")
+    if "@" in host or (has_secret(host) and "." not in host):
+        raise ConfigError(f"{what}: text that seems to hold a secret is not an address; write 'host' or 'host:port'")
     if host.startswith("["):
         host, bracket, port = host[1:].partition("]")
         if not bracket or (port and not port.startswith(":")) or ":" not in host:

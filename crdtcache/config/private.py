@@ -3,8 +3,8 @@
 Tests then cannot clear the cache of a development server. And their node follows a clock that they move, whereas a node
 with peers ignores a jump of its clock.
 
-Decision: only `Node.from_env` and `Node.from_url` obey the variable, and through them all adapters. `Node(...)` is what
-its arguments say, so a test can still build a real cluster.
+Decision: only the nodes of `resolution` obey the variable, such as those of `connect()` and the adapters. `Node(...)`
+is what its arguments say, so a test can still build a real cluster.
 """
 
 from __future__ import annotations

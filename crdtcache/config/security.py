@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from math import log2
 from pathlib import Path
 
+from crdtcache.config.secrecy import revealed
 from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
 
@@ -144,7 +145,7 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
     typed: list[bytes] = []
     listed = isinstance(value, (list, tuple))
     for item in value if isinstance(value, (list, tuple)) else [value]:
-        given = read_file(item, f"{name}=") if isinstance(item, os.PathLike) else item
+        given = read_file(item, f"{name}=") if isinstance(item, os.PathLike) else revealed(item)
         if isinstance(given, bytes):
             clean.append(given.removeprefix(codecs.BOM_UTF8).strip())
             typed.append(given)

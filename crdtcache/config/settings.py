@@ -1,7 +1,7 @@
 """The arguments of `Node`: one field of `Settings` for each.
 
-To add an argument, add its field here, and its name with type and default to the signature of `Node.__init__`. The
-environment variable, the URL parameter and the line in `status()["settings"]` come from the field.
+The variable, the URL parameter, the line in `status()["settings"]` and the way to a replica process all follow from the
+field. docs/contributing.md has the steps for a new one.
 
 A mistake raises `ConfigError` on the user's own line, before anything is opened. `start()` finds
 what only the network can tell, such as a busy port.
@@ -13,6 +13,7 @@ import hashlib
 import hmac
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import argument_checks
@@ -20,6 +21,7 @@ from crdtcache.config.host_defaults import beyond_limit, default_name, memory_li
 from crdtcache.config.names import bare_name, bare_region
 from crdtcache.config.overflow_url import read_overflow, shown_url
 from crdtcache.config.ports import PortAddress, read_http, read_redis
+from crdtcache.config.provenance import UNRESOLVED, Provenance, of_new_node
 from crdtcache.config.security import TLS, exposed, read_secrets
 from crdtcache.config.times_and_sizes import byte_count, milliseconds, source_lag_ms
 from crdtcache.core.table.budget import INDEX_BYTES, weight
@@ -36,9 +38,17 @@ class _DefaultNumber(int):
 
 
 MAXSIZE: Final[int] = _DefaultNumber(100_000)
-"""The default of `maxsize`. It grows in proportion to a `max_bytes` above its own default, `_MAX_BYTES`."""
+"""The default of `maxsize`. It grows in proportion to a `max_bytes` above its own default, `DEFAULT_MAX_BYTES`."""
 
-_MAX_BYTES: Final = 256_000_000
+DEFAULT_MAX_BYTES: Final = 256_000_000
+
+
+class Side(Enum):
+    """Which process applies a setting, if the workers of a host share a replica."""
+
+    WORKER = auto()  # a replica process does not get it
+    REPLICA = auto()  # a worker passes it on, and warns if the running replica has another value
+    BOTH = auto()  # a worker passes it on, and applies its own value itself
 
 
 class Argument(NamedTuple):
@@ -53,6 +63,12 @@ class Argument(NamedTuple):
     read: Callable[[str], Any] | None
     none: Any
     show: Callable[[Any], Any] | None
+    side: Side
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether a message may quote the value. What `status()` masks or shortens may hold a password."""
+        return self.show is _as_json
 
     def checked(self, value: Any, name: str) -> Any:
         """Validate `value`, and return it in the form that the package uses. Raises `ConfigError` that names it."""
@@ -85,14 +101,15 @@ def _as_text(value: Any) -> Any:
 
 def argument(
     check: Callable[[Any, str], Any],
+    side: Side,
     *,
     read: Callable[[str], Any] | None = argument_checks.plain_text,
     none: Any = _REFUSED,
     show: Callable[[Any], Any] | None = _as_json,
 ) -> Any:
     """A field of `Settings` that is an argument of `Node`; see `Argument`."""
-    # What `status()` masks or shortens may hold a password, so `repr` leaves it out.
-    return field(repr=show is _as_json, metadata={"argument": Argument(check, read, none, show)})
+    declared = Argument(check, read, none, show, side)
+    return field(repr=declared.is_plain, metadata={"argument": declared})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,51 +120,59 @@ class Settings:
     5400.0
     """
 
-    peers: list[str] | Callable[[], Iterable[str]] | None = argument(argument_checks.peers, none=None)
-    cluster: str = argument(argument_checks.label)
-    region: str = argument(argument_checks.label, read=bare_region)
-    zone: str = argument(argument_checks.label, read=bare_name, none="")
+    peers: list[str] | Callable[[], Iterable[str]] | None = argument(argument_checks.peers, Side.REPLICA, none=None)
+    cluster: str = argument(argument_checks.label, Side.BOTH)
+    region: str = argument(argument_checks.label, Side.BOTH, read=bare_region)
+    zone: str = argument(argument_checks.label, Side.BOTH, read=bare_name, none="")
     # If no name is given, `Settings.of` makes one from the host's name.
-    name: str = argument(argument_checks.label, read=bare_name, none="")
-    listen: str | None = argument(argument_checks.listen, read=argument_checks.unless_off, none=None)
-    advertise: str = argument(argument_checks.advertise, none="")
-    secret: tuple[bytes, ...] = argument(read_secrets, none=(), show=_masked)
-    tls: TLS | None = argument(argument_checks.tls, read=argument_checks.files, none=None, show=_as_text)
-    insecure: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
-    compress: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
-    path: str | None = argument(argument_checks.folder, read=argument_checks.unless_off, none=None)
-    durability: str = argument(argument_checks.durability, read=argument_checks.word)
-    max_disk_bytes: int = argument(argument_checks.disk_bytes, none=1 << 62)
-    overflow: str | None = argument(read_overflow, read=argument_checks.unless_off, none=None, show=shown_url)
-    one_copy_per_host: bool | str = argument(argument_checks.sharing, read=argument_checks.sharing_text)
-    follow: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
-    maxsize: int | None = argument(argument_checks.maxsize, read=argument_checks.whole_number, none=None)
-    max_bytes: int | None = argument(byte_count, none=None)
-    max_value_bytes: int = argument(byte_count)
-    follower_max_bytes: int | None = argument(byte_count, none=None)
-    policy: str = argument(argument_checks.policy, read=argument_checks.word)
-    ttl: float | None = argument(argument_checks.positive, none=None)
-    ttl_jitter: float = argument(argument_checks.share, read=argument_checks.fraction)
-    loader: Callable[[Any], Any] | None = argument(argument_checks.loader, read=None, none=None)
-    stale_ttl: float = argument(argument_checks.not_negative)
-    negative_ttl: float | None = argument(argument_checks.positive, none=None)
-    source_lag: float = argument(argument_checks.not_negative)
-    sweep_interval: float | None = argument(argument_checks.positive, none=None)  # `of` copies it into `tuning`
-    join_timeout: float | None = argument(argument_checks.positive, none=None)  # likewise
-    close_timeout: float = argument(argument_checks.positive)
-    codec: Any = argument(argument_checks.codec, read=None, none=None, show=None)
-    pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(
-        argument_checks.pickle_key, none=None, show=_masked
+    name: str = argument(argument_checks.label, Side.WORKER, read=bare_name, none="")
+    listen: str | None = argument(argument_checks.listen, Side.REPLICA, read=argument_checks.unless_off, none=None)
+    advertise: str = argument(argument_checks.advertise, Side.REPLICA, none="")
+    secret: tuple[bytes, ...] = argument(read_secrets, Side.REPLICA, none=(), show=_masked)
+    tls: TLS | None = argument(argument_checks.tls, Side.REPLICA, read=argument_checks.files, none=None, show=_as_text)
+    insecure: bool = argument(argument_checks.flag, Side.BOTH, read=argument_checks.true_or_false)
+    compress: bool = argument(argument_checks.flag, Side.REPLICA, read=argument_checks.true_or_false)
+    path: str | None = argument(argument_checks.folder, Side.REPLICA, read=argument_checks.unless_off, none=None)
+    durability: str = argument(argument_checks.durability, Side.BOTH, read=argument_checks.word)
+    max_disk_bytes: int = argument(argument_checks.disk_bytes, Side.REPLICA, none=1 << 62)
+    overflow: str | None = argument(
+        read_overflow, Side.REPLICA, read=argument_checks.unless_off, none=None, show=shown_url
     )
-    thread: bool | None = argument(argument_checks.flag, read=argument_checks.true_or_false, none=None)
-    switch_interval: float | None = argument(argument_checks.positive, none=None)
-    control: bool = argument(argument_checks.flag, read=argument_checks.true_or_false)
-    resp: PortAddress | None = argument(read_redis, read=argument_checks.unless_off, none=None, show=_as_text)
-    http: PortAddress | None = argument(read_http, read=argument_checks.unless_off, none=None, show=_as_text)
-    clock: Any = argument(argument_checks.clock, read=None, none=None, show=None)
-    tuning: Tuning = argument(argument_checks.tuning, read=None, none=Tuning(), show=None)
-    #: Whether `maxsize` was left out. This field is no argument.
+    one_copy_per_host: bool | str = argument(argument_checks.sharing, Side.WORKER, read=argument_checks.sharing_text)
+    follow: bool = argument(argument_checks.flag, Side.WORKER, read=argument_checks.true_or_false)
+    maxsize: int | None = argument(argument_checks.maxsize, Side.REPLICA, read=argument_checks.whole_number, none=None)
+    max_bytes: int | None = argument(byte_count, Side.REPLICA, none=None)
+    max_value_bytes: int = argument(byte_count, Side.REPLICA)
+    follower_max_bytes: int | None = argument(byte_count, Side.BOTH, none=None)
+    policy: str = argument(argument_checks.policy, Side.REPLICA, read=argument_checks.word)
+    ttl: float | None = argument(argument_checks.positive, Side.BOTH, none=None)
+    ttl_jitter: float = argument(argument_checks.share, Side.BOTH, read=argument_checks.fraction)
+    loader: Callable[[Any], Any] | None = argument(argument_checks.loader, Side.WORKER, read=None, none=None)
+    stale_ttl: float = argument(argument_checks.not_negative, Side.WORKER)
+    negative_ttl: float | None = argument(argument_checks.positive, Side.WORKER, none=None)
+    source_lag: float = argument(argument_checks.not_negative, Side.BOTH)
+    # `of` copies the next two into `tuning`.
+    sweep_interval: float | None = argument(argument_checks.positive, Side.WORKER, none=None)
+    join_timeout: float | None = argument(argument_checks.positive, Side.REPLICA, none=None)
+    close_timeout: float = argument(argument_checks.positive, Side.BOTH)
+    codec: Any = argument(argument_checks.codec, Side.WORKER, read=None, none=None, show=None)
+    pickle_key: Callable[[], Iterable[str | bytes]] | None = argument(
+        argument_checks.pickle_key, Side.WORKER, none=None, show=_masked
+    )
+    thread: bool | None = argument(argument_checks.flag, Side.WORKER, read=argument_checks.true_or_false, none=None)
+    switch_interval: float | None = argument(argument_checks.positive, Side.WORKER, none=None)
+    control: bool = argument(argument_checks.flag, Side.BOTH, read=argument_checks.true_or_false)
+    resp: PortAddress | None = argument(
+        read_redis, Side.REPLICA, read=argument_checks.unless_off, none=None, show=_as_text
+    )
+    http: PortAddress | None = argument(
+        read_http, Side.REPLICA, read=argument_checks.unless_off, none=None, show=_as_text
+    )
+    clock: Any = argument(argument_checks.clock, Side.WORKER, read=None, none=None, show=None)
+    tuning: Tuning = argument(argument_checks.tuning, Side.BOTH, read=None, none=Tuning(), show=None)
+    #: Whether `maxsize` was left out. This field and the next are no arguments.
     has_default_maxsize: bool = False
+    provenance: Provenance = field(default=UNRESOLVED, compare=False, repr=False)
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Settings:
@@ -199,6 +224,7 @@ class Settings:
             join_timeout=tuning.join_ms / 1_000,
             sweep_interval=tuning.sweep_ms / 1_000,
             tuning=tuning,
+            provenance=of_new_node.get(),
         )
 
     @property
@@ -219,11 +245,21 @@ class Settings:
         """The settings as JSON types, for `status()`: functions by name, the secret masked."""
         return {name: each.show(getattr(self, name)) for name, each in ARGUMENTS.items() if each.show is not None}
 
+    def sources(self) -> dict[str, str]:
+        """Where each of the `shown` settings has come from. A replica process leaves out those of the workers."""
+        sources = self.provenance.sources or dict.fromkeys(ARGUMENTS, "Node(...)")
+        return {name: sources[name] for name, each in ARGUMENTS.items() if each.show is not None and name in sources}
+
 
 ARGUMENTS: Final[dict[str, Argument]] = {
     each.name: each.metadata["argument"] for each in fields(Settings) if each.metadata
 }
 """Every argument of `Node` by name, in the order of its signature."""
+
+
+def names_of(*sides: Side) -> list[str]:
+    """The names of the arguments that belong to one of these sides."""
+    return [name for name, each in ARGUMENTS.items() if each.side in sides]
 
 
 def default_maxsize(max_bytes: int | None) -> int:
@@ -235,7 +271,7 @@ def default_maxsize(max_bytes: int | None) -> int:
     >>> default_maxsize(64_000_000), default_maxsize(2_560_000_000)
     (100000, 1000000)
     """
-    return MAXSIZE * max(max_bytes or 0, _MAX_BYTES) // _MAX_BYTES
+    return MAXSIZE * max(max_bytes or 0, DEFAULT_MAX_BYTES) // DEFAULT_MAX_BYTES
 
 
 def digest_seed(cluster: str, secret: bytes | None) -> int:

@@ -38,8 +38,8 @@ def warn_if_unread(settings: Settings) -> None:
     if unread:
         note_read()
         logging.getLogger("crdtcache").warning(
-            "this node ignores %s, because Node(...) and Node.from_url(...) read no variables: "
-            "make it with crdtcache.connect() or Node.from_env()",
+            "this node ignores %s, because Node(...) and a URL in the code read no variables: "
+            "to use them, call crdtcache.connect() without a URL",
             ", ".join(unread),
         )
 

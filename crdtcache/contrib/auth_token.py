@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
+from crdtcache.config.secrecy import hides_secrets
 from crdtcache.contrib._shared.first_use import FirstUse, shared
 from crdtcache.contrib._shared.text_options import from_text
 from crdtcache.timeouts import READY_S
@@ -36,6 +37,7 @@ class _TokenCache:
         self._first_use.node().set(key, value, ttl=time or None)
 
 
+@hides_secrets
 def filter_factory(
     _global_options: Mapping[str, str], /, url: str | None = None, **options: str
 ) -> Callable[[WSGIApplication], WSGIApplication]:

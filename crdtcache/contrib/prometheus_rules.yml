@@ -96,7 +96,7 @@ groups:
           description: "`crdtcache status` says what it waits for."
 
       - alert: CrdtcacheCondition
-        expr: max by (job, instance, kind) (crdtcache_condition{kind=~"seed|clock|other"}) > 0
+        expr: max by (job, instance, kind) (crdtcache_condition{kind=~"seed|setup|clock|other"}) > 0
         for: 600s
         labels: {severity: warning}
         annotations:

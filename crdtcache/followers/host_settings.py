@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
-from crdtcache.config.settings import Settings
+from crdtcache.config.settings import Settings, Side, names_of
 from crdtcache.core.waits import Done, Wait
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.calls import UpstreamCall
@@ -17,17 +17,13 @@ from crdtcache.process.platforms import now
 from crdtcache.telemetry.condition_reports import Conditions
 from crdtcache.timeouts import TIMEOUTS
 
-_OF_THE_REPLICA: Final = (
-    *("peers", "listen", "advertise", "secret", "tls", "compress", "join_timeout", "resp", "http"),
-    *("maxsize", "max_bytes", "max_value_bytes", "policy", "path", "max_disk_bytes", "overflow"),
-)
 _CALL_S: Final = 30.0
 
 
 def _compared(settings: Settings) -> dict[str, tuple[str, str]]:
     """Each setting that only the replica applies: the text to show, and what that text leaves out."""
     shown = settings.shown()
-    values = {name: shown[name] for name in _OF_THE_REPLICA}
+    values = {name: shown[name] for name in names_of(Side.REPLICA)}
     values["release"] = sys.modules["crdtcache"].__version__
     values["peers"] = "a function" if callable(settings.peers) else sorted(settings.peers or ())
     values["path"] = settings.path and os.path.realpath(settings.path)

@@ -29,6 +29,7 @@ KINDS: Final[Mapping[str, tuple[str, ...]]] = {
         "pins",
         "sessions",
     ),
+    "setup": ("no-url", "url", "overridden"),
     "clock": ("clock",),
     "dropped_writes": ("queue", "late-follower"),
     "other": (

@@ -15,7 +15,7 @@ import pytest
 
 import crdtcache
 from crdtcache import JoinRefused, Node, startup
-from crdtcache.config import addresses, unread_variables
+from crdtcache.config import addresses, resolution, unread_variables
 from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.testing import Simulation, sleep
@@ -27,7 +27,7 @@ from tests.ports import free_port
 def own_connections(monkeypatch):
     connections = {}
     monkeypatch.setattr(startup, "_connections", connections)
-    monkeypatch.setattr(startup, "_said", set())
+    monkeypatch.setattr(resolution, "_said", set())
     yield
     for each in connections.values():
         each.node.close(1)
@@ -50,7 +50,7 @@ def laptop(monkeypatch):
     default_port, own_ports = free_port(), {}
     monkeypatch.setattr(tcp_sockets, "DEFAULT_PORT", default_port)
     monkeypatch.setattr(addresses, "DEFAULT_PORT", default_port)
-    monkeypatch.setattr(startup, "own_port", lambda name: own_ports.setdefault(name, free_port()))
+    monkeypatch.setattr(resolution, "own_port", lambda name: own_ports.setdefault(name, free_port()))
 
 
 @pytest.mark.usefixtures("peer")

@@ -25,11 +25,12 @@ from weakref import WeakValueDictionary, finalize
 
 from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.cache.waiting_reads import UNTRUSTED, WaitPolicy
+from crdtcache.config.secrecy import hides_secrets
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.contrib._shared.rewrites import note_read, note_reads
-from crdtcache.contrib.locations import Location, inherited, moved, resolved
+from crdtcache.contrib.locations import Location, inherited, resolution_of, resolved
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import noticed_pid, same_process
 from crdtcache.process.steps import await_, block
@@ -311,6 +312,7 @@ def given(node: Node[str, Any], url: str | None, options: Mapping[str, Any], tim
     return FirstUse(node, timeout)
 
 
+@hides_secrets
 def shared(
     url: str | None,
     options: Mapping[str, Any],
@@ -328,10 +330,10 @@ def shared(
     beside = [*map(resolved, beside)]
     name = repr((url, sorted(options.items())))
     if name not in nodes:
-        arguments = {**inherited((url, options), beside), **options, **moved((url, options), beside)}
-        made = Node.from_url(url, **arguments) if url else Node.from_env(**arguments)
-        first_use = FirstUse(made, timeout)
-        first_use.internals.mark_adapted(adapted=arguments.get("one_copy_per_host") is not False)
+        location = (url, options)
+        taken = inherited(location, beside)
+        first_use = FirstUse(resolution_of(location, beside, taken).build(Node), timeout)
+        first_use.internals.mark_adapted(adapted={**taken, **options}.get("one_copy_per_host") is not False)
         nodes.setdefault(name, first_use)
     return nodes[name]
 

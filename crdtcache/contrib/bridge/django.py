@@ -26,6 +26,7 @@ from django.core.cache.backends.redis import RedisCache
 from django.utils.module_loading import import_string
 
 from crdtcache import ConfigError, Node
+from crdtcache.config.secrecy import hides_secrets
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._django.aliases import namespace_of
 from crdtcache.contrib._shared.first_use import FirstUse
@@ -50,6 +51,7 @@ _SHARED: Final = {
 class Bridge(BaseCache):
     """One alias of `CACHES` that writes to Redis and to crdtcache, and reads the one that READ names."""
 
+    @hides_secrets
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         former = params.get("REDIS")

@@ -19,6 +19,7 @@ from flask_caching import Cache
 from flask_caching.backends.base import BaseCache
 
 from crdtcache import ConfigError, Node
+from crdtcache.config.secrecy import hides_secrets
 from crdtcache.contrib.bridge.both import DualWriter, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
 from crdtcache.contrib.bridge.sides import NodeSide, RedisSide
@@ -36,6 +37,7 @@ class Bridge(BaseCache):
         self.serializer = both.old.serializer  # Flask-Caching warns of CACHE_SERIALIZER if a backend has none
 
     @classmethod
+    @hides_secrets
     def factory(cls, app: Any, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]) -> Bridge:
         """Called by Flask-Caching."""
         reads = reads_redis(config.get("CACHE_BRIDGE_READ", "redis"), "CACHE_BRIDGE_READ")

@@ -281,7 +281,7 @@ class Listener:
                 "apart",
                 f"{other.name} on this machine has port {taken.port} and the same cluster=, but without peers= the two "
                 "do not share their cache: rate limits count for each process, and invalidations miss the other. Give "
-                "peers=['localhost'] (CRDTCACHE_PEERS=localhost), or listen=None for a cache of one process",
+                "both the same CRDTCACHE_URL or peers=['localhost'], or listen=None for a cache of one process",
             )
 
     @property

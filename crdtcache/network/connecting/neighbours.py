@@ -27,7 +27,7 @@ async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
 
 async def warn_if_apart(conditions: Conditions) -> None:
     """For a node without peers: warn of another process's replica. A shell may lack the variables of that service."""
-    for node in await _replicas(None):
+    for node in sorted(await _replicas(None), key=lambda node: bool(node.get("lacks_url"))):
         if node["pid"] != os.getpid() and not node.get("private"):
             who = f"{node['name']} of cluster {node['cluster']!r}" if "cluster" in node else f"pid {node['pid']}"
             _warn(conditions, f"{who} runs", "Give both")
@@ -45,8 +45,8 @@ def _warn(conditions: Conditions, who_runs: str, advice: str) -> None:
     conditions.begin(
         "apart",
         f"{who_runs} a node on this machine, but without peers= the two do not share their cache: "
-        f"no write, delete or clear of this process reaches it. {advice} the same CRDTCACHE_ variables "
-        "(if there are none, CRDTCACHE_PEERS=localhost), or pass listen=None for a cache of one process",
+        f"no write, delete or clear of this process reaches it. {advice} the same CRDTCACHE_URL "
+        "(on a laptop, crdtcache:///PROJECT), or pass listen=None for a cache of one process",
     )
 
 

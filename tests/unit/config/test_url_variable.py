@@ -144,7 +144,8 @@ def test_an_adapter_has_the_url_with_its_overrides(monkeypatch, caplog, location
     monkeypatch.setenv("CRDTCACHE_REGION", "us")
     adapter = first_use.shared(location, {}, 0, [(location, {})])
     assert settings_of(vars(adapter)["_node"]) == settings_of(Node.from_env())
-    assert not caplog.records
+    conflict = "region=eu from CRDTCACHE_URL is overridden by region=us from CRDTCACHE_REGION: remove one of them"
+    assert caplog.messages == [conflict, conflict]
 
 
 def test_a_cache_with_another_url_inherits_what_it_would_from_single_variables(monkeypatch):
@@ -180,4 +181,5 @@ def test_a_plain_node_names_the_variables_that_it_ignores_once(caplog):
 def test_no_warning_for_a_node_without_peers_or_beside_one_that_has_the_variables(caplog):
     assert warnings_of_a_start(Node(), caplog) == []
     Node.from_env()
+    caplog.clear()
     assert warnings_of_a_start(Node(["localhost"]), caplog) == []

@@ -1,0 +1,237 @@
+"""Decides the arguments of a node for `connect()`, `Node.from_env`, `Node.from_url`, the adapters and `serve`.
+
+Each source overrides those before it:
+
+    the defaults < the preset < the URL < single variables < the code or the command line < CRDTCACHE_PRIVATE
+
+Decision: a value that loses, and a missing URL, are warnings and conditions. Refused: errors. Released programs rely
+on this order, and run on one machine without any variable.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple, TypeVar
+
+from crdtcache.config.addresses import own_port
+from crdtcache.config.env_and_url import (
+    PREFIX,
+    from_url_variable,
+    in_variables,
+    single_variables,
+    url_parts,
+    variable_of,
+)
+from crdtcache.config.preset import PRESET, with_preset
+from crdtcache.config.private import PRIVATE, VARIABLE, with_privacy
+from crdtcache.config.provenance import NO_URL, Doubt, Provenance, of_new_node
+from crdtcache.config.secrecy import masked
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.unread_variables import note_read
+from crdtcache.config.url_damage import seems_cut_off
+from crdtcache.context_variables import assigned
+from crdtcache.errors import ConfigError
+
+N = TypeVar("N")
+
+_URL_IN_CODE: Final = "the URL in the code"
+# With one of these, a node without peers waits for the calls of other machines.
+_OF_A_SEED: Final = ("secret", "tls", "insecure", "advertise")
+
+_log = logging.getLogger("crdtcache")
+_said: Final[set[str]] = set()  # the missing variables that this process has logged
+
+
+class _Offer(NamedTuple):
+    """The value that one source has for a setting."""
+
+    name: str
+    value: Any
+    source: str
+
+
+@dataclass(frozen=True)
+class Resolution:
+    """The arguments of a node with their provenance. `prefix` is that of the variables."""
+
+    arguments: Mapping[str, Any] = field(repr=False)
+    provenance: Provenance
+    prefix: str = PREFIX
+
+    def adjusted(self, source: str, arguments: Mapping[str, Any]) -> Resolution:
+        """The same with `arguments` that the package itself has chosen, which are no conflict."""
+        sources = self.provenance.sources
+        changed = {name: value for name, value in arguments.items() if sources.get(name) != VARIABLE}
+        provenance = self.provenance._replace(sources={**sources, **dict.fromkeys(changed, source)})
+        return replace(self, arguments={**self.arguments, **changed}, provenance=provenance)
+
+    def on_this_machine(self, source: str) -> Resolution:
+        """The same for a node that meets the processes of this machine, at a port that other clusters leave free."""
+        cluster = ARGUMENTS["cluster"].checked(self.arguments.get("cluster", "default"), "cluster")
+        address = f"localhost:{own_port(cluster)}"
+        return self.adjusted(source, {"peers": address, "listen": address})
+
+    def build(self, node_class: Callable[..., N]) -> N:
+        """Make the node. Raises `ConfigError`, which names the variable of a wrong value."""
+        try:
+            with assigned(of_new_node, self.provenance):
+                return node_class(**self.arguments)
+        except ConfigError as error:
+            raise _with_source(error, self.prefix, self.provenance.sources) from None
+
+
+def resolve(
+    url: str | None,
+    given: Mapping[str, Any],
+    *,
+    prefix: str = PREFIX,
+    given_by: str = "the code",
+    inherited: Mapping[str, Any] | None = None,
+    is_second_cache: bool = False,
+    may_share_machine: bool = True,
+) -> Resolution:
+    """Combine `url`, or else the variables, with the `given` arguments, and log all doubts. Raises `ConfigError`.
+
+    `inherited`: what a cache with a `url` takes from the variables. `is_second_cache`: another cache of the application
+    has the cluster of the variables, so this one differs on purpose. `may_share_machine`: a URL without hosts means the
+    processes of this machine.
+    """
+    forced = with_privacy({})
+    offers = [
+        *(_of_variables(prefix, {*given, *forced}) if url is None else _offers(_URL_IN_CODE, url_parts(url))),
+        *(_Offer(name, value, variable_of(name, PREFIX, os.environ)) for name, value in (inherited or {}).items()),
+        *_offers(given_by, given.items()),
+        *_offers(VARIABLE, forced.items()),
+    ]
+    chosen = {offer.name: offer.value for offer in offers}
+    url_source = f"{prefix}URL" if url is None else _URL_IN_CODE
+    has_url = url is not None or url_source in os.environ
+    is_local = has_url and may_share_machine and _is_of_one_machine(chosen)
+    doubts: list[Doubt] = []
+    if not (forced or PRIVATE.items() <= chosen.items()):  # a test run ignores the set-up on purpose
+        doubts += _of_url(url_source, chosen, is_local=is_local) if has_url else _of_no_url(url_source, chosen)
+        if not is_second_cache:
+            doubts += _losses(offers)
+            doubts += _of_hidden_cluster() if is_local and url is not None else ()
+    resolution = _with_defaults(offers, doubts, prefix)
+    _log_doubts(doubts)
+    return resolution.on_this_machine(url_source) if is_local else resolution
+
+
+def _offers(source: str, values: Collection[tuple[str, Any]]) -> list[_Offer]:
+    return [_Offer(name, value, source) for name, value in values]
+
+
+def _of_variables(prefix: str, overridden: Collection[str]) -> list[_Offer]:
+    offers = _offers(f"{prefix}URL", from_url_variable(prefix, os.environ))
+    values = single_variables(prefix, os.environ, overridden)
+    for name in sorted(overridden):
+        if (variable := f"{prefix}{name.upper()}") in os.environ:
+            with suppress(ConfigError):  # a variable that is not used may be wrong
+                values |= single_variables(prefix, {variable: os.environ[variable]})
+    if prefix == PREFIX:
+        note_read()
+    return offers + [_Offer(name, value, _single_variable(name, prefix)) for name, value in values.items()]
+
+
+def _single_variable(name: str, prefix: str) -> str:
+    variable = f"{prefix}{name.upper()}"
+    return f"{variable}_FILE" if f"{variable}_FILE" in os.environ else variable
+
+
+def _with_defaults(offers: Sequence[_Offer], doubts: Sequence[Doubt], prefix: str) -> Resolution:
+    sources = {offer.name: offer.source for offer in offers if offer.name != PRESET}
+    try:
+        arguments = with_preset({offer.name: offer.value for offer in offers}, {})
+    except ConfigError as error:
+        raise _with_source(error, prefix, sources) from None
+    defaults = {name: "the preset" if name in arguments else "default" for name in ARGUMENTS}
+    return Resolution(arguments, Provenance(defaults | sources, tuple(doubts)), prefix)
+
+
+def _with_source(error: ConfigError, prefix: str, sources: Mapping[str, str]) -> ConfigError:
+    of_variables = [name for name, source in sources.items() if source in os.environ and source != VARIABLE]
+    return in_variables(error, prefix, of_variables)
+
+
+def _names_no_place(chosen: Mapping[str, Any]) -> bool:
+    return "peers" not in chosen and "listen" not in chosen
+
+
+def _is_of_one_machine(chosen: Mapping[str, Any]) -> bool:
+    return "cluster" in chosen and _names_no_place(chosen) and not any(map(chosen.get, _OF_A_SEED))
+
+
+# ---- doubts ---------------------------------------------------------------------------------------------------------
+
+
+def _of_no_url(variable: str, chosen: Mapping[str, Any]) -> Iterator[Doubt]:
+    if _names_no_place(chosen):
+        text = (
+            f"{variable} is not set, so only the processes of this machine can share this cache. In production, "
+            f"export the URL that `crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT"
+        )
+        yield Doubt(NO_URL, variable, text)
+
+
+def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterator[Doubt]:
+    """A template may have left the hosts out, or a shell the parameters."""
+    is_meant = is_local and not (PRESET in chosen and "region" in chosen)
+    if _names_no_place(chosen) and not is_meant:
+        text = f"{source} names no host, so this node calls no other host; for a cache of one process add ?listen=none"
+        yield Doubt("url", "peers", text)
+    if seems_cut_off(chosen):
+        text = (
+            f"{source} seems cut off: it has the secret and the port of `crdtcache init`, but no preset=production. "
+            "Put single quotes around it, because of its &"
+        )
+        yield Doubt("url", PRESET, text)
+
+
+def _of_hidden_cluster() -> Iterator[Doubt]:
+    """The URL of a laptop may have stayed in the code."""
+    with suppress(ConfigError):
+        if "peers" in dict(from_url_variable(PREFIX, os.environ)):
+            note_read()
+            text = f"{PREFIX}URL is overridden by {_URL_IN_CODE}, which has no hosts: remove that one"
+            yield Doubt("overridden", "peers", text)
+
+
+def _losses(offers: Sequence[_Offer]) -> Iterator[Doubt]:
+    winners = {offer.name: offer for offer in offers}
+    for offer in offers:
+        winner = winners[offer.name]
+        if offer is not winner and not _agree(offer, winner):
+            text = f"{_described(offer)} is overridden by {_described(winner)}: remove one of them"
+            yield Doubt("overridden", offer.name, masked(text))
+
+
+def _agree(one: _Offer, other: _Offer) -> bool:
+    """Whether two values mean the same, as "1h" and 3600 do."""
+    if one.value == other.value:
+        return True
+    with suppress(ConfigError, KeyError):
+        argument = ARGUMENTS[one.name]
+        return bool(argument.checked(one.value, one.name) == argument.checked(other.value, other.name))
+    return False
+
+
+def _described(offer: _Offer) -> str:
+    is_shown = offer.name in ARGUMENTS and ARGUMENTS[offer.name].is_plain
+    with suppress(ConfigError):  # a wrong value may be a misplaced secret
+        if is_shown:
+            ARGUMENTS[offer.name].checked(offer.value, offer.name)
+            return f"{offer.name}={offer.value} from {offer.source}"
+    return f"{offer.name}= from {offer.source}"
+
+
+def _log_doubts(doubts: Sequence[Doubt]) -> None:
+    for doubt in doubts:
+        if doubt.subject not in _said:
+            _log.warning("%s", doubt.text)
+        if doubt.kind == NO_URL:
+            _said.add(doubt.subject)

@@ -1,0 +1,132 @@
+"""Recognizes what shells, templates and editors do to the URL of a node.
+
+The checks get the parts of the URL before their %xx are decoded. So %xx can express any value that they refuse.
+No message quotes a value, which may hold a piece of the secret.
+
+Decision: only a URL with the preset is checked for stray characters. Such a URL comes from `crdtcache init`, which
+escapes them. Other URLs were written by hand, and running clusters may have a space in their name.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import unquote, unquote_plus
+
+from crdtcache.config.addresses import has_port, is_host, own_port, parse, split_peers
+from crdtcache.config.names import bare_name
+from crdtcache.config.preset import PRESET, PRODUCTION
+from crdtcache.config.secrecy import has_secret
+from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.times_and_sizes import QUOTES
+from crdtcache.errors import ConfigError
+
+PARAMETERS: Final = (
+    *(name for name, each in ARGUMENTS.items() if each.read is not None and name not in ("peers", "secret")),
+    PRESET,
+)
+"""The names that may follow the ? of a URL."""
+
+_NAME: Final = "|".join(PARAMETERS)
+_SWALLOWED: Final = re.compile(rf"({_NAME})=|%(?:25)?(?:26|3[Ff])({_NAME})%(?:25)?3[Dd]")
+_ESCAPED_SEPARATOR: Final = re.compile(r"&amp;|&#(?:0?38|x26);|\\+(?:u0026|x26|u003[dD])|[\\^`]&(?<!:\\&)|\\[?=]")
+_INVISIBLE: Final = r"\x00-\x1f\x7f-\xa0\xad\u200b-\u200f\u2028-\u202f\u2060\ufeff"
+_TYPOGRAPHIC: Final = r"\u2010-\u2015\u2026\u2212"
+_STRAYS: Final = {
+    "a placeholder that nothing has replaced": re.compile(r"\$[({A-Za-z]|\{\{|<[\w -]+>|%[A-Z_]{3,}%"),
+    "a line break or an invisible character": re.compile(f"[{_INVISIBLE}]"),
+    "a space": re.compile(r"\s"),
+    "a quote": re.compile(f"[{QUOTES}`]"),
+    "a backslash": re.compile(r"\\"),
+    "a dash or an ellipsis of a word processor": re.compile(f"[{_TYPOGRAPHIC}]"),
+    "stray punctuation": re.compile(r"[<>|^{}]|[,;]$"),
+}
+
+
+def check_escapes(public: str) -> None:
+    """Refuse the separators of HTML, JSON or a shell in `public`, the part of a URL behind its secret."""
+    if found := _ESCAPED_SEPARATOR.search(public):
+        raise ConfigError(
+            f"the URL of a node has {found[0]}, an escape of HTML, JSON or a shell: write plain ?, = and &"
+        )
+
+
+def check_separators(hosts: str, cluster: str, query: str) -> None:
+    """Refuse a parameter behind a wrong separator, which would silently become a part of the value before it."""
+    rule = "write ? before the first parameter, & before others"
+    if found := re.search(rf"[&;]({_NAME})=", hosts + cluster) or re.search(rf"[?;]({_NAME})=", query):
+        raise ConfigError(f"the URL of a node has {found[0]}: {rule}")
+    for name, text in [("peers", hosts), ("cluster", cluster), *_parameters(query)]:
+        if found := _SWALLOWED.search(_without_own_assignments(name, text)):
+            raise ConfigError(
+                f"the URL of a node has {found[1] or found[2]}= inside its {name}: {rule}. A tool may have changed "
+                "them, as sed does with an & in its replacement"
+            )
+
+
+def _parameters(query: str) -> list[tuple[str, str]]:
+    pairs = (part.partition("=") for part in query.split("&"))
+    return [(name, text) for name, _, text in pairs if name in PARAMETERS]
+
+
+def _without_own_assignments(name: str, text: str) -> str:
+    """A folder may be named /data/region=eu, and the URL of a store or a port has parameters of its own."""
+    if name == "path":
+        return re.sub(r"/[\w-]*(region|zone|cluster|name)=", "/", text)
+    if name in ("overflow", "resp", "http"):
+        return unquote(text).rpartition("@")[2].partition("?")[0]
+    return text
+
+
+def check_characters(secret: str, hosts: str, cluster: str, query: str) -> None:
+    """Refuse characters that `crdtcache init` never prints, in the parts that would take any text."""
+    mended = re.sub(f"[{_TYPOGRAPHIC}]", "-", re.sub(rf"\\?[\s{_INVISIBLE}]", "", secret))
+    if mended != secret.strip() and has_secret(mended):
+        _refuse_strays("secret", secret)
+    _refuse_strays("hosts", ",".join(each.strip() for each in re.split("[,;]", hosts) if each))
+    _refuse_strays("cluster", cluster)
+    for name, text in _parameters(query):
+        if name in ("region", "zone", "name", "cluster"):
+            _refuse_strays(name, bare_name(text))
+        elif name == "path":
+            _refuse_strays(name, _new_folders(text))
+    for host in filter(None, split_peers(unquote(hosts))):
+        if not is_host(parse(host, "peers")):
+            raise ConfigError(f"peers: {host!r} is neither a host's name nor an IP address")
+
+
+def _new_folders(path: str) -> str:
+    """The end of `path` that does not exist yet. A folder that exists is meant, whatever its name."""
+    names = path.strip().split(os.sep)  # noqa: PTH206 - the parts are still escaped
+    count = 1
+    while count <= len(names) and os.path.isdir(unquote_plus(os.sep.join(names[:count])) + os.sep):  # noqa: PTH112, PTH118
+        count += 1
+    return "/".join(names[count - 1 :])
+
+
+def _refuse_strays(name: str, text: str) -> None:
+    for what, pattern in _STRAYS.items():
+        if pattern.search(text):
+            raise ConfigError(
+                f"the URL of a node has {what} in its {name}: copy the URL again, or write the character as %xx if "
+                "it is meant"
+            )
+
+
+def with_own_port(peers: str, cluster: str) -> str:
+    """Give the port that `crdtcache init` has chosen to the hosts that were added without one."""
+    hosts = [host for host in split_peers(peers) if host]
+    port = own_port(cluster)
+    if all(map(has_port, hosts)) or {parse(host, "peers").port for host in hosts if has_port(host)} != {port}:
+        return peers
+    return ",".join(str(parse(host, "peers")._replace(port=port)) for host in hosts)
+
+
+def seems_cut_off(arguments: Mapping[str, Any]) -> bool:
+    """Whether these are the arguments of a URL from `crdtcache init` that has lost all behind its first &."""
+    if any(name in arguments for name in (PRESET, "listen", "path", "follow", *PRODUCTION)):
+        return False
+    has_own_port = str(arguments.get("peers")).endswith(f":{own_port(str(arguments.get('cluster')))}")
+    return has_own_port and has_secret(str(arguments.get("secret")))
