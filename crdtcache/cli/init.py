@@ -15,21 +15,35 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
 from crdtcache.cli import recipes
 from crdtcache.cli.output import write_lines
-from crdtcache.config.addresses import DEFAULT_PORT, Address, has_port, own_port, parse, parse_peers, split_peers
+from crdtcache.config.addresses import (
+    DEFAULT_PORT,
+    Address,
+    has_port,
+    is_host,
+    own_port,
+    parse,
+    parse_peers,
+    split_peers,
+)
 from crdtcache.config.env_and_url import PREFIX, from_env, in_variables, own_variables
 from crdtcache.config.preset import PRESET, PRODUCTION, listen_for, with_preset
+from crdtcache.config.secrecy import has_secret
 from crdtcache.config.security import TLS, new_secret
-from crdtcache.config.settings import ARGUMENTS, default_maxsize
+from crdtcache.config.settings import ARGUMENTS, DEFAULT_MAX_BYTES, default_maxsize
+from crdtcache.config.url_damage import PARAMETERS
 from crdtcache.errors import ConfigError
 
 # These variables stay beside the URL: they differ between hosts or processes, or have secrets of their own.
 _BESIDE: Final = ("name", "zone", "advertise", "follow", "secret_file", "pickle_key", "resp", "http", "overflow")
 _IN_FRONT: Final = ("secret", "peers", "cluster")  # the arguments that are no parameters of the URL
+_ONE_LINE: Final = "Give each host only the line of its region. In a file with several, the last one would count."
 _USAGE: Final = "as in `crdtcache init shop eu=eu1,eu2 us=us1,us2`"
 
 
@@ -39,7 +53,6 @@ class _Cluster:
 
     arguments: dict[str, Any]
     notes: list[str] = field(default_factory=list)
-    max_bytes: str = "256MB"  # for a container, unless the arguments have one
 
 
 def run_init(options: argparse.Namespace) -> int:
@@ -51,11 +64,13 @@ def run_init(options: argparse.Namespace) -> int:
     arguments = cluster.arguments
     app = recipes.app_name(name or arguments.get("cluster", "default"))
     if options.path is not None:
-        arguments["path"] = _checked("path", options.path)
+        arguments["path"] = _checked_path(options.path)
     elif options.recipe is not None:
         arguments["path"] = arguments.get("path") or f"/var/lib/{app}-cache"
     elif not arguments.get("path"):
         cluster.notes.append("Without --path, the entries are lost if all hosts stop at once.")
+    if len(regions) > 1:
+        cluster.notes.append(_ONE_LINE)
     lines = [f"# {note}" for note in cluster.notes]
     for region in regions or [""]:
         own = {**arguments, "region": region} if region else arguments
@@ -63,6 +78,8 @@ def run_init(options: argparse.Namespace) -> int:
         lines.append(f"{PREFIX}URL='{_url(own)}'")
     if options.recipe is None:
         write_lines(sys.stdout, lines)
+        if len(regions) > 1 and sys.stdout.seekable() and not sys.stdout.isatty():  # it is being saved as one file
+            write_lines(sys.stderr, [f"# {_ONE_LINE}"])
     else:
         write_lines(sys.stdout, recipes.RECIPES[options.recipe](_service(app, cluster)).splitlines())
         write_lines(sys.stderr, lines)
@@ -74,9 +91,38 @@ def _checked(name: str, value: Any) -> Any:
 
 
 def _checked_name(name: str | None) -> str | None:
-    if name is not None and re.search("[=,]|://", name):
+    if name is not None and (re.search("[=,]|://", name) or has_secret(name)):
         raise ConfigError(f"the name of the cluster comes first, {_USAGE}")
     return None if name is None else str(_checked("cluster", name))
+
+
+def _checked_path(path: str) -> str:
+    if path and not Path(path).is_absolute():
+        raise ConfigError(
+            f"--path {path!r} is relative: give the absolute path on the hosts, such as /var/lib/shop-cache"
+        )
+    return str(_checked("path", path))
+
+
+def _checked_region(name: str) -> str:
+    if name.lstrip("&?").replace("-", "_") in (*PARAMETERS, *_IN_FRONT):
+        raise ConfigError(f"{name}= is a setting, not a region: add it to the printed URL. Name the hosts {_USAGE}")
+    if re.search(r"[\s=&?$]", name):
+        raise ConfigError(f"cannot tell the regions from the hosts: give each region as one word, {_USAGE}")
+    return str(_checked("region", name))
+
+
+def _split_at_regions(word: str) -> list[str]:
+    """The parts of an argument, each with at most one region.
+
+    >>> _split_at_regions("eu=eu1,eu2,us=us1 ap=ap1")
+    ['eu=eu1,eu2', 'us=us1', 'ap=ap1']
+    """
+    if "crdtcache://" in word:
+        raise ConfigError(f"a URL is no host: for the cluster of a URL, set {PREFIX}URL")
+    if re.match(r"[^=,;\s]+\s+[^=,;\s]*=", word):  # "us west=a" could be a host and a region, or one region
+        return [word]
+    return re.split(r"[,;\s](?=[^,;\s=]+=)", word.strip())
 
 
 def _regions(words: Sequence[str]) -> dict[str, list[str]]:
@@ -87,9 +133,9 @@ def _regions(words: Sequence[str]) -> dict[str, list[str]]:
     """
     regions: dict[str, list[str]] = {}
     region = ""
-    for word in words:
+    for word in chain.from_iterable(map(_split_at_regions, words)):
         name, has_region, listed = word.rpartition("=")
-        region = _checked("region", name) if has_region else region
+        region = _checked_region(name) if has_region else region
         regions.setdefault(region, []).extend(filter(None, split_peers(listed)))
     if "" in regions and len(regions) > 1:
         raise ConfigError(f"name the region of all hosts or of none, {_USAGE}")
@@ -98,6 +144,8 @@ def _regions(words: Sequence[str]) -> dict[str, list[str]]:
         if not hosts:
             raise ConfigError(f"{region}= names no host: write them {_USAGE}")
         for address in parse_peers(hosts):
+            if not is_host(address):
+                raise ConfigError(f"{address.host!r} is neither a host's name nor an IP address")
             if region_of.setdefault(address, region) != region:
                 raise ConfigError(f"{address.host} is in the regions {region_of[address]} and {region}: choose one")
     return regions
@@ -118,7 +166,7 @@ def _new_cluster(name: str | None, hosts: Sequence[str], *, is_kubernetes: bool)
             f"name a new cluster and its hosts, {_USAGE}. For a running cluster, run it with that one's variables"
         )
     peers = _with_ports(hosts, own_port(name))
-    return _Cluster({"secret": new_secret(), "peers": peers, "cluster": name, PRESET: "production"}, max_bytes="128MB")
+    return _Cluster({"secret": new_secret(), "peers": peers, "cluster": name, PRESET: "production"})
 
 
 def _running_cluster(name: str | None, hosts: Sequence[str]) -> _Cluster | None:
@@ -217,5 +265,5 @@ def _service(app: str, cluster: _Cluster) -> recipes.ServiceFacts:
         seeds=parse_peers(arguments["peers"]),
         port=DEFAULT_PORT if listen in ("auto", None) else parse(listen, "listen", lowest_port=0).port,
         path=_checked("path", arguments["path"]),
-        max_bytes=arguments.get("max_bytes") or cluster.max_bytes,
+        max_bytes=_checked("max_bytes", arguments.get("max_bytes")) or DEFAULT_MAX_BYTES,
     )

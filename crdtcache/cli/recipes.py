@@ -13,7 +13,6 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from crdtcache.config.addresses import Address
-from crdtcache.config.times_and_sizes import byte_count
 
 # The memory of a full replica process in multiples of `max_bytes`, if small values can fill it (docs/memory.md).
 _MEMORY_FACTOR: Final = 3
@@ -28,13 +27,18 @@ class ServiceFacts(NamedTuple):
     seeds: Sequence[Address]
     port: int
     path: str
-    max_bytes: str
+    max_bytes: int
 
     @property
     def memory_mib(self) -> int:
         """The memory limit of its container."""
-        needed = _MEMORY_FACTOR * byte_count(self.max_bytes, "max_bytes") + _WORKER_BYTES
+        needed = _MEMORY_FACTOR * self.max_bytes + _WORKER_BYTES
         return ceil(needed / (_STEP_MIB << 20)) * _STEP_MIB
+
+    @property
+    def memory_rule(self) -> str:
+        """The comment that explains `memory_mib`."""
+        return f"{_MEMORY_FACTOR} times the URL's max_bytes ({self.max_bytes / 1e6:.0f} MB), plus your workers"
 
 
 def app_name(cluster: str) -> str:
@@ -47,18 +51,25 @@ def app_name(cluster: str) -> str:
     return (name if name[:1].isalpha() else f"app-{name}")[:31].rstrip("-")
 
 
+def _quoted(text: str) -> str:
+    """`text` for YAML, which reads a bare "no" as a flag, and does not join the two escapes of JSON for an emoji."""
+    escaped = (json.dumps(letter)[1:-1] if letter <= "\uffff" else f"\\U{ord(letter):08x}" for letter in text)
+    return f'"{"".join(escaped)}"'
+
+
 def kubernetes(service: ServiceFacts) -> str:
     """The manifest of a Deployment, with the headless service by which its pods find each other."""
-    app, path = service.app, json.dumps(service.path)
+    app = service.app
+    path = _quoted(service.path)
     own_name = re.match(r"([a-z][a-z0-9-]*)($|\.[a-z0-9-]+\.svc\b)", service.seeds[0].host)
     headless = own_name[1] if own_name and len(service.seeds) == 1 else f"{app}-cache"
-    label = json.dumps(app)  # YAML would read a name such as "no" as a flag
+    label = _quoted(app)
     return f"""\
 # Save the line with CRDTCACHE_URL of this region as {app}.env, and run:
 #   kubectl create secret generic {app}-cache --from-env-file={app}.env
 apiVersion: v1
 kind: Service
-metadata: {{name: {headless}}}
+metadata: {{name: {_quoted(headless)}}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true      # pods find each other before they are ready
@@ -79,11 +90,12 @@ spec:
       containers:
         - name: web
           image: {app}/web      # your image, which serves at port 8000
-          resources:                  # {_MEMORY_FACTOR} times CRDTCACHE_MAX_BYTES, plus your workers
+          resources:                  # {service.memory_rule}
             requests: {{cpu: 500m}}
             limits: {{memory: {service.memory_mib}Mi}}
           envFrom: [{{secretRef: {{name: {app}-cache}}}}]
-          env: [{{name: CRDTCACHE_MAX_BYTES, value: "{service.max_bytes}"}}]
+          env:                        # no pod starts if the secret lacks the URL
+            - {{name: CRDTCACHE_URL, valueFrom: {{secretKeyRef: {{name: {app}-cache, key: CRDTCACHE_URL}}}}}}
           readinessProbe: {{httpGet: {{path: /readyz, port: 8000}}, periodSeconds: 5, timeoutSeconds: 5}}
           lifecycle: {{preStop: {{exec: {{command: [sleep, "5"]}}}}}}    # until no more requests come
           volumeMounts: [{{name: cache, mountPath: {path}}}, {{name: tmp, mountPath: /tmp}}]
@@ -98,7 +110,8 @@ spec: {{maxUnavailable: 1, selector: {{matchLabels: {{app: {label}}}}}}}
 
 def compose(service: ServiceFacts) -> str:
     """The Compose file of one host."""
-    port, volume = service.port, json.dumps(f"cache:{service.path}".replace("$", "$$"))
+    port = service.port
+    volume = _quoted(f"cache:{service.path}".replace("$", "$$"))
     check = r'exec 3<>/dev/tcp/127.0.0.1/8000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep -q ^ready <&3'
     return f"""\
 # On each host, put the line with CRDTCACHE_URL of its region into .env, and its own address as HOST_IP.
@@ -107,12 +120,12 @@ services:
   web:
     image: {service.app}/web      # your image, which serves at port 8000
     init: true
-    mem_limit: {service.memory_mib}m      # {_MEMORY_FACTOR} times CRDTCACHE_MAX_BYTES, plus your workers
+    restart: unless-stopped
+    mem_limit: {service.memory_mib}m      # {service.memory_rule}
     ports: ["8000:8000", "${{HOST_IP:?}}:{port}:{port}"]
     environment:
       CRDTCACHE_URL: "${{CRDTCACHE_URL:?}}"
       CRDTCACHE_ADVERTISE: "${{HOST_IP:?}}:{port}"
-      CRDTCACHE_MAX_BYTES: "{service.max_bytes}"
     volumes: [{volume}]      # the image must have this folder, owned by its user
     healthcheck:      # in bash, because Python's slim images have no curl
       test: [CMD, bash, -c, '{check}']

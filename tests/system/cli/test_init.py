@@ -82,6 +82,15 @@ def test_a_port_of_one_host_is_that_of_all(init):
         ("shop eu=", "eu= names no host"),
         ("shop a us=b", "of all hosts or of none"),
         ("shop eu=a us=a", "a is in the regions eu and us"),
+        ("shop a,us=b", "of all hosts or of none"),
+        ("shop eu=a 'us west=b'", "each region as one word"),
+        ("shop eu=a/us=b", "each region as one word"),
+        ("shop eu=a max_bytes=2GB", "max_bytes= is a setting"),
+        ("shop 10.0.0.256", "nor an IP address"),
+        ("shop a \u2013compose", "nor an IP address"),
+        ("shop a --path cache", "is relative"),
+        ("shop crdtcache://:hush@a/shop?region=eu", "a URL is no host"),
+        ("shop k3Vq8-example_secret-of-the-tests-Zx91Lm40Q", "seems to hold a secret"),
         ("shop a:http", "is not a number"),
     ],
 )
@@ -157,8 +166,11 @@ def test_the_manifest_fits_its_url(init):
     assert pod["metadata"]["labels"] == service["spec"]["selector"] == {"app": "my-shop"}
     [container] = pod["spec"]["containers"]
     assert container["volumeMounts"][0]["mountPath"] == settings.path
-    assert container["env"] == [{"name": "CRDTCACHE_MAX_BYTES", "value": "128MB"}]
-    assert container["resources"]["limits"] == {"memory": "768Mi"}
+    assert container["env"] == [
+        {"name": "CRDTCACHE_URL", "valueFrom": {"secretKeyRef": {"name": "my-shop-cache", "key": "CRDTCACHE_URL"}}}
+    ]
+    assert settings.max_bytes == 256_000_000
+    assert container["resources"]["limits"] == {"memory": "1152Mi"}
 
 
 def test_the_files_of_a_running_cluster_keep_its_name_port_and_size(init, monkeypatch):
@@ -191,3 +203,26 @@ def test_the_script_for_shells_runs_no_command_without_the_url(init, tmp_path, q
     command = ["sh", "-c", script, "shop-run", "sh", "-c", 'echo "$CRDTCACHE_URL"']
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.stdout, done.returncode == 0) == ((f"{url}\n", True) if quote else ("", False))
+
+
+@pytest.mark.parametrize("between", [",", " ", ", ", ";", "\n"])
+def test_one_argument_may_have_several_regions(init, between):
+    printed = init(f"shop 'eu=a:7000,b{between}us=c'").out
+    eu, us = (settings_of(Node.from_url(url)) for url in urls_in(printed))
+    assert (eu.region, us.region) == ("eu", "us")
+    assert eu.peers == us.peers == ["a:7000", "b:7000", "c:7000"]
+    assert "only the line of its region" in printed
+
+
+def test_compose_restarts_the_service_and_takes_its_size_from_the_url(init, monkeypatch):
+    [url] = urls_in(init("shop a,b --compose").err)
+    monkeypatch.setenv("CRDTCACHE_URL", f"{url}&max_bytes=2GB")
+    web = needed("yaml").safe_load(init("--compose").out)["services"]["web"]
+    assert list(web["environment"]) == ["CRDTCACHE_URL", "CRDTCACHE_ADVERTISE"]
+    assert (web["mem_limit"], web["restart"]) == ("6144m", "unless-stopped")
+
+
+def test_yaml_reads_odd_names_back(init):
+    service, deployment, _ = needed("yaml").safe_load_all(init("shop no --kubernetes --path /é\U0001f600").out)
+    [container] = deployment["spec"]["template"]["spec"]["containers"]
+    assert (service["metadata"]["name"], container["volumeMounts"][0]["mountPath"]) == ("no", "/é\U0001f600")
