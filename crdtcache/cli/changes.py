@@ -96,6 +96,10 @@ def _clear(options: argparse.Namespace, ask: Ask, name: str) -> _Cleared:
 
 def run_clear(options: argparse.Namespace, ask: Ask) -> int:
     """Clear a namespace, a group, or a beginning. It fails if nothing matched although keys have that name."""
+    if options.all == (options.prefix is not None):
+        raise ConfigError("name either a namespace, as in `crdtcache clear page`, or --all")
+    if options.all:
+        return _clear_all(options, ask)
     name = _name_to_clear(options)
     answer, found, matched, deleted, wanted = _clear(options, ask, name)
     confirmation = confirm(ask)
@@ -115,6 +119,28 @@ def run_clear(options: argparse.Namespace, ask: Ask) -> int:
     write_lines(sys.stderr, [f"cluster {each!r} has such keys: add --cluster {shlex.quote(each)}" for each in others])
     has_missed = meant or beginnings or (options.group and (groups or others))
     return 1 if confirmation.problems or has_missed else 0
+
+
+def _clear_all(options: argparse.Namespace, ask: Ask) -> int:
+    cluster = ask(do="node")["cluster"]
+    if not _agrees(f"Delete all keys of the cluster {cluster!r} on every host, including its sessions?"):
+        write_lines(sys.stderr, ["nothing was deleted; a script can answer by `echo yes | crdtcache clear --all`"])
+        return 1
+    try:
+        answer = ask(do="clear_all", timeout_s=_SCAN_S)
+    except ConfigError as error:
+        if "do='clear_all'" not in str(error):
+            raise
+        raise ConfigError("the node runs a release before 0.11.0: call cache.clear() in Python instead") from None
+    confirmation = confirm(ask)
+    print_answer(options, answer, f"deleted {_where(confirmation)}: all keys, of which {answer['cleared']} were here")
+    return 1 if confirmation.problems else 0
+
+
+def _agrees(question: str) -> bool:
+    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.flush()
+    return sys.stdin is not None and sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def run_forget(options: argparse.Namespace, ask: Ask) -> int:
@@ -157,7 +183,7 @@ def _name_to_clear(options: argparse.Namespace) -> str:
         if not name or "*" in name:
             raise ConfigError(
                 f"{options.prefix!r} is no namespace: `crdtcache clear page` deletes page:1, page:2 and so on. "
-                "For a function or prefix that `crdtcache top` shows, add --group"
+                "For a function or prefix that `crdtcache top` shows, add --group. --all deletes all keys"
             )
     return name
 
