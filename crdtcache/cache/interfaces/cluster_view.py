@@ -212,6 +212,14 @@ class ClusterView(Protocol):
         """
         ...
 
+    def region_calls_roll(self) -> bool:
+        """Whether all replicas of this region know the roll call (W11). It waits for nothing."""
+        ...
+
+    def named_writes(self, call: int, seconds: float) -> Wait[bool]:
+        """After the acks of the roll call with the stamp `call`, begin a wait for the writes that they have named."""
+        ...
+
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """Begin the wait of `Node.wait_seen`."""
         ...

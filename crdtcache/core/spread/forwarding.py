@@ -22,6 +22,7 @@ from crdtcache.core.link_state import DIRECT, Link, Scope
 from crdtcache.core.members.member_list import Member
 from crdtcache.core.replica_state import ReplicaState
 from crdtcache.core.spread.detours import Detours
+from crdtcache.core.spread.roll_call import RollCall
 from crdtcache.core.spread.topology import Delivery, ReceivedAs, Receiver, group_of
 from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import Ahead
@@ -40,7 +41,8 @@ class Forwarding:
     to `state.ready`, so that a frame is made for it.
     """
 
-    def __init__(self, state: ReplicaState) -> None:
+    def __init__(self, state: ReplicaState, roll_call: RollCall) -> None:
+        self._roll_call = roll_call
         self._map = state.map
         self._members, self._directory = state.members, state.directory
         self._links, self._gaps = state.links, state.gaps
@@ -295,6 +297,7 @@ class Forwarding:
         targets = self._targets(origin, role)
         onward: dict[int, Delivery] = {}
         if role is ReceivedAs.WRITER:  # these are the writes of a follower of this replica
+            self._roll_call.note_follower(origin)
             targets = self._keep_gateways(origin, targets)
         elif role is ReceivedAs.GATEWAY and source is not None and (regions := self.detours.requested(source, origin)):
             onward = self._spread.onward(origin, regions, self.link_of)

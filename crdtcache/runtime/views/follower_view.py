@@ -299,6 +299,16 @@ class FollowerView:
         """Let the upstream catch up. It sends the changes of cached keys before its reply."""
         return _Asking(self, "catch_up", (election_key,), seconds, bool, lambda to: to.catch_up(election_key, seconds))
 
+    def region_calls_roll(self) -> bool:
+        """What the upstream has last reported."""
+        return self.connection.upstream_link.region_calls_roll
+
+    def named_writes(self, call: int, seconds: float) -> Wait[bool]:
+        """Let the upstream wait for them. The result raises `ConfigError` if it runs a release up to 0.10.0."""
+        return _Asking(
+            self, "named_writes", (call,), seconds, bool, lambda to: to.named_writes(call, seconds), skips=True
+        )
+
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """Begin a wait until the upstream has seen `version`.
 

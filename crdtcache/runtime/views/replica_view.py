@@ -34,6 +34,7 @@ from crdtcache.runtime.waits.confirmed_add import (
     propose_count,
     retract,
 )
+from crdtcache.runtime.waits.named_writes import NamedWrites
 from crdtcache.runtime.waits.repair_on_request import Repairing
 from crdtcache.runtime.waits.wait_ready import ReplicaReadiness
 from crdtcache.runtime.waits.wait_replicated import AckWait, Overdue, Stalled, check_reach
@@ -207,6 +208,15 @@ class ReplicaView:
             return Done(True)
         catch_up = slow_hosts.catch_up(self._clock.reading(), election_key)
         return Until(lambda: catch_up.is_done or not slow_hosts.is_out)
+
+    def region_calls_roll(self) -> bool:
+        """Whether all linked members of this region know the roll call (W11)."""
+        with self._lock:
+            return self._replica.acks.roll_call.is_known_in_region()
+
+    def named_writes(self, call: int, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
+        """Begin a wait for the writes that the region has named in the roll call with the stamp `call`."""
+        return NamedWrites(self._replica, self._lock, self._clock, self._driver(), call)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:  # noqa: ARG002 - only an upstream needs it
         """Begin the wait of `Node.wait_seen`."""
@@ -382,6 +392,7 @@ class ReplicaView:
             "catch_up": lambda _, election_key: self._begin_catch_up(
                 None if election_key is None else checked_key(election_key)
             ),
+            "named_writes": self._named_writes_for,
             "elect": self._elect_for,
             "retract": self._retract_for,
             "reservations": lambda _, key: Done(self.reservations(checked_key(key), full_wait=False)),
@@ -442,6 +453,10 @@ class ReplicaView:
         return self._acks(
             versions, others, skips=Skips(min(skips, Skips.SLOW)), asks_for=own, caller=served, writer=served
         )
+
+    def _named_writes_for(self, _served: FollowerState, call: int) -> Wait[object]:
+        check_numbers(call, bits=64)
+        return NamedWrites(self._replica, self._lock, self._clock, None, call)
 
     def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
         check_numbers(size)

@@ -1,0 +1,76 @@
+"""Tells a replica which writes of its region are still on their way to it. The rule is "roll call" (W11).
+
+    caller -> members    a delete of `KEY`, with a request for acks
+    member -> caller     an ACK in the name of each of its followers, and then its own
+
+Each ack names the last write of its sender. It may overtake that write, which can travel through other members.
+
+Decision: ordinary writes and acks, which reach all members of a large region, also around a stalled one. Refused: the
+catch-up of a slow host (W8), which asks only linked members. It finds confirmed writes, but not those in transit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import STAMP, Version
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.messages import Ack
+
+KEY: Final = ("__renewal__", b"roll call")
+"""A delete of this key begins a roll call. The key never has a value."""
+
+_MOST_FOLLOWERS: Final = 256  # a replica answers for so many; those that have written last
+_MOST_ANSWERS: Final = 16_384
+
+
+class RollCall:
+    """Answers roll calls for the followers of one replica, and keeps the answers of other members' followers."""
+
+    def __init__(self, state: ReplicaState) -> None:
+        self._state = state
+        self._followers: dict[int, None] = {}  # their origins, in the order of their last writes
+        self._answers: dict[int, Ack] = {}  # the latest for each follower of another member
+
+    def is_known_in_region(self) -> bool:
+        """Whether all linked members of this region make and answer roll calls. Releases up to 0.10.0 do not."""
+        state = self._state
+        return all(link.hello.calls_roll for link in state.links.values() if link.hello.region == state.region)
+
+    def note_follower(self, origin: int) -> None:
+        """Note that a follower of this replica has written."""
+        self._followers[origin] = self._followers.pop(origin, None)
+        if len(self._followers) > _MOST_FOLLOWERS:
+            del self._followers[next(iter(self._followers))]
+
+    def answers(self, caller: int, upto: int) -> Iterable[Ack]:
+        """The acks to send ahead of the own one for the writes of `caller` up to `upto`. Usually there are none.
+
+        Only the latest delete of `KEY` is stored, so a recent one counts for all callers.
+        """
+        lwwmap = self._state.map
+        call = lwwmap.table.entries.get(KEY)
+        if call is None:
+            return ()
+        since_ms = stamp_ms(upto) - lwwmap.tuning.silent_ms
+        if stamp_ms(call[STAMP]) < since_ms:
+            return ()
+        acks = (Ack(origin, caller, upto, lwwmap.context.last.get(origin, 0)) for origin in self._followers)
+        return [ack for ack in acks if stamp_ms(ack.last) >= since_ms - lwwmap.tuning.max_drift_ms]
+
+    def take(self, ack: Ack) -> None:
+        """Keep an ack whose sender is no member."""
+        former = self._answers.pop(ack.member, ack)
+        self._answers[ack.member] = ack._replace(upto=max(ack.upto, former.upto), last=max(ack.last, former.last))
+        if len(self._answers) > _MOST_ANSWERS:
+            del self._answers[next(iter(self._answers))]
+
+    def named(self, call: int) -> list[Version]:
+        """The writes that the region has named in answer to the delete with the stamp `call`."""
+        state = self._state
+        near = (member for member in state.members.up() if member.record.region == state.region)
+        of_members = [Version(member.last_write, member.record.origin) for member in near if member.last_write]
+        of_followers = [Version(ack.last, ack.member) for ack in self._answers.values() if ack.upto >= call]
+        return of_members + of_followers

@@ -1,0 +1,54 @@
+"""Waiting for the writes that the region has named in a roll call (`core.spread.roll_call`)."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from itertools import filterfalse
+from typing import Final
+
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.wait import Wakeable, now
+
+_LOOK_S: Final = 0.02  # the interval at which another member is asked for late writes
+
+
+class NamedWrites:
+    """The wait for the writes that were named in answer to the roll call with the stamp `call`.
+
+    A wait on behalf of a follower needs no `driver`, because the server sends all requests at the end of its turn.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        driver: Wakeable | None,
+        call: int,
+    ) -> None:
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._driver = driver
+        self._look_s = now() + _LOOK_S
+        with lock:
+            self._missing = replica.acks.roll_call.named(call)
+
+    def step(self) -> bool:
+        """Whether all have arrived. A member on their way may be stalled, so late ones are sought at the others."""
+        replica = self._replica
+        with self._lock:
+            self._missing = [*filterfalse(replica.report.has_seen, self._missing)]
+            if not self._missing or now() < self._look_s:
+                return not self._missing
+            self._look_s = now() + _LOOK_S
+            near = [each.record for each in replica.members.up() if each.record.region == replica.profile.region]
+            replica.reminders.compare_frontiers(near, self._clock.reading())
+        if self._driver is not None and self._driver.asleep:
+            self._driver.flush()
+        return False
+
+    def result(self) -> bool:
+        """Whether all had arrived at the last step."""
+        return not self._missing
