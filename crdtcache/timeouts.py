@@ -24,6 +24,9 @@ CLOSE_S: Final = 10.0
 READY_S: Final = 10.0
 """How long an adapter waits by default for the entries of the peers, when it starts its node."""
 
+LAST_REPLY_S: Final = 0.1
+"""The extra wait for a reply that the upstream sends just when the timeout of a call ends."""
+
 WAIT_S: Final = 1.0
 """The default limit on a wait for the region to confirm a write. Its processes usually answer within a ms."""
 

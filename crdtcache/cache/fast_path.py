@@ -20,10 +20,12 @@ from typing import Any, Final
 from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.state.write_ledger import WriteKind
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batches, NativeWrites
 from crdtcache.core.entry import Version
 from crdtcache.native import compiled, extension
+from crdtcache.process import own_writes
 from crdtcache.process.fork_hooks import rng, same_process
 from crdtcache.tuning import LONGEST_KEY
 from crdtcache.values import format as values
@@ -68,6 +70,8 @@ class Shortcuts:
         self._state, self._converter = state, converter
         #: The part of the replica that gave the last permit. `_flush` reports the C code's writes to it.
         self._batches: Batches | None = None
+        #: The request that has asked for that permit. The C code lets no other use it.
+        self._holder: own_writes.OwnWrites | None = None
         #: The value of `NodeState.writes` at the last housekeeping.
         self._kept_house = 0
         self._fast_path = compiled.FastPath(
@@ -84,6 +88,7 @@ class Shortcuts:
             begin=self._begin,
             make_room=self._make_room,
             sample=reader.sample,
+            own_writes=own_writes.in_context,
             longest_key=LONGEST_KEY,
             # With a user's codec, the limit of -1 makes the C code leave every write to Python.
             largest_value=min(converter.largest, 1 << 62) if converter.exact else -1,
@@ -112,7 +117,10 @@ class Shortcuts:
                 return
             permit = batches.permit(evicts=state.subscriptions.beginnings("evicted") == ())
             self._batches = batches
-            self._fast_path.allow(permit, subscribed + self._converter.regional_prefixes, state.driver, rng.random)
+            self._holder = own_writes.in_context.get()
+            self._fast_path.allow(
+                permit, subscribed + self._converter.regional_prefixes, state.driver, rng.random, self._holder
+            )
         # A finalizer may have written to the cache while this thread held the lock, and that write was postponed. Carry
         # it out now, even though it revokes the new permit.
         if state.postponed:
@@ -125,7 +133,10 @@ class Shortcuts:
         """
         assert self._batches is not None
         batch = NativeWrites(*self._fast_path.batch())
+        ledger = self._state.ledger
+        ledger.update()
         self._batches.flush(batch)
+        ledger.enter(WriteKind.RESULT if len(batch.loads) == len(batch.keys) else WriteKind.CHANGE, self._holder)
         self._state.writes += len(batch.keys)
         self._fast_path.end_batch()
 

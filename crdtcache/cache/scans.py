@@ -10,24 +10,21 @@ Decision: a node that does not run scans its own copy, and warns. The fixture of
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from math import inf
 from typing import Final, TypeVar
 
-from crdtcache.cache.interfaces.cluster_view import Readiness, Skips
+from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.cache.reading import Reader
+from crdtcache.cache.results_in_transit import ResultsInTransit
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.core.waits import cancel
 from crdtcache.errors import JoinRefused, NoAnswer
-from crdtcache.process import request_scope
 from crdtcache.process.steps import Poll, StepsTo, block
 from crdtcache.process.wait import now
-from crdtcache.timeouts import TIMEOUTS, WAIT_S
+from crdtcache.timeouts import TIMEOUTS
 
 T = TypeVar("T")
 
 _JOINING: Final = (Readiness.BOOTSTRAPPING, Readiness.ALONE)
-_PROBE: Final = ("__renewal__", b"scan")  # a key that never has a value
 _ATTEMPTS: Final = 2  # a follower may learn only by its request that the replica has ended
 
 
@@ -40,12 +37,13 @@ class Scans:
     def __init__(self, state: NodeState, reader: Reader) -> None:
         self._state = state
         self._reader = reader
+        self.in_transit = ResultsInTransit(state)
         # When scans have first and last found that this node lacks keys.
         self._first_s = self._last_s = -inf
 
     def is_local(self) -> bool:
         """Whether a scan would wait for no other process."""
-        return not self._state.remote.exists and self._has_all_keys()
+        return not self._state.remote.exists and self._has_all_keys() and not self.in_transit.may_exist()
 
     def run(self, scan: Callable[[], T]) -> T:
         """Call `scan` once this node knows all keys. It may be repeated. Raises `NoAnswer` if it has missed some."""
@@ -59,7 +57,7 @@ class Scans:
         for _ in range(_ATTEMPTS):
             has_all_keys = block(self.wait()) if state.can_wait() else self._has_all_keys()
             if has_all_keys:
-                block(self.hear_region())
+                self.in_transit.block()
             partial_lists = self._reader.partial_lists
             result = scan()
             if not has_all_keys:
@@ -67,24 +65,6 @@ class Scans:
             if self._reader.partial_lists == partial_lists and state.cluster.readiness() not in _JOINING:
                 return result
         raise NoAnswer(f"a scan has covered only the keys that this process knows, because {self._reason()}")
-
-    def hear_region(self) -> StepsTo[None]:
-        """Under the middleware, get the results that earlier requests have stored without a wait.
-
-        They come before the acks of a new write, on the same links.
-        """
-        state, scope = self._state, request_scope.current()
-        if scope is None or scope.writes is None or not state.can_wait():
-            return
-        if state.disabled or self._is_private():
-            return
-        state.change_now(partial(state.unawaited, lambda now: state.backend.delete(_PROBE, now)), None)
-        acks = state.cluster.replicated(None, "region", WAIT_S, skips=Skips.STALLED)
-        try:
-            yield Poll(state.waiters, acks.step, WAIT_S)
-            acks.result()
-        finally:
-            cancel(acks)
 
     def wait(self) -> StepsTo[bool]:
         """Wait until this node knows all keys. Returns False if the time runs out, or its peers refuse it."""

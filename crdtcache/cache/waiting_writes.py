@@ -29,11 +29,10 @@ from crdtcache.process.event_loops import aside
 from crdtcache.process.steps import Blocking, Poll, StepsTo, await_, block
 from crdtcache.process.wait import now
 from crdtcache.telemetry.log import span
-from crdtcache.timeouts import TIMEOUTS
+from crdtcache.timeouts import LAST_REPLY_S, TIMEOUTS
 
 T = TypeVar("T")
 
-_LAST_REPLY_S: Final = 0.1  # the extra wait for a reply that the upstream sends just when the timeout ends
 _START_S: Final = 0.5  # the time in which another thread or task may still start the node, before a wait warns
 
 
@@ -107,7 +106,7 @@ class BlockingCalls:
         try:
             yield (poll := Poll(self._waiters, wait.step, timeout_s, getattr(wait, "read_reply", None)))
             if not poll.is_done and getattr(wait, "expects_reply", False):
-                yield self._until(wait.step, _LAST_REPLY_S)
+                yield self._until(wait.step, LAST_REPLY_S)
             return wait.result()
         except BaseException:
             cancel(wait)
@@ -206,18 +205,19 @@ class BlockingCalls:
         """Wait for the acks of the region, or of `to`, and return whether they came. It may block an event loop."""
         if not self._state.can_wait():
             return False
-        stamp = self._state.last_awaited_write()
-        return self._noted(stamp, self.wait(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated"))
+        last = self._state.last_in_ledger()
+        return self._noted(last, to, self.wait(self.acks(None, to, timeout_s, skips), timeout_s, "wait_replicated"))
 
     async def await_region(self, timeout_s: float, to: Reach = "region", skips: Skips = Skips.SLOW) -> bool:
         """As `wait_region`, in trio or asyncio."""
-        stamp = self._state.last_awaited_write()
+        last = self._state.last_in_ledger()
         acks = self.acks(None, to, timeout_s, skips)
-        return self._noted(stamp, await self.await_(acks, timeout_s, "wait_replicated"))
+        return self._noted(last, to, await self.await_(acks, timeout_s, "wait_replicated"))
 
-    def _noted(self, stamp: int, result: Replicated) -> bool:
-        if result.ok:
-            self._state.confirmed = stamp
+    def _noted(self, last: int, to: Reach, result: Replicated) -> bool:
+        """Whether a wait has succeeded. If so, the middleware need not repeat it for the writes up to `last`."""
+        if result.ok and to in ("region", "all"):
+            self._state.ledger.confirmed = last
         return result.ok
 
     def write_confirmed(self, write: Callable[[], T], timeout_s: float, to: Reach = "region") -> T:

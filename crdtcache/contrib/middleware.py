@@ -5,9 +5,6 @@
 
 Django has `crdtcache.contrib.django.CrdtCacheMiddleware`. `ReadYourWritesASGI` and `ReadYourWritesWSGI` lack the probe,
 for an app that has its own, and `crdtcache.contrib.probe` has the probe alone.
-
-Decision: a request counts as a writer if the node has written while it ran. To tell the writes of concurrent requests
-apart, each `set` would have to look up its request. So a request that only reads may wait for a neighbour's write.
 """
 
 from __future__ import annotations
@@ -95,6 +92,7 @@ class ReadYourWritesWSGI:
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
+        files = _watch_files(environ)
         with Writes(environ, self._nodes, self._wait_s) as writes:
             if writes.is_behind:
                 writes.catch_up()
@@ -103,7 +101,8 @@ class ReadYourWritesWSGI:
             finally:
                 if writes.are_new():
                     writes.wait()
-        return _with_waits(body, environ, writes)
+        # The server recognizes lists and files, and sends them faster.
+        return body if isinstance(body, (list, tuple)) or _is_file(body, files) else _Stream(body, writes)
 
 
 class CrdtCacheASGI(ReadYourWritesASGI):
@@ -168,11 +167,34 @@ def _given_or(node: Node[Any, Any] | None, others: Nodes) -> Nodes:
     return others if node is None else lambda: [node]
 
 
-def _with_waits(body: Iterable[bytes], environ: dict[str, Any], writes: Writes) -> Iterable[bytes]:
-    """Lists and file wrappers are not wrapped, because the server recognizes them and sends them faster."""
+class _FileWrapper:
+    """Stands in for a `wsgi.file_wrapper` that is a function, and keeps its last result.
+
+    uWSGI's returns the file itself, so no class tells such a body from a stream.
+    """
+
+    def __init__(self, wrap: Callable[..., object]) -> None:
+        self._wrap = wrap
+        self.body: object = None
+
+    def __call__(self, *args: object, **kwargs: object) -> object:
+        self.body = self._wrap(*args, **kwargs)
+        return self.body
+
+
+def _watch_files(environ: dict[str, Any]) -> type | _FileWrapper | None:
+    """The server's `wsgi.file_wrapper`, in a form by which `_is_file` can recognize its results."""
     files = environ.get("wsgi.file_wrapper")
-    is_whole = isinstance(body, (list, tuple)) or (isinstance(files, type) and isinstance(body, files))
-    return body if is_whole else _Stream(body, writes)
+    if files is None or isinstance(files, type):
+        return files
+    environ["wsgi.file_wrapper"] = watched = _FileWrapper(files)
+    return watched
+
+
+def _is_file(body: object, files: type | _FileWrapper | None) -> bool:
+    if isinstance(files, _FileWrapper):
+        return body is files.body
+    return files is not None and isinstance(body, files)
 
 
 class _Stream:
@@ -187,9 +209,4 @@ class _Stream:
         self.close: Callable[[], object] = getattr(body, "close", lambda: None)
 
     def __iter__(self) -> Iterator[bytes]:
-        for number, part in enumerate(self._body):
-            if not number and self._writes.are_new():
-                self._writes.wait()
-            yield part
-        if self._writes.are_new():
-            self._writes.wait()
+        return self._writes.stream(self._body)

@@ -6,10 +6,19 @@
 #define LONGEST_SPAN_S ((int64_t)1 << 32) /* 136 years */
 #define LONGEST_WIDE_TEXT 8192 /* characters */
 
+/* Whether the caller serves the web request that has asked for the permit, or both serve none. */
+static bool is_holder(const FastPath *fast)
+{
+    PyObject *own = NULL;
+    bool is_same = PyContextVar_Get(fast->objects[OWN_WRITES], NULL, &own) == 0 && own == fast->objects[HOLDER];
+    Py_XDECREF(own);
+    return is_same;
+}
+
 static bool has_permit(const FastPath *fast)
 {
     return fast->permit_epoch == LOCK_OF(fast)->epoch && LOCK_OF(fast)->depth == 0 && fast->batch != NULL
-           && fast->batch->count < BATCH && table_of(fast) != NULL;
+           && fast->batch->count < BATCH && table_of(fast) != NULL && is_holder(fast);
 }
 
 /* Ask Python for a permit. Each native write earns one credit, and each permit costs WORTH_PERMIT. Without enough
@@ -259,11 +268,12 @@ PyObject *fast_allow(FastPath *fast, PyObject *arguments)
 {
     Permit permit;
     PyObject *given[LAST_TTL];
-    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLpppKK)O!OO:allow", &permit.origin, &permit.last, &permit.step,
+    if (!PyArg_ParseTuple(arguments, "(KKKiO!O!iKKLLpppKK)O!OOO:allow", &permit.origin, &permit.last, &permit.step,
                           &permit.shift, &PyDict_Type, &given[SPECIAL], &PyDict_Type, &given[WATCHED], &permit.evictions,
                           &permit.oldest_victim, &permit.newest_victim, &permit.largest_victim, &permit.most_ghost_bytes,
                           &permit.forgets, &permit.frees_bytes, &permit.keeps_values, &permit.least_as_of,
-                          &permit.longest_load, &PyTuple_Type, &given[SUBSCRIBED], &given[DRIVER], &given[RANDOM]))
+                          &permit.longest_load, &PyTuple_Type, &given[SUBSCRIBED], &given[DRIVER], &given[RANDOM],
+                          &given[HOLDER]))
         return NULL;
     if (LOCK_OF(fast)->depth == 0 || LOCK_OF(fast)->needs_flush)
         return PyErr_Format(PyExc_RuntimeError, "a permit is given under the lock, after the last flush");
@@ -272,7 +282,7 @@ PyObject *fast_allow(FastPath *fast, PyObject *arguments)
     fast->batch->count = fast->batch->displaced_count = 0;
     permit.evictions = Py_MIN(permit.evictions, BATCH);
     fast->permit = permit;
-    for (int i = SPECIAL; i <= RANDOM; i++)
+    for (int i = SPECIAL; i <= HOLDER; i++)
         Py_XSETREF(fast->objects[i], Py_NewRef(given[i]));
     fast->permit_epoch = LOCK_OF(fast)->epoch + 1;
     Py_RETURN_NONE;

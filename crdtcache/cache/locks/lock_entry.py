@@ -16,6 +16,7 @@ import re
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import product
 from math import inf
 from typing import Any, Final, NamedTuple, Protocol
@@ -230,7 +231,7 @@ class LockEntry:
 
         if self._waiting.has_left() or state.disabled:
             return False
-        if not state.change(touch, False, (self._own,)):
+        if not state.change(partial(state.unawaited, touch), False, (self._own,)):
             return state.cluster.touch_reservation(self._own, grant.version, min(state.wall_ms() + ttl_ms, MAX_MS))
         # A follower has only queued the touch. Its upstream answers a call after it has applied the writes before it.
         return not (state.remote.exists and state.driver is not None) or state.rpc("sync") is not None

@@ -2,5 +2,5 @@
 
 `node_state` has the one way to change it, under the `node_lock`. `hot_keys` samples the lookups, and `lost_values`
 remembers the evicted values that nobody has. `missing_start` and `use_after_close` warn of a node that is used while it
-does not run.
+does not run. The `write_ledger` knows which web responses must wait for a write.
 """

@@ -30,6 +30,7 @@ from crdtcache.cache.state.lost_values import LostValues, may_be_lost
 from crdtcache.cache.state.missing_start import MissingStart
 from crdtcache.cache.state.node_lock import Postponed, new_lock
 from crdtcache.cache.state.use_after_close import UseAfterClose
+from crdtcache.cache.state.write_ledger import WriteKind, WriteLedger
 from crdtcache.config.times_and_sizes import Missing
 from crdtcache.core.batched_writes import Batches
 from crdtcache.core.clock import NEVER, Reading
@@ -41,6 +42,7 @@ from crdtcache.core.table import new_table
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CrdtCacheError, StateError
 from crdtcache.native import compiled
+from crdtcache.process import own_writes
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.fork_hooks import notice, same_process
@@ -70,14 +72,12 @@ class NodeState:
 
     __slots__ = (
         "_flush",
-        "_unawaited",
         "_unsaved",
         "backend",
         "batches",
         "can_wait",
         "clock",
         "cluster",
-        "confirmed",
         "countdown",
         "disabled",
         "driver",
@@ -86,6 +86,7 @@ class NodeState:
         "hits",
         "interrupts",
         "is_heard",
+        "ledger",
         "listening",
         "lock",
         "lost",
@@ -148,9 +149,7 @@ class NodeState:
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)
         self.disabled = 0  # blocks of `with disabled()` that have not ended
         self.hits = self.misses = self.writes = 0
-        self._unawaited = 0, 0  # the stamp of the last `unawaited` write, and that of the last other write before it
-        #: The `last_awaited_write` at the start of the last wait that the region has confirmed.
-        self.confirmed = 0
+        self.ledger: Final = WriteLedger(backend)
         self.usage: Final = Usage(self.lock)
         #: The lookups until the next sample for the hot keys. Sampling begins when the node starts.
         self.until_sample = NEVER_SAMPLED
@@ -174,21 +173,14 @@ class NodeState:
         with self.lock:
             return self.backend.written
 
-    def last_awaited_write(self) -> int:
-        """The stamp of the last own write for which a web response must wait."""
+    def last_in_ledger(self) -> int:
+        """The number that the `ledger` has given to the last change or result."""
         with self.lock:
-            stamp = self.backend.written_stamp()
-            return self._unawaited[1] if stamp == self._unawaited[0] else stamp
+            return self.ledger.update()
 
     def unawaited(self, change: Callable[[Reading], T], reading: Reading) -> T:
-        """Under the lock: make a `change` for which no web response waits, because no host shows a wrong value without.
-
-        A later wait of this process covers it all the same, since an ack stands for all earlier writes.
-        """
-        before = self.last_awaited_write()
-        result = change(reading)
-        self._unawaited = self.backend.written_stamp(), before
-        return result
+        """Under the lock: make a `change` that is only upkeep, so that no web response waits for it."""
+        return self.ledger.run(WriteKind.UPKEEP, change, reading)
 
     def use_fast_path(self, fast_path: compiled.FastPath, flush: Callable[[], None]) -> None:
         """Let `fast_path` read and write the table. `flush` accounts for its writes."""
@@ -218,6 +210,7 @@ class NodeState:
         """Switch to the backend of `replica`, or without one to that of a follower. The caller holds the lock."""
         self.replica, self.batches = replica, replica.batches if replica is not None else None
         self.backend, self.remote = backend, remote
+        self.ledger.use_backend(backend)
         self._note_join()
         self.usage.watch(self.replica)
         backend.listening = self.listening
@@ -257,7 +250,11 @@ class NodeState:
         try:
             with self.lock:
                 backend = self.backend
+                if (own := own_writes.in_context.get()) is not None:
+                    self.ledger.update()
                 version = _new_version(Version, (backend.write(key, stored, expires_at, wall_ms), backend.origin))
+                if own is not None:
+                    self.ledger.enter(WriteKind.CHANGE, own)
                 self.writes += 1
                 if self.listening:
                     backend.take_events()
@@ -331,6 +328,8 @@ class NodeState:
             return instead
         if self.disabled:
             return instead
+        if own_writes.running:
+            change = partial(self.ledger.run, WriteKind.CHANGE, change)
         try:
             if since is not None:
                 result = self.decide_by_versions(change, keys, since, full_wait=full_wait, notifies=True)

@@ -7,7 +7,7 @@ from typing import Any
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction
 from django.conf import settings
-from django.http import HttpResponse
+from django.http import FileResponse, HttpResponse, StreamingHttpResponse
 from django.urls import get_resolver
 from django.utils.log import log_response
 
@@ -38,18 +38,18 @@ class ReadYourWritesMiddleware:
             if writes.is_behind:
                 writes.catch_up()
             response = self._get_response(request)
-        if writes.are_new():
-            writes.wait()
-        return response
+            if writes.are_new():
+                writes.wait()
+        return _with_waits(response, writes)
 
     async def _serve(self, request: Any) -> Any:
         with self._writes_of(request) as writes:
             if writes.is_behind:
                 await writes.acatch_up()
             response = await self._get_response(request)
-        if writes.are_new():
-            await writes.await_()
-        return response
+            if writes.are_new():
+                await writes.await_()
+        return _with_waits(response, writes)
 
     def _writes_of(self, request: Any) -> Writes:
         environ_or_scope = getattr(request, "environ", None) or getattr(request, "scope", {})
@@ -73,6 +73,16 @@ class CrdtCacheMiddleware(ReadYourWritesMiddleware):
         if request.path_info != PATH:
             return super().__call__(request)
         return _aprobe(request) if self._is_async else _probe(request)
+
+
+def _with_waits(response: Any, writes: Writes) -> Any:
+    """Let a streamed body wait for the writes of its producer. A file stays as it is, so that the server sends it."""
+    if not isinstance(response, StreamingHttpResponse):
+        return response
+    if not isinstance(response, FileResponse) or response.file_to_stream is None:
+        stream = writes.astream if response.is_async else writes.stream
+        response.streaming_content = stream(response.streaming_content)
+    return response
 
 
 def _probe(request: Any) -> Any:

@@ -2,28 +2,35 @@
 
 Until then the adapters leave their waits after deletes and saves to it, so 25 invalidations cost one round trip.
 
-Decision: no response waits for a result that a cached function has stored after a miss. A host that lacks it runs the
-function, and an invalidation beats it in any order (`load_order`). Only a scan and a `refresh` must have heard of
-it (`Scans.hear_region`). Refused: the same for a `set` after a missed `get`, which may begin a cart.
+Decision: a request that only reads does not wait for the results of its misses. A host that lacks one runs the
+function, and an invalidation beats it in any order. Only a scan and a `refresh` need it (`cache.results_in_transit`).
+Refused: the same for a `set` after a missed `get`, which may begin a cart.
+
+Decision: a request with an unsafe method, such as POST, waits for all that its process has written meanwhile. It may
+have left its write to a task that another request has started, as to a queue that saves in batches.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from typing import Any, Self, TypeAlias
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
+from typing import Any, Final, Self, TypeAlias
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Reach
-from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes, send_writes
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.own_writes import OwnWrites
 from crdtcache.process.steps import await_
 from crdtcache.timeouts import TIMEOUTS
 
 Nodes: TypeAlias = Callable[[], list[Node[Any, Any]]]
 """Returns the nodes that a middleware looks after. A request may add one, by the first use of an adapter."""
+
+_SAFE_METHODS: Final = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "QUERY"))
 
 
 class Writes:
@@ -35,27 +42,43 @@ class Writes:
     Most requests need no wait. So a middleware asks `is_behind` and `are_new` first, which cost little.
     """
 
-    __slots__ = ("_nodes", "_outer", "_request", "_scope", "_stamps", "_to", "_wait_s", "is_behind", "takes_waits")
+    __slots__ = (
+        "_nodes",
+        "_outer",
+        "_owing",
+        "_own",
+        "_request",
+        "_scope",
+        "_since",
+        "_to",
+        "_wait_s",
+        "is_behind",
+        "takes_waits",
+    )
 
     def __init__(self, request: request_scope.Request, nodes: Nodes, wait_s: float) -> None:
         self._request = request
         self._nodes = nodes
         self._wait_s = wait_s
         self._to: Reach = "region"
+        self._own = OwnWrites()
         # For each node of the process, its last write that needs no wait. Most requests never have to ask `nodes`.
-        self._stamps = last_writes()
+        self._since = last_writes()
+        self._owing: list[NodeState] = []  # the nodes for which `are_new` has found that a wait is due
         self.takes_waits = True
         #: Whether the request must begin with a `catch_up`.
-        self.is_behind = is_on_slow_host(self._stamps)
+        self.is_behind = is_on_slow_host(self._since)
 
     def __enter__(self) -> Self:
         self._scope = scope = request_scope.begin(self._request, self)
         self._outer = scope.writes
         scope.writes = self
+        self._own.__enter__()
         return self
 
     def __exit__(self, *_: object) -> None:
         self.takes_waits = False
+        self._own.__exit__()
         self._scope.writes = self._outer
         request_scope.end(self._scope, self)
 
@@ -78,19 +101,32 @@ class Writes:
             self._to = to
         return True
 
-    def hold_s(self) -> float:
-        """How long the last write may wait for the end of the request. The results of misses are less urgent."""
-        if not self.takes_waits:
-            return 0.0
-        return TIMEOUTS.shared_frame_s if last_writes() == self._stamps else TIMEOUTS.held_write_s
-
     def are_new(self) -> bool:
-        """Whether a node has written since the last wait. From now on, adapters wait by themselves."""
-        self.takes_waits = False
-        if last_writes() != self._stamps:
+        """Whether the response has to `wait` for writes since the last call. From now on, adapters wait themselves."""
+        self.takes_waits = self._own.will_send = False
+        before = self._since
+        self._since = last_writes()
+        if self._since == before:
+            return False
+        for state in self._since:
+            since = before.get(state, 0)
+            if self._must_wait(state, since):
+                self._owing.append(state)
+            elif state.ledger.last_result > since and state.remote.exists and state.driver is not None:
+                state.driver.flush()  # a roll call finds only the results that a replica has
+        return bool(self._owing)
+
+    def _must_wait(self, state: NodeState, since: int) -> bool:
+        """Whether the response waits for one of the writes of a node after the number `since`."""
+        ledger = state.ledger
+        if self._to == "region":  # a call may have waited already, as a log-in does
+            since = max(since, ledger.confirmed)
+        method = self._request.get("REQUEST_METHOD") or self._request.get("method", "GET")
+        if method not in _SAFE_METHODS:
+            return ledger.last > since
+        if max(self._own.changes.get(id(ledger), 0), ledger.last_unassigned) > since:
             return True
-        send_writes(self._stamps)
-        return False
+        return ledger.last_result > since and not state.cluster.region_calls_roll()
 
     def wait(self) -> None:
         """Wait until the region has the writes that `are_new`."""
@@ -106,15 +142,38 @@ class Writes:
                 await Internals(node).waiting.await_region(self._wait_s, self._to)
 
     def _take_writers(self) -> list[Node[Any, Any]]:
-        before, self._stamps = self._stamps, last_writes()
-        writers = [node for node in self._nodes() if self._is_unconfirmed(node, before.get(node, 0))]
-        send_writes(self._stamps.keys() - writers)
-        return writers
+        owing = self._owing
+        self._owing = []
+        return [node for node in self._nodes() if Internals(node).waiting.state in owing]
 
-    def _is_unconfirmed(self, node: Node[Any, Any], before: int) -> bool:
-        """False if a call has already waited for the last write, as a log-in does."""
-        stamp = self._stamps.get(node, 0)
-        return stamp != before and (self._to != "region" or stamp != Internals(node).waiting.state.confirmed)
+    def stream(self, body: Iterable[bytes]) -> Iterator[bytes]:
+        """The parts of `body`, whose producer may write too. It waits before the first part, and before the end."""
+        parts = iter(body)
+        is_first = True
+        while True:
+            with self._own:
+                try:
+                    part = next(parts)
+                except StopIteration:
+                    break
+            if is_first and self.are_new():
+                self.wait()
+            is_first = False
+            yield part
+        if self.are_new():
+            self.wait()
+
+    async def astream(self, body: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+        """As `stream`, in an event loop. The headers have left before the first part, so it waits only at the end."""
+        parts = aiter(body)
+        while True:
+            with self._own:
+                part = await anext(parts, None)
+            if part is None:
+                break
+            yield part
+        if self.are_new():
+            await self.await_()
 
 
 # The futures of the requests that have joined a wait which has yet to begin, by its loop, node, timeout and reach.

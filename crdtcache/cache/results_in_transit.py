@@ -1,0 +1,71 @@
+"""Lets a scan or a `refresh` wait for the results that earlier requests have stored on other hosts.
+
+Their responses have not waited for the region. So `cache_clear` would overlook such a result, and a `refresh` would
+lose to it if the clock of its host is ahead. An invalidation needs no wait, since it beats a load in any order.
+
+Decision: only while this process serves a request under the middleware. A job does not follow a response, so it races
+with running loads anyway, and one that refreshes a million keys should not make a round trip for each.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from crdtcache.cache.interfaces.cluster_view import Skips
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.clock import Reading
+from crdtcache.core.spread import roll_call
+from crdtcache.core.waits import Wait, cancel
+from crdtcache.errors import ConfigError
+from crdtcache.process import own_writes
+from crdtcache.process.steps import Poll, StepsTo, await_, block
+from crdtcache.timeouts import LAST_REPLY_S, WAIT_S
+
+
+class ResultsInTransit:
+    """The step that waits for those results, by a roll call (W11). A request makes at most one on each node."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+
+    def may_exist(self) -> bool:
+        """Whether the caller has to wait. One outside a request may work for a request, as a thread pool does."""
+        state = self._state
+        if not own_writes.running or state.driver is None or state.disabled or state.interrupts():
+            return False
+        own = own_writes.current()
+        return own is None or id(state.ledger) not in own.heard
+
+    def block(self) -> None:
+        """Wait in this thread, unless it runs the network itself."""
+        if self.may_exist() and self._state.can_wait():
+            block(self._call_roll())
+
+    async def await_(self) -> None:
+        """Wait in trio or asyncio."""
+        if self.may_exist():
+            await await_(self._call_roll())
+
+    def _call_roll(self) -> StepsTo[None]:
+        state = self._state
+        state.use()
+        call = state.change_now(partial(state.unawaited, self._delete_key), 0)
+        # A slow host is not skipped, because its results take longest.
+        yield from self._finish(state.cluster.replicated(None, "region", WAIT_S, skips=Skips.STALLED))
+        with suppress(ConfigError):  # an upstream up to 0.10.0, beside which responses wait for their results
+            yield from self._finish(state.cluster.named_writes(call, WAIT_S))
+        if (own := own_writes.current()) is not None:
+            own.heard += (id(state.ledger),)
+
+    def _delete_key(self, reading: Reading) -> int:
+        version, _ = self._state.backend.delete(roll_call.KEY, reading)
+        return version.stamp
+
+    def _finish(self, wait: Wait[object]) -> StepsTo[None]:
+        try:
+            yield Poll(self._state.waiters, wait.step, WAIT_S + LAST_REPLY_S)
+            wait.result()
+        except BaseException:
+            cancel(wait)
+            raise

@@ -1,0 +1,61 @@
+"""Tells to which web request a write belongs. Only a request under the middleware has such a record.
+
+It is apart from the `request_scope`, because it also covers a streamed body, which is produced after that has ended.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from crdtcache.context_variables import assign
+
+
+class OwnWrites:
+    """The changes of one request. Inside its `with`, they are noted here, also by the tasks that the request starts.
+
+    A node is named by the `id` of its `cache.state.write_ledger`, so that a leftover context keeps no node alive.
+    """
+
+    __slots__ = ("_outer", "changes", "heard", "will_send")
+
+    def __init__(self) -> None:
+        #: For each node, the number that its ledger has given to the request's last change.
+        self.changes: dict[int, int] = {}
+        #: The nodes that have made a roll call since the request began (`cache.results_in_transit`).
+        self.heard: tuple[int, ...] = ()
+        #: Whether the middleware has yet to send and await the writes, before the headers of the response.
+        self.will_send = True
+        self._outer: OwnWrites | None = None
+
+    def __enter__(self) -> None:
+        outer = in_context.get()
+        self._outer = outer if outer in running and outer is not self else None
+        running.add(self)
+        assign(in_context, self)
+
+    def __exit__(self, *_: object) -> None:
+        running.discard(self)
+        if self._outer is not None and in_context.get() is self:
+            assign(in_context, self._outer)
+        self._outer = None
+
+    def note_change(self, node: int, number: int) -> None:
+        """Note a change, also for a middleware further out, which may look after other nodes."""
+        record: OwnWrites | None = self
+        while record is not None and record.changes.get(node) != number:
+            record.changes[node] = number
+            record = record._outer  # noqa: SLF001 - of this class
+
+
+running: Final[set[OwnWrites]] = set()
+"""The records of the requests that this process is serving."""
+
+in_context: Final[ContextVar[OwnWrites | None]] = ContextVar("crdtcache_writes", default=None)
+"""It may hold the record of a request that has ended."""
+
+
+def current() -> OwnWrites | None:
+    """The record of the caller's request; None outside a request, and in a thread that lacks its context."""
+    own = in_context.get()
+    return own if own in running else None
