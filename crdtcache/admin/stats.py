@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.core.report import STATS
+from crdtcache.core.stats import REPLICA_STATS
 from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.server import PortCounts
 
 
-def stats_of(state: NodeState, loads: LoaderApi, port_counts: object) -> dict[str, int]:
+def stats_of(state: NodeState, loads: LoaderApi, port_counts: PortCounts) -> dict[str, int]:
     """All counts and sizes. `port_counts` has the hits, misses and writes of clients on the node's ports."""
     state.refuse_interrupt("stats()")
     with state.lock:
-        counts = dict.fromkeys(STATS, 0) | state.stats()
+        counts = dict.fromkeys(REPLICA_STATS, 0) | state.stats()
     hits, misses = state.lookups()
-    own = {
-        "hits": hits,
-        "misses": misses,
+    return {
+        "hits": hits + port_counts.hits,
+        "misses": misses + port_counts.misses,
         "fetched": state.usage.fetches,
-        "writes": state.writes,
+        "writes": state.writes + port_counts.writes,
         "unreadable": loads.reader.unreadable,
+        "unstored": loads.outcomes.unstored,
+        "unstored_in_transaction": loads.outcomes.unstored_in_transaction,
+        "stale_answers": loads.outcomes.stale_answers,
+        "failed_renewals": loads.outcomes.failed_refreshes,
+        "handlers_failed": state.subscriptions.failed,
+        **counts,
     }
-    for name in "hits", "misses", "writes":
-        own[name] += getattr(port_counts, name)
-    own |= {"unstored": loads.outcomes.unstored, "unstored_in_transaction": loads.outcomes.unstored_in_transaction}
-    own |= {"stale_answers": loads.outcomes.stale_answers, "failed_renewals": loads.outcomes.failed_refreshes}
-    own |= {"handlers_failed": state.subscriptions.failed}
-    return {**own, **counts}

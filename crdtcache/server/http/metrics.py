@@ -1,14 +1,15 @@
 """The numbers of a node as Prometheus metrics: base units, counters that end in _total, and no label per key.
 
-Decision: one table with the type and the help of every number in `Node.stats()`. The text format and the collector of
-`crdtcache.contrib.prometheus` are both made from it.
+`core.stats` declares the numbers of `Node.stats()`. The text format and the collector of
+`crdtcache.contrib.prometheus` are both made from `metrics`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
+from crdtcache.core.stats import COUNTERS, GAUGES
 from crdtcache.telemetry.conditions import KINDS, conditions_in
 
 
@@ -19,70 +20,6 @@ class Metric(NamedTuple):
     kind: str
     help: str
     samples: list[tuple[dict[str, str], float]]
-
-
-_COUNTERS: Final = {
-    "hits": "Lookups of this process and its clients that found a value",
-    "misses": "Lookups of this process and its clients that found none",
-    "fetched": "Misses of fetch, adapters and cached functions whose value then came from a disk or another node",
-    "writes": "Writes of this process and its clients",
-    "evicted": "Values dropped for want of room",
-    "expired": "Entries whose time was over",
-    "overwritten": "Writes that lost to a concurrent one",
-    "unreadable": "Reads of values that cannot be decoded here",
-    "unstored": "Results of functions that could not be stored",
-    "unstored_in_transaction": "Results that were not stored because of the transaction of their caller",
-    "stale_answers": "Old results that were served during a refresh or an outage",
-    "failed_renewals": "Refreshes that stored no result",
-    "handlers_failed": "Event handlers that raised",
-    "begun_anew": "New origins after a clock was set back",
-    "compared_unequal": "Comparisons that had to exchange entries",
-    "contexts_sent": "Contexts sent",
-    "duplicates": "Deltas received twice",
-    "entries_received": "Entries received",
-    "entries_sent": "Entries encoded to be sent",
-    "frames_bad": "Unreadable frames, each of which ended its connection",
-    "frames_old": "Outdated frames, each of which ended its connection",
-    "frames_received": "Frames received",
-    "frames_sent": "Frames sent",
-    "gone": "Entries dropped because a peer knew of their removal",
-    "items_sent": "Entries sent, counted for each peer",
-    "links_broken": "Connections given up",
-    "messages_skipped": "Messages of a newer version that were skipped",
-    "parked": "Writes held back because their stamp was ahead of this clock",
-    "parts_sent": "Parts sent of large values, and of values that others fetched",
-    "pruned": "Ended processes dropped from the context",
-    "pulls": "Batches requested after a gap",
-    "rejected": "Writes refused because their stamp was too far ahead",
-    "sessions": "Comparisons with a peer that moved entries",
-    "sessions_equal": "Comparisons with a peer that found nothing",
-    "sessions_incomplete": "Comparisons that left something open",
-    "sessions_limited": "Comparisons stopped at their limit",
-    "sessions_stuck": "Comparisons that made no progress",
-    "slices_made": "Batches of entries sent",
-    "slices_received": "Batches of entries received",
-    "too_old": "Requested batches that the log no longer had",
-    "versions_ahead": "Writes whose version was sent ahead of the value, on a slow connection to another region",
-    "unsafe_gc": "Deletes forgotten too early, for want of room",
-    "rounds": "Rounds in which old keys of evicted values were forgotten",
-    "forgotten": "Keys forgotten in rounds",
-    "refused_late": "Late writes dropped because a newer one may have been forgotten",
-    "counters_dropped": "Counters deleted for want of room",
-}
-_GAUGES: Final = {
-    "live": ("values", "Values in memory"),
-    "visible": ("keys", "Keys, including evicted and just expired ones; a counter counts once for each writer"),
-    "dead": ("tombstones", "Deleted entries that are still remembered"),
-    "bytes": ("memory_bytes", "Memory of values and index"),
-    "ghost_bytes": ("evicted_key_bytes", "Memory of the keys of evicted values"),
-    "dead_bytes": ("tombstone_bytes", "Memory of tombstones"),
-    "counter_bytes": ("counter_bytes", "Memory of counters"),
-    "members": ("members", "Members of the cluster that are known"),
-    "links_up": ("connections", "Connections to other nodes"),
-    "origins": ("origins", "Processes in the context"),
-    "dots": ("dots", "Accounted writes beyond a gap"),
-    "log_records": ("log_records", "Writes in the log"),
-}
 
 
 def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -129,9 +66,9 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield by_region("received_bytes_total", "counter", "Bytes received from peers, by region", "received_bytes")
     limit = None if status["partial"] else status["settings"]["max_bytes"]
     yield Metric("crdtcache_memory_limit_bytes", "gauge", "The max_bytes of a replica", [({}, limit)] if limit else [])
-    for stat, (name, text) in _GAUGES.items():
-        yield one(name, "gauge", text, stats[stat])
-    for stat, text in _COUNTERS.items():
+    for stat, (name, text) in GAUGES.items():
+        yield one(name, "gauge", text, stats.get(stat, 0))
+    for stat, text in COUNTERS.items():
         yield one(f"{stat}_total", "counter", text, stats.get(stat, 0))  # a worker may run an older release
 
 
