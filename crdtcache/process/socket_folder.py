@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import socket
 import stat
-import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
 
 from crdtcache.process.platforms import unix_user
+from crdtcache.process.temporary_folder import temporary_folder
 from crdtcache.timeouts import TIMEOUTS
 
 
@@ -22,7 +22,8 @@ def directory(user: int | None = None) -> Path:
 
     Raises `Unsupported`, an OSError, on a system without Unix sockets.
     """
-    return Path(tempfile.gettempdir()) / f"crdtcache-{unix_user() if user is None else user}"
+    own = f"crdtcache-{unix_user()}"
+    return temporary_folder(own) / (own if user is None else f"crdtcache-{user}")
 
 
 def own_directory() -> Path:

@@ -70,8 +70,13 @@ def _barriers(authority: Ed25519PrivateKey, tag: bytes, accepted: bytes) -> Cred
     own = Ed25519PrivateKey.generate()
     shown = _signed(own, x509.Name([]), authority, ca=False).public_bytes(Encoding.PEM)
     key = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    with _file(shown + key) as path:
-        server, client = (_context(path, None, accepted, server=server) for server in (True, False))
+
+    def context_for(*, server: bool) -> ssl.SSLContext:
+        with _file(shown) as cert_path, _file(key) as key_path:
+            return _context(cert_path, key_path, accepted, server=server)
+
+    server = context_for(server=True)
+    client = context_for(server=False)
     return Credentials("secret=", (tag,), server, client, session=family_session(server, client))
 
 
@@ -97,14 +102,10 @@ def _signed(key: Ed25519PrivateKey, name: x509.Name, authority: Ed25519PrivateKe
 
 @contextmanager
 def _file(content: bytes) -> Iterator[str]:
-    """A path to `content`, which `ssl` wants for a key: in memory where the system can, so no disk ever stores it."""
-    number = -1
-    if hasattr(os, "memfd_create") and Path("/proc/self/fd").exists():
-        with suppress(OSError):  # a container may forbid memfd_create; a temporary file is used then
-            number = os.memfd_create("crdtcache")
-    if number >= 0:
+    """A path at which `ssl` can read `content` once: in memory where the system can, so no disk ever stores a key."""
+    if Path("/proc/self/fd").exists():
+        number = _in_memory(content)
         try:
-            os.write(number, content)
             yield f"/proc/self/fd/{number}"
         finally:
             os.close(number)
@@ -113,6 +114,19 @@ def _file(content: bytes) -> Iterator[str]:
             path = Path(folder, "key.pem")
             path.write_bytes(content)
             yield str(path)
+
+
+def _in_memory(content: bytes) -> int:
+    """The descriptor of a file in memory with `content`, or of a pipe if the system forbids or limits such files."""
+    if hasattr(os, "memfd_create"):
+        with suppress(OSError), os.fdopen(os.memfd_create("crdtcache"), "wb") as file:
+            file.write(content)
+            file.flush()
+            return os.dup(file.fileno())
+    reading_end, writing_end = os.pipe()
+    with os.fdopen(writing_end, "wb") as pipe:
+        pipe.write(content)
+    return reading_end
 
 
 def _context(cert: str, key: str | None, authorities: bytes | str, *, server: bool) -> ssl.SSLContext:
