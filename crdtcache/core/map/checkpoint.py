@@ -41,6 +41,7 @@ class Accounted(NamedTuple):
     hosts: int = 0  # how many hosts were up when the replica was last ready, or 0 if it never was; rule "restored" (R3)
     untrusted: tuple[tuple[int, int], ...] = ()  # the untrusted periods (B2) of `partition_ttl`
     origin: int = 0  # the process that saved it, which has ended (M4) once another one has its folder
+    ready_offset_ms: int = 0  # when the replica was last ready, counted from `stamp`; rule "restored" (R3)
 
     def copied_by(self, origin: int) -> Accounted:
         """This context for the process `origin`, which starts from a copy while the saving process lives on.

@@ -20,7 +20,7 @@ from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
-from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED
 
 _LIST: Final = "SHA256SUMS"
 _UNFINISHED: Final = ".unfinished"
@@ -82,6 +82,8 @@ def clusters_in(folder: Path) -> list[Path]:
         subfolders[:] = sorted(name for name in subfolders if name not in _IGNORED and not name.startswith(SCRATCH))
         if ENTRIES in files:
             found.append(Path(parent).relative_to(folder))
+        elif OUTDATED in files:
+            raise BadCopy(f"{parent} has missed writes, so nothing was copied: let its node save again")
     if not found:
         raise BadCopy(f"there is no {ENTRIES} in or below {folder}, so nothing was copied")
     return found

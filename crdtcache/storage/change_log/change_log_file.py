@@ -29,7 +29,9 @@ from crdtcache.storage.change_log.disk_format import FORMAT
 from crdtcache.storage.sqlite_file import SqliteFile
 from crdtcache.timeouts import TIMEOUTS
 
-ENTRIES, _ASIDE = "cache.db", "aside.db"
+ENTRIES = "cache.db"
+OUTDATED = "outdated.db"  # the name of a file that has missed writes (`saving.outdated_folder`)
+_ASIDE = "aside.db"
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
 _SLACK_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log

@@ -25,8 +25,8 @@ That item, or nil, may be followed by one byte for each key. 1 says that the ent
 value is in the value log (`segment_file`), and was in memory. Releases before 0.8.0 take such a value for evicted.
 Those bytes, or nil, may be followed by a list of keys whose values were in memory, but not in use.
 
-The context is `[stamp, clear version, prune point, [[origin, last, now], ...], dots, isolated, since]`. The last
-item is optional.
+The context is `[stamp, clear version, prune point, [[origin, last, now], ...], dots, isolated]`. The further
+fields of `Accounted` may follow, in its order.
 
 A reader ignores extra items at the end of a row's two lists, of its columns and of the context, so adding one keeps the
 format. Any other change raises `FORMAT`, and keeps a reader for the earlier formats. `tests/compat` holds golden files.
@@ -231,7 +231,7 @@ def encode_accounted(accounted: Accounted) -> bytes:
     if accounted.since or accounted.hosts or accounted.untrusted or accounted.origin:
         items += [accounted.since, accounted.hosts]
     if accounted.untrusted or accounted.origin:
-        items += [accounted.untrusted, accounted.origin]
+        items += [accounted.untrusted, accounted.origin, accounted.ready_offset_ms]
     data: bytes = msgpack.packb(items)
     return data
 
@@ -250,6 +250,7 @@ def decode_accounted(data: bytes) -> Accounted:
         hosts=more[2] if len(more) > 2 and more[2].__class__ is int else 0,
         untrusted=tuple((int(start), int(end)) for start, end in more[3]) if len(more) > 3 else (),
         origin=int(more[4]) if len(more) > 4 else 0,
+        ready_offset_ms=int(more[5]) if len(more) > 5 else 0,
     )
 
 

@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Final
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
+from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.native import untracked
@@ -64,8 +65,8 @@ class LogWriter:
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
         self._compaction: Compaction | None = None
         self._has_changed = False  # since the compaction began
-        self._clear_version = (0, 0)
-        self._context = b""
+        self._accounted = Accounted(0, (0, 0), 0, [], [])  # of the last checkpoint
+        self._context = b""  # the same, encoded
         self._number = 0  # of the last checkpoint
         keeper.room.begin(database.size)  # a migration may fill the disk before the first save
 
@@ -97,7 +98,7 @@ class LogWriter:
             self._save_with(compaction)
             return self._number
         with self._lock:
-            is_due = self._parts or self._replica.persistence.unsaved(self._clear_version)
+            is_due = self._parts or self._replica.persistence.unsaved(self._accounted.clear_version)
             self._number = self._commits.take()
         if is_due:
             self._has_changed = True
@@ -162,7 +163,7 @@ class LogWriter:
             waiting = self._evicted.waiting()
             self._number = self._commits.take()
         self._context = encode_accounted(checkpoint.accounted)
-        self._clear_version = checkpoint.accounted.clear_version
+        self._accounted = checkpoint.accounted
         changes = parts[0]
         for part in parts[1:]:
             changes |= part
@@ -186,6 +187,8 @@ class LogWriter:
 
         keeper.room.begin(self._database.size)
         is_compact = self._database.save(with_room(), lambda: self._context, outdated_below, anew=anew)
+        with self._lock:
+            self._replica.persistence.note_saved(self._accounted)
         keeper.room.begin(self._database.size)
         keeper.cleaner.retire(self._parts.pop(0))
         return is_compact

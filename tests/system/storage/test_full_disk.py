@@ -5,7 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import re
+import signal
 import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +16,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.timeouts import TIMEOUTS
+from tests.ports import free_port
 from tests.waiting import eventually
 
 
@@ -68,6 +72,63 @@ def test_a_node_starts_with_its_entries_while_the_disk_is_full(small_disk):
     fill(small_disk / "other_program.log")
     with Node(listen=None, path=small_disk / "cache") as node:
         assert node["x"] == 1
+
+
+def production(folder: Path) -> dict[str, str]:
+    """The variables of a single host that saves in `folder`."""
+    address = f"127.0.0.1:{free_port()}"
+    url = f"crdtcache://:{os.urandom(20).hex()}@{address}/shop?preset=production&listen={address}&path={folder}"
+    return {**os.environ, "CRDTCACHE_URL": url}
+
+
+def output_of(variables: dict[str, str], *arguments: str) -> str:
+    command = [sys.executable, "-B", *arguments]
+    return subprocess.run(command, env=variables, stdout=subprocess.PIPE, text=True, timeout=90, check=True).stdout
+
+
+@pytest.mark.slow
+def test_a_new_worker_and_the_command_find_the_replica_in_a_full_tmpdir(small_disk, monkeypatch):
+    with tempfile.TemporaryDirectory() as roomy:
+        short = Path(roomy, "t")  # the folder of pytest is too long for a socket
+        short.symlink_to(small_disk)
+        monkeypatch.setattr(tempfile, "tempdir", str(short))
+        variables = production(Path(roomy, "cache")) | {"TMPDIR": str(short), "TEMP": roomy}
+        with Node.from_url(variables["CRDTCACHE_URL"]) as node:
+            assert node.wait_ready(60)
+            replica = node.status()["host"]["full_node"]
+            fill(small_disk / "other_program.log")
+            worker = "import crdtcache; print(crdtcache.connect().status()['host']['full_node'])"
+            assert output_of(variables, "-c", worker).strip() == replica
+            assert replica in output_of(variables, "-m", "crdtcache", "status", "--json")
+
+
+@pytest.mark.slow
+def test_the_first_worker_starts_a_replica_although_no_file_can_grow(tmp_path):
+    with Node(listen=None, path=tmp_path, cluster="shop") as node:
+        node["x"] = 7
+    worker = (
+        "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0)); import crdtcache;"
+        "cache = crdtcache.connect(); cache.wait_ready(60); print(cache.fetch('x'))"
+    )
+    assert output_of(production(tmp_path), "-c", worker) == "7\n"
+    with Node(listen=None, path=tmp_path, cluster="shop") as node:
+        assert node["x"] == 7
+
+
+@pytest.mark.slow
+def test_a_confirmed_log_out_on_a_full_disk_outlasts_a_kill_of_the_replica(small_disk):
+    with Node.from_url(production(small_disk / "cache")["CRDTCACHE_URL"]) as node:
+        assert node.wait_ready(60)
+        node["session"] = "Ada"
+        assert node.wait_replicated(to="region", timeout=30).ok
+        replica = node.status()["host"]["full_node"]
+        fill(small_disk / "other_program.log")
+        node["page"] = os.urandom(100_000)
+        del node["session"]
+        assert node.wait_replicated(to="region", timeout=30).ok
+        os.kill(int(replica.rpartition("-")[2]), signal.SIGKILL)
+        eventually(lambda: any("had missed writes" in text for text in node.status()["conditions"]))
+        assert node.fetch("session") is None
 
 
 @pytest.mark.parametrize("small_disk", [60], indirect=True)

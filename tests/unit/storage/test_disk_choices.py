@@ -95,9 +95,10 @@ def test_a_start_that_cannot_open_a_file_loses_nothing(tmp_path, monkeypatch, na
     monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.01)
     with node_at(tmp_path, **settings) as node:
         assert kinds(node) == ["disk"]
-        node.update(dict.fromkeys(range(100, 130), "evicts what the start has read"))
-        if recovers:
+        if recovers:  # otherwise these writes would leave the folder outdated
+            node.update(dict.fromkeys(range(100, 130), "evicts what the start has read"))
             node.delete(0)
+            eventually(assembly_of(node).roles.disk.commit())
             refused.clear()
             eventually(lambda: node.status()["disk"] == "saving")
             assert lost(node, range(45)) == [0]

@@ -157,6 +157,24 @@ def test_half_of_the_former_hosts_do_without_a_dead_seed(before, after, is_ready
     assert {world[name].joining.ready for name in after} == {is_ready}
 
 
+def test_a_start_that_never_became_ready_leaves_the_disk_as_old_as_it_was():
+    returned = boot("a", disk_of(boot("abc", seeds=())["a"]))
+    returned["a"].operations.put("written at import", 1, 0, returned.reading("a"))
+    world = boot("a", disk_of(returned["a"], 0))
+    world.run(2 * IN_VAIN_MS, 500)
+    assert not world["a"].joining.ready
+
+
+def test_an_idle_replica_saves_every_five_minutes_that_it_is_ready():
+    world = boot("ab", seeds=())
+    persistence = world["a"].persistence
+    persistence.checkpoint()
+    world.run(290_000, 500)
+    assert not persistence.unsaved((0, 0))
+    world.run(20_000, 500)
+    assert persistence.unsaved((0, 0))
+
+
 def test_newcomers_behind_a_firewall_also_wait_after_a_restart():
     world = boot("ab", disk_of(boot("ab")["a"], 0))
     world.run(3 * IN_VAIN_MS, 500)

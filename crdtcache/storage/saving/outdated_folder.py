@@ -1,0 +1,125 @@
+"""Keeps a folder that has missed writes from undoing them at the next start. Rule: "outdated" (S4).
+
+The change log of such a folder is renamed. Values need no care, because each counts only for a key with its version.
+
+Decision: a rename, which needs neither a free block nor an inode. Backups and earlier releases then find no entries
+either. Refused: to keep the entries until a member confirms them. Its disk may have been full too, and it may have
+restarted without the deletes.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import threading
+from contextlib import AbstractContextManager, suppress
+from pathlib import Path
+
+from crdtcache.core.persistence import Persistence
+from crdtcache.process.files import sync_folder
+from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED
+from crdtcache.storage.value_log.log import VALUES
+
+_log = logging.getLogger("crdtcache")
+
+
+class OutdatedMark:
+    """Marks `folder` as outdated at the first write that it misses. Only the process that has locked it may do so.
+
+    `lock` is that of the node. A folder that `is_durable` is never marked: it must keep the changes that it has
+    confirmed, and each of the others has raised `NotSaved`.
+    """
+
+    def __init__(
+        self, folder: Path, persistence: Persistence, lock: AbstractContextManager[object], *, is_durable: bool
+    ) -> None:
+        self._folder = folder
+        self._entries = folder / ENTRIES
+        self._journal = folder / f"{ENTRIES}-wal"
+        self._outdated = folder / OUTDATED
+        self._persistence = persistence
+        self._lock = lock
+        self._is_durable = is_durable
+        self._is_watching = False
+        self._is_set = False
+        self._has_warned = False
+
+    def watch(self) -> None:
+        """Note that changes are not saved from now on."""
+        self._is_watching = not self._is_durable
+
+    def stop_watching(self) -> None:
+        """Note that this process leaves the folder."""
+        self._is_watching = False
+
+    def is_due(self) -> bool:
+        """Whether the folder has missed a write, and is yet to be marked."""
+        if not self._is_watching:
+            return False
+        with self._lock:
+            return self._persistence.is_ahead_of_disk()
+
+    def set(self, *, keeps_rows: bool) -> None:
+        """Mark the folder. Unless it `keeps_rows` for `lift`, the room of the change log is freed."""
+        try:
+            self._entries.replace(self._outdated)
+        except FileNotFoundError:
+            pass  # no entry can return
+        except OSError as error:
+            self._warn(error)
+        else:
+            self._is_set = True
+            with suppress(OSError):
+                sync_folder(self._folder)
+                if not keeps_rows:
+                    self._journal.unlink(missing_ok=True)
+                    os.truncate(self._outdated, 0)
+        self._is_watching = False
+
+    def set_in_background(self, wait_s: float) -> None:
+        """Mark the folder although its disk hangs, which may hold this rename too."""
+        self._is_watching = False
+        thread = threading.Thread(target=lambda: self.set(keeps_rows=True), name="crdtcache outdated", daemon=True)
+        try:
+            thread.start()
+        except (RuntimeError, MemoryError) as error:
+            self._warn(error)
+        else:
+            thread.join(wait_s)
+
+    def _warn(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            text = "%s misses writes, and cannot be marked as outdated (%s): empty it before the next start"
+            _log.warning(text, self._folder, error)
+
+    def lift(self) -> None:
+        """Let this process read the folder that it has marked. It has the missed writes in memory."""
+        if self._is_set:
+            with suppress(FileNotFoundError):
+                self._outdated.replace(self._entries)
+            self._is_set = False
+
+    def clear(self) -> None:
+        """Note that a save has succeeded, so that the folder is current."""
+        self._is_watching = self._has_warned = False
+        if self._is_set:
+            self._outdated.unlink(missing_ok=True)
+            self._is_set = False
+
+    def discard_entries(self, *, with_values: bool) -> bool:
+        """Before the folder is read: remove what an earlier run has marked. Returns whether there was such a mark.
+
+        A change log beside the mark stays. It was begun later, as by an earlier release after a rollback.
+        """
+        self._is_set = False
+        if not self._outdated.exists():
+            return False
+        is_outdated = not self._entries.exists()
+        if is_outdated:
+            self._journal.unlink(missing_ok=True)
+            if with_values:
+                shutil.rmtree(self._folder / VALUES, ignore_errors=True)
+        self._outdated.unlink()
+        return is_outdated
