@@ -14,7 +14,6 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import NamedTuple
 
-from sim import bugs
 from sim.scenarios import load
 from sim.search.sweep import Outcome, one
 
@@ -46,7 +45,6 @@ FOUND_AT_ONCE = (
 class Many(NamedTuple):
     """Results to come."""
 
-    hunts: dict[str, Future[bugs.Detection | None]]
     elsewhere: list[Future[list[str]]]  # traces
     seeds: list[Future[Outcome]]  # of the kitchen sink
 
@@ -61,7 +59,6 @@ def handed_out(executor: Executor) -> Many:
     load()
     halves = range(TWICE // 2), range(TWICE // 2, TWICE)
     return Many(
-        {name: executor.submit(bugs.hunt, name, seeds=40) for name in FOUND_AT_ONCE},
         [executor.submit(traces_elsewhere, half) for half in halves],
         [executor.submit(one, "kitchen-sink", seed) for seed in range(SEEDS)],
     )

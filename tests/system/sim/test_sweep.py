@@ -9,11 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from sim import bugs
 from sim.__main__ import main
 from sim.scenarios import SCENARIOS
 from sim.search.coverage import RULES, table
 from sim.search.sweep import Outcome, one, sweep
-from tests.system.sim.many import SEEDS, TWICE, Many, two_processes
+from tests.system.sim.many import FOUND_AT_ONCE, SEEDS, TWICE, Many, two_processes
 
 # Seen in sweeps only: they need logs and dots that are short and full at the wrong moment.
 RARE = {"O5 no room for a dot: not taken", "repair given up: no progress"}
@@ -72,8 +73,11 @@ def test_every_branch_of_the_rules_is_seen_in_one_of_them(scenarios):
     assert never <= RARE
 
 
-def test_what_is_found_at_once_stays_so(many):
-    found = {name: hunt.result() for name, hunt in many.hunts.items()}
+@pytest.mark.long
+def test_what_is_found_at_once_stays_so():
+    with two_processes() as executor:
+        hunts = {name: executor.submit(bugs.hunt, name, seeds=40) for name in FOUND_AT_ONCE}
+    found = {name: hunt.result() for name, hunt in hunts.items()}
     assert [name for name, hunt in found.items() if hunt is None] == []
     assert all(hunt.invariant in str(hunt) for hunt in found.values())
 
