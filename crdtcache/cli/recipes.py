@@ -13,10 +13,9 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from crdtcache.config.addresses import Address
+from crdtcache.config.host_defaults import PRODUCTION_FACTOR
 
-# The memory of a full replica process in multiples of `max_bytes`, if small values can fill it (docs/memory.md).
-_MEMORY_FACTOR: Final = 3
-_WORKER_BYTES: Final = 400_000_000  # what a container gets beside that, for about four small workers
+_WORKER_BYTES: Final = 400_000_000  # what a container gets beside the replica, for about four small workers
 _STEP_MIB: Final = 64
 
 
@@ -32,13 +31,13 @@ class ServiceFacts(NamedTuple):
     @property
     def memory_mib(self) -> int:
         """The memory limit of its container."""
-        needed = _MEMORY_FACTOR * self.max_bytes + _WORKER_BYTES
+        needed = PRODUCTION_FACTOR * self.max_bytes + _WORKER_BYTES
         return ceil(needed / (_STEP_MIB << 20)) * _STEP_MIB
 
     @property
     def memory_rule(self) -> str:
         """The comment that explains `memory_mib`."""
-        return f"{_MEMORY_FACTOR} times the URL's max_bytes ({self.max_bytes / 1e6:.0f} MB), plus your workers"
+        return f"{PRODUCTION_FACTOR} times the URL's max_bytes ({self.max_bytes / 1e6:.0f} MB), plus your workers"
 
 
 def app_name(cluster: str) -> str:

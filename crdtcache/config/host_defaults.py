@@ -23,6 +23,8 @@ _log = logging.getLogger("crdtcache")
 # The memory of a full replica, in multiples of `max_bytes`: alone, and with shared memory for its workers.
 _OWN_FACTOR: Final = 1.3
 _SHARED_FACTOR: Final = 2.3
+# The same with shared memory if small values can fill it, as with the preset (docs/memory.md).
+PRODUCTION_FACTOR: Final = 3
 
 _found = re.fullmatch(r"gw(\d+)", os.environ.get("PYTEST_XDIST_WORKER", ""))
 WORKER: Final = int(_found[1]) + 1 if _found is not None else 0
@@ -51,10 +53,16 @@ def memory_limit(root: Path = Path("/")) -> int | None:
     return min((limit for limit in limits if limit < 1 << 62), default=None)
 
 
+def memory_factor(*, is_shared: bool, has_maxsize: bool) -> float:
+    """The memory of a full replica, in multiples of `max_bytes`."""
+    if not is_shared:
+        return _OWN_FACTOR
+    return _SHARED_FACTOR if has_maxsize else PRODUCTION_FACTOR
+
+
 @cache
-def beyond_limit(max_bytes: int | None, limit: int | None, *, is_shared: bool) -> str:
+def beyond_limit(max_bytes: int | None, limit: int | None, factor: float) -> str:
     """The warning that a full cache exceeds the container's memory `limit`, or "". It is logged once in a process."""
-    factor = _SHARED_FACTOR if is_shared else _OWN_FACTOR
     if max_bytes is None or limit is None or factor * max_bytes <= limit:
         return ""
     text = (

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.config import argument_checks
-from crdtcache.config.host_defaults import beyond_limit, default_name, memory_limit, own_cluster
+from crdtcache.config.host_defaults import beyond_limit, default_name, memory_factor, memory_limit, own_cluster
 from crdtcache.config.names import bare_name, bare_region
 from crdtcache.config.overflow_url import read_overflow, shown_url
 from crdtcache.config.ports import PortAddress, read_http, read_redis
@@ -239,7 +239,8 @@ class Settings:
 
     def _memory_warning(self) -> str:
         is_shared = bool(self.one_copy_per_host) and not self.follow
-        return beyond_limit(self.max_bytes, memory_limit(), is_shared=is_shared)
+        factor = memory_factor(is_shared=is_shared, has_maxsize=self.maxsize is not None)
+        return beyond_limit(self.max_bytes, memory_limit(), factor)
 
     def shown(self) -> dict[str, Any]:
         """The settings as JSON types, for `status()`: functions by name, the secret masked."""

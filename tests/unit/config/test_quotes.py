@@ -149,6 +149,12 @@ def test_a_full_cache_above_the_limit_is_one_warning_and_a_condition(monkeypatch
     assert caplog.messages == [condition]
 
 
+def test_the_preset_needs_three_times_max_bytes(monkeypatch):
+    monkeypatch.setattr(settings, "memory_limit", lambda: 767_000_000)
+    [condition] = Node.from_url("crdtcache:///shop?preset=production&listen=none").status()["conditions"]
+    assert "takes 3 times max_bytes=256000000" in condition
+
+
 @pytest.mark.parametrize(("typed", "meant"), [("1M", 60), ("6 M", 360)])
 def test_a_capital_m_means_minutes_with_a_warning(setting, typed, meant):
     with pytest.warns(UserWarning, match="minutes, not months"):
