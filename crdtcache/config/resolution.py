@@ -114,9 +114,10 @@ def resolve(
     doubts: list[Doubt] = []
     if not (forced or PRIVATE.items() <= chosen.items()):  # a test run ignores the set-up on purpose
         doubts += _of_url(url_source, chosen, is_local=is_local) if has_url else _of_no_url(url_source, chosen)
-        if not is_second_cache:
+        if url is not None or not is_second_cache:
             doubts += _losses(offers)
-            doubts += _of_hidden_cluster() if is_local and url is not None else ()
+        if url is not None and is_local and not is_second_cache:
+            doubts += _of_hidden_cluster()
     resolution = _with_defaults(offers, doubts, prefix)
     _log_doubts(doubts)
     return resolution.on_this_machine(url_source) if is_local else resolution

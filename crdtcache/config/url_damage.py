@@ -31,7 +31,8 @@ PARAMETERS: Final = (
 
 _NAME: Final = "|".join(PARAMETERS)
 _SWALLOWED: Final = re.compile(rf"({_NAME})=|%(?:25)?(?:26|3[Ff])({_NAME})%(?:25)?3[Dd]")
-_ESCAPED_SEPARATOR: Final = re.compile(r"&amp;|&#(?:0?38|x26);|\\+(?:u0026|x26|u003[dD])|[\\^`]&(?<!:\\&)|\\[?=]")
+_ESCAPED_SEPARATOR: Final = re.compile(r"&amp;|&#(?:0?38|x26);|\\(?:u0026|x26|u003[dD])|[\\^`]&|\\[?=]")
+_WINDOWS_PATH: Final = re.compile(r"=[A-Za-z]:\\[^&]*")  # it may end in a backslash
 _INVISIBLE: Final = r"\x00-\x1f\x7f-\xa0\xad\u200b-\u200f\u2028-\u202f\u2060\ufeff"
 _TYPOGRAPHIC: Final = r"\u2010-\u2015\u2026\u2212"
 _STRAYS: Final = {
@@ -47,7 +48,7 @@ _STRAYS: Final = {
 
 def check_escapes(public: str) -> None:
     """Refuse the separators of HTML, JSON or a shell in `public`, the part of a URL behind its secret."""
-    if found := _ESCAPED_SEPARATOR.search(public):
+    if found := _ESCAPED_SEPARATOR.search(_WINDOWS_PATH.sub("=", public)):
         raise ConfigError(
             f"the URL of a node has {found[0]}, an escape of HTML, JSON or a shell: write plain ?, = and &"
         )
