@@ -23,7 +23,6 @@ from __future__ import annotations
 import functools
 import itertools
 import logging
-import re
 import sys
 import threading
 import weakref
@@ -34,6 +33,7 @@ from typing import Any, Final
 
 from crdtcache.context_variables import assign
 from crdtcache.loading.runs import Run, running
+from crdtcache.loading.transactions.sql import calls_function, first_word, may_write
 from crdtcache.process.event_loops import current_task
 from crdtcache.process.wait import now
 
@@ -51,15 +51,6 @@ Each hook gets the arguments of the decorated call, and calls `enter` on the tra
 """
 
 _of_task: Final[weakref.WeakKeyDictionary[object, tuple[Transaction, ...]]] = weakref.WeakKeyDictionary()
-
-_FIRST_WORD: Final = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*.*?\*/)*+(\w+)", re.DOTALL)
-_READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "RELEASE", "ROLLBACK", "PRAGMA", "VALUES"})
-_TEXT_OR_COMMENT: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
-_WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE|REPLACE\s+INTO)\b", re.IGNORECASE)
-_BEFORE_PARENTHESIS: Final = re.compile(r"""\b(\w+)["`\]]?\s*\(""")
-_HARMLESS: Final = re.compile(
-    r"SELECT|FROM|JOIN|ON|WHERE|AND|OR|NOT|IN|AS|EXISTS|CAST|COALESCE|COUNT|MIN|MAX|SUM|AVG|LOWER|UPPER", re.IGNORECASE
-)
 
 
 class Transaction:
@@ -91,6 +82,10 @@ class Transaction:
         # A change of the cache suggests a write that the statements do not show.
         return self.wrote or (bool(self.changes) and not self.may_be_reload)
 
+    def rejects(self, value: object) -> bool:  # noqa: ARG002
+        """Whether it must read the cached `value` from its database again."""
+        return False
+
     def only_reloads(self) -> bool:
         """Whether it has run only plain queries since a commit of its session, as `session.refresh` does."""
         return self.may_be_reload and self.began_s is not None and not self.is_dirty()
@@ -114,15 +109,11 @@ class Transaction:
         self.enter()
         if self.began_s is None:
             self.began_s = now()
-        first = _FIRST_WORD.match(statement) if isinstance(statement, str) else None
-        word = first[1].upper() if first else ""
-        if word == "ROLLBACK":
+        sql = statement if isinstance(statement, str) else ""
+        if first_word(sql) == "ROLLBACK":
             self.intact = False
-        if word == "WITH" or (word in _READING and ";" in str(statement)):
-            self.wrote = self.wrote or _may_write(str(statement))
-        elif word not in _READING:
-            self.wrote = True
-        if self.may_be_reload and (self.wrote or _calls_function(str(statement))):
+        self.wrote = self.wrote or may_write(sql)
+        if self.may_be_reload and (self.wrote or calls_function(sql)):
             self.may_be_reload = False
 
     def end(self, *, committed: bool) -> None:
@@ -145,18 +136,6 @@ class Transaction:
         if self.may_be_reload and not committed:
             return []
         return [*self.early_saves, *(invalidate for invalidate, _ in changes)]
-
-
-def _may_write(script: str) -> bool:
-    """Whether `script`, a WITH statement or several statements, may write. If in doubt, the answer is True."""
-    starts = map(_FIRST_WORD.match, _TEXT_OR_COMMENT.sub(" ", script).split(";"))
-    words = {start[1].upper() for start in starts if start}
-    return _WRITING.search(script) is not None or not words <= {*_READING, "WITH"}
-
-
-def _calls_function(query: str) -> bool:
-    """Whether `query` may call a function that writes. If in doubt, the answer is True."""
-    return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(query)))
 
 
 def worker_of() -> object | None:
@@ -237,11 +216,11 @@ def at_end(
         each.changes[cache, key] = invalidate, write if len(transactions) == 1 else None
 
 
-def is_changing() -> bool:
-    """Whether an open transaction of the caller has changed any key."""
+def is_in_doubt(value: object) -> bool:
+    """Whether an open transaction of the caller has changed any key, or rejects the cached `value`."""
     for each in entered.get():
-        if each.changes or each.ended:
-            return any(each.changes for each in still_open())
+        if each.changes or each.ended or each.rejects(value):
+            return any(each.changes or each.rejects(value) for each in still_open())
     return False
 
 
