@@ -105,6 +105,9 @@ class Timeouts:
     shared_absence_ms: int = 100
     """For how long after its replica's last turn a worker misses without asking. A stalled replica may lack the key."""
 
+    full_queue_s: float = OUTAGE_S
+    """For how long after the loss of its replica a worker with a half-full queue of writes waits for a new one."""
+
     upstream_ns: int = 1_000_000_000
     """How long a thread of a follower waits for its upstream, which then counts as stalled."""
 

@@ -21,9 +21,11 @@ from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.state.write_ledger import WriteKind
+from crdtcache.cache.state.write_window import WRITE_COST
 from crdtcache.config.times_and_sizes import DEFAULT, MISSING, milliseconds
 from crdtcache.core.batched_writes import Batches, NativeWrites
-from crdtcache.core.entry import Version
+from crdtcache.core.entry import VALUE, Version
+from crdtcache.core.table.budget import weight
 from crdtcache.native import compiled, extension
 from crdtcache.process import own_writes
 from crdtcache.process.fork_hooks import rng, same_process
@@ -111,6 +113,10 @@ class Shortcuts:
         if state.driver is None and state.writes - self._kept_house >= _KEEP_HOUSE:
             self._kept_house = state.writes
             state.keep_house()
+        with state.lock:  # taking it counts the last batch
+            is_due = state.window.is_due
+        if is_due:
+            state.window.pace()
         with state.lock:
             batches, subscribed = state.batches, state.subscriptions.beginnings("set")
             if batches is None or subscribed is None or state.saved is not None or state.postponed:
@@ -138,6 +144,9 @@ class Shortcuts:
         self._batches.flush(batch)
         ledger.enter(WriteKind.RESULT if len(batch.loads) == len(batch.keys) else WriteKind.CHANGE, self._holder)
         self._state.writes += len(batch.keys)
+        # The last value stands for all, because weighing each would take as long as its write.
+        last = self._state.table.entries.get(batch.keys[-1])
+        self._state.window.written += len(batch.keys) * (WRITE_COST + weight(last and last[VALUE]))
         self._fast_path.end_batch()
 
     def _make_room(self) -> None:

@@ -33,6 +33,7 @@ from crdtcache.timeouts import LAST_REPLY_S, TIMEOUTS
 
 T = TypeVar("T")
 
+_MOST_IN_LOOP: Final = 256  # an awaited call with more keys runs in a thread, where the write window can pause it
 _START_S: Final = 0.5  # the time in which another thread or task may still start the node, before a wait warns
 
 
@@ -141,6 +142,8 @@ class BlockingCalls:
         """
         state, own = self._state, [*map(self._converter.as_key, keys)]
         state.use()
+        if state.window.is_due:
+            await await_(state.window.room())
         if own and state.may_settle():
             await self._until(lambda: not state.may_settle(), TIMEOUTS.settle_s).await_()
         with Prefetch(state, own) as prefetch:
@@ -152,22 +155,29 @@ class BlockingCalls:
             await (step := Blocking(change, undo)).await_()
             return step.result
 
-    async def aremove(self, remove: Callable[[], T], keys: Iterable[Any], catch_up: WaitPolicy | None = None) -> T:
+    async def aremove(
+        self, remove: Callable[[], T], keys: Iterable[Any], catch_up: WaitPolicy | None = None, *, writes: int = 0
+    ) -> T:
         """Call `remove`, which deletes or invalidates `keys`, without blocking trio or asyncio.
 
         `remove` is called even if the task is cancelled, because the caller may be releasing a lock, or may have
         changed the database already. With `catch_up`, a slow host first waits for the writes that it must beat.
+        `writes` is the number of values that `remove` stores besides.
         """
         state = self._state
-        with Prefetch(state, [*map(self._converter.as_key, keys)]) as prefetch:
+        own = [*map(self._converter.as_key, keys)]
+        is_bulk = len(own) + writes > _MOST_IN_LOOP
+        with Prefetch(state, [] if is_bulk else own) as prefetch:
             try:
+                if state.window.is_due:
+                    await await_(state.window.room())
                 if catch_up is not None and self.lookups.is_out():
                     await await_(self.lookups.catch_up(catch_up))
                 await prefetch.await_()
             except BaseException:
                 state.without_waiting(remove)
                 raise
-            if not self._blocks(pins=False):
+            if not (is_bulk or self._blocks(pins=False)):
                 return remove()
             await aside(partial(copy_context().run, (step := Blocking(remove)).block))
             return step.result
@@ -331,6 +341,8 @@ class BlockingCalls:
             raise ArgumentTypeError(f"add({key!r}, {value!r}, counter=True): a whole number is needed")
         state.refuse_interrupt("add()")
         state.use()
+        if waits and state.window.is_due:
+            yield from state.window.room()
         if timeout_s is not None and not (yield from self._may_elect(timeout_s)):
             return False
         own = self._converter.as_key(key)
@@ -437,6 +449,7 @@ class BlockingCalls:
                 state.backend, key, stored, expires_at, at, counter=counter, pin=pin
             ):
                 return None
+            state.window.written += weight(stored)
             return state.backend.written
 
         version = state.change_now(add, None, tagged=key, refills=False)

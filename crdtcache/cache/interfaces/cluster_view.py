@@ -205,6 +205,13 @@ class ClusterView(Protocol):
         """Begin the wait of `Node.wait_replicated`."""
         ...
 
+    def intake(self, *, is_last: bool) -> Wait[object]:
+        """Begin a wait until the hosts of the region that make progress have the writes of this process so far.
+
+        It needs no timeout. `is_last`: the node is about to close. Rule: "write window" (W13).
+        """
+        ...
+
     def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:
         """Begin a wait for the writes that were confirmed without this node.
 

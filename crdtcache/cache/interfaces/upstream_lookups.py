@@ -35,6 +35,10 @@ class UpstreamLookups:
         """The dict of recently used entries, in which `Node.get` looks first."""
         return cast("dict[Any, Entry]", table.young)
 
+    def queue_bytes(self) -> int | None:
+        """The limit of a follower's queue of writes, if there is one."""
+        return None
+
     def lease_ms(self) -> int:
         """The Unix ms until which the entries of the table may be served."""
         return NEVER

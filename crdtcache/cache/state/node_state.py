@@ -31,6 +31,7 @@ from crdtcache.cache.state.missing_start import MissingStart
 from crdtcache.cache.state.node_lock import Postponed, new_lock
 from crdtcache.cache.state.use_after_close import UseAfterClose
 from crdtcache.cache.state.write_ledger import WriteKind, WriteLedger
+from crdtcache.cache.state.write_window import WRITE_COST, WriteWindow
 from crdtcache.config.times_and_sizes import Missing
 from crdtcache.core.batched_writes import Batches
 from crdtcache.core.clock import NEVER, Reading
@@ -39,6 +40,7 @@ from crdtcache.core.events import Dial
 from crdtcache.core.operations import EvictedValueLookup
 from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
+from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.errors import CrdtCacheError, StateError
 from crdtcache.native import compiled
@@ -104,6 +106,7 @@ class NodeState:
         "use_after_close",
         "waiters",
         "wall_ms",
+        "window",
         "writes",
         "young",
     )
@@ -144,6 +147,7 @@ class NodeState:
         #: Tells whether this thread may block for a reply, which it may not if it runs the network itself.
         #: `Lifecycle` sets it.
         self.can_wait: Callable[[], bool] = lambda: False
+        self.window: Final = WriteWindow(self.waiters, self._running_cluster, lambda: self.can_wait())  # noqa: PLW0108
         self.lost: Final = LostValues()
         self.listening = False
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)
@@ -157,6 +161,9 @@ class NodeState:
         #: Tells whether a follower of this replica has subscribed to changes, so that they must become events.
         self.is_heard: Callable[[], bool] = lambda: False
         self.use_table(backend.table)
+
+    def _running_cluster(self) -> ClusterView | None:
+        return None if self.driver is None else self.cluster
 
     def stats(self) -> dict[str, int]:
         """The figures of the replica, or those that a follower has."""
@@ -212,6 +219,7 @@ class NodeState:
         self.backend, self.remote = backend, remote
         self.ledger.use_backend(backend)
         self._note_join()
+        self.window.reset(remote.queue_bytes())
         self.usage.watch(self.replica)
         backend.listening = self.listening
         if not self.disabled:
@@ -234,10 +242,9 @@ class NodeState:
     def change(
         self, change: Callable[[Reading], T], instead: T, keys: Collection[Key] = (), tagged: Key | None = None
     ) -> T:
-        """Call `change_now`, and then wait for the disk if `durability` asks for that."""
+        """Call `change_now`, and then `save`."""
         result = self.change_now(change, instead, keys, tagged)
-        if self.saved is not None:
-            self.save()
+        self.save()
         return result
 
     def write(self, key: Key, stored: Value, expires_at: int, wall_ms: int) -> Version:
@@ -247,6 +254,7 @@ class NodeState:
 
         Decision: a path of its own. Through `change`, a single `set` beside two peers took 30 % more CPU in its caller.
         """
+        window = self.window
         try:
             with self.lock:
                 backend = self.backend
@@ -256,13 +264,14 @@ class NodeState:
                 if own is not None:
                     self.ledger.enter(WriteKind.CHANGE, own)
                 self.writes += 1
+                window.written += WRITE_COST + weight(stored)
                 if self.listening:
                     backend.take_events()
             self.changed()
         except BaseException as error:
             self._after_interruption(error)
             raise
-        if self.saved is not None:
+        if self.saved is not None or window.written >= window.due_at:
             self.save()
         return version
 
@@ -273,7 +282,8 @@ class NodeState:
             self.changed()
 
     def save(self) -> None:
-        """Wait until all changes are on disk, if that was asked for. Call it once, after the last change of a call."""
+        """After the last change of a call: wait for room in the window, and for the disk if that was asked for."""
+        self.window.pace()
         if self.saved is None or self.interrupts():
             return
         if (thread := threading.get_ident()) in self._unsaved:
@@ -379,7 +389,10 @@ class NodeState:
                     unknown = remote.hold(held, keys, tagged, reading.wall_ms) if reads else ()
                     evicted = evicted_part(self.table, tagged) if tagged is not None and refills else None
                     if not (rounds and (unknown or evicted is not None)):
+                        stamp = self.backend.written_stamp()
                         result = remote.run(decision, reading, held) if remote.exists else decision(reading)
+                        if self.backend.written_stamp() != stamp:
+                            self.window.written += WRITE_COST  # its caller adds values and further writes
                         if notifies and self.listening:
                             self.backend.take_events()
                         return result
@@ -577,6 +590,7 @@ class NodeState:
         """From now on, writes wake this driver."""
         with self.lock:
             self.driver = driver
+            self.window.reset(self.remote.queue_bytes())
             if driver is not None:
                 self.use_after_close.end()
                 self.missing_start.end()

@@ -17,7 +17,7 @@ from crdtcache.process.steps import Blocking, await_
 def saved(cache: LoaderApi, name: str, change: Callable[[], object]) -> Steps:
     """Call `change`, which updates the cache after the function `name`, and then wait for the disk if needed.
 
-    The wait is yielded as a step, so that it does not block an event loop.
+    That wait and the one for room in the write window are steps, so that they do not block an event loop.
     """
 
     def save() -> None:
@@ -26,6 +26,8 @@ def saved(cache: LoaderApi, name: str, change: Callable[[], object]) -> Steps:
 
     if cache.without_saving(change):
         yield Blocking(save)
+    if cache.window.is_due:
+        yield from cache.window.room()
 
 
 async def make(

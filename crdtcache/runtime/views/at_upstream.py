@@ -152,6 +152,10 @@ class AtUpstream(UpstreamLookups):
         """The recently used entries, wrapped so that each lookup first checks the lease."""
         return Leased(self._follower, self._wall_ms, self.check_lease)
 
+    def queue_bytes(self) -> int | None:
+        """The limit of the follower's queue of writes."""
+        return self._follower.queue.most_bytes
+
     def lease_ms(self) -> int:
         """The Unix ms at which the follower's lease (N6) ends. After it, cached entries must not be served."""
         return max(0, self._follower.lease_ms)

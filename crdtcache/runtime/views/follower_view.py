@@ -29,6 +29,7 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.messages import portable_value
 from crdtcache.network.run_phase import NetworkState
 from crdtcache.process.wait import now
+from crdtcache.runtime.waits.upstream_intake import UpstreamIntake
 from crdtcache.runtime.waits.wait_replicated import check_reach, report_losses
 from crdtcache.telemetry.conditions import Condition
 from crdtcache.timeouts import TIMEOUTS
@@ -294,6 +295,10 @@ class FollowerView:
 
         arguments = (version, follower.logged, reach, int(skips))
         return _Asking(self, "replicated", arguments, seconds, result, again, skips=bool(skips))
+
+    def intake(self, *, is_last: bool) -> Wait[object]:
+        """Let the upstream reply when its region has taken the writes so far."""
+        return UpstreamIntake(self.connection, self._unsure_for, is_last=is_last)
 
     def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:
         """Let the upstream catch up. It sends the changes of cached keys before its reply."""

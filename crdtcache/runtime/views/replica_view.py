@@ -247,6 +247,37 @@ class ReplicaView:
         versions = partial(self._versions, self.follower_state, written) if own else lambda: [version or written]
         return self._acks(versions, to, skips=skips, asks_for=own, writer=self.follower_state)
 
+    def intake(self, *, is_last: bool) -> Wait[object]:  # noqa: ARG002 - only a follower needs it
+        """Begin a wait until the region has taken the own writes so far."""
+        with self._lock:
+            return self._intake([self._replica.operations.written], None)
+
+    def _intake_for(self, served: FollowerState) -> Wait[object]:
+        return self._intake(self._versions(served) or [], served)
+
+    def _intake(self, versions: list[Version], caller: FollowerState | None) -> Wait[object]:
+        """It awaits no follower and no disk. It also marks no member as stalled, or a log-out would skip that one."""
+        replica = self._replica
+        if not (versions and replica.report.connected()):
+            return Done(True)
+
+        def may_skip(member: int) -> bool:
+            if replica.slow_hosts.may_skip(None, member):
+                return True
+            return not replica.progress.is_approaching(member, versions, self._clock.reading().mono_ns)
+
+        return AckWait(
+            replica,
+            self._lock,
+            self._clock,
+            self._driver,
+            lambda: versions,
+            "region",
+            alone_is_enough=True,
+            may_skip=may_skip,
+            caller=caller,
+        )
+
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """The versions whose acks to await: `others`, and the latest writes of the follower `served`.
 
@@ -389,6 +420,7 @@ class ReplicaView:
             "trace": self._trace_for,
             "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
             "replicated": self._replicated_for,
+            "intake": self._intake_for,
             "catch_up": lambda _, election_key: self._begin_catch_up(
                 None if election_key is None else checked_key(election_key)
             ),

@@ -31,6 +31,7 @@ from starlette.websockets import WebSocketClose
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.process.event_loops import in_thread
+from crdtcache.process.steps import await_
 from crdtcache.server.http.access import fields_of, has_tag
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
@@ -101,6 +102,9 @@ class KeyResource:
             finally:
                 self._keyspace.end()
 
+        if request.method in ("PUT", "DELETE"):
+            await await_(self._keyspace.window.room())
+            self._keyspace.window.written += len(body)
         response = await self._with_key(key, at_once)
         if "retry-after" in response.headers and await self._keyspace.settled(_SETTLE_S):
             response = await self._with_key(key, at_once)

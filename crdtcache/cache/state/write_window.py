@@ -1,0 +1,176 @@
+"""Slows a writer down to the pace of its region, so that a bulk job fills no queue and delays no request.
+
+The rule is "write window" (W13). It is the same for a worker and for an embedded replica.
+
+    confirmed       checkpoint      checkpoint      written
+    ----|---------------|---------------|--------------|---->  the cost of all writes of this process
+
+At each checkpoint the writer asks whether the region has taken its writes so far (`ClusterView.intake`), and goes on.
+It waits only for an earlier checkpoint, so the writer, its replica and the other hosts all work at the same time.
+
+Decision: one window from end to end, at the writer. Refused: a limit on each queue on the way. These would all run
+full, and a request's write would wait behind them in the sockets.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from math import inf
+from typing import Final, NamedTuple
+
+from crdtcache.cache.interfaces.cluster_view import ClusterView
+from crdtcache.core.entry import Key, Value
+from crdtcache.core.table.budget import weights
+from crdtcache.core.waits import Wait, cancel
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.exit_hooks import at_exit, not_at_exit
+from crdtcache.process.steps import Poll, StepsTo, block
+from crdtcache.process.wait import Waiters, now
+
+WRITE_COST: Final = 2_048
+"""The cost of a write is this plus the bytes of its value. A replica spends about as long on each of the two."""
+
+_STEP: Final = 512 * WRITE_COST  # the cost from one checkpoint to the next
+_BURST_STEPS: Final = 8  # a writer may get this far ahead before its first wait, so no ordinary request waits
+_STEADY_STEPS: Final = 3  # from then on this far, because a request's write may have to follow that much
+_STEADY_S: Final = 1.0  # a writer may burst again when it has not waited for this long
+_STEPS_OF_A_QUEUE: Final = 2 * _BURST_STEPS
+_LOOP_STEPS: Final = 2  # plain calls in an event loop leave the wait to an awaited call for this long
+
+
+class _Checkpoint(NamedTuple):
+    position: int
+    intake: Wait[object]
+
+
+def _cost_of(pairs: list[tuple[Key, Value]]) -> int:
+    return len(pairs) * WRITE_COST + weights([value for _, value in pairs])
+
+
+class WriteWindow:
+    """Counts the writes of one node, and makes their callers wait while too many are on their way.
+
+    `cluster` returns None while the node does not run. `can_wait`: as in `NodeState`.
+
+    There is no lock, which a fork or a signal handler could find taken. A race costs at most one more checkpoint.
+    """
+
+    def __init__(
+        self, waiters: Waiters, cluster: Callable[[], ClusterView | None], can_wait: Callable[[], bool]
+    ) -> None:
+        #: The cost of all writes so far. Writers add to it.
+        self.written = 0
+        #: From this value of `written` on, a writer must call `pace` or `room`.
+        self.due_at = _STEP
+        self.step = _STEP
+        self._waiters = waiters
+        self._cluster = cluster
+        self._can_wait = can_wait
+        self._open: deque[_Checkpoint] = deque()
+        self._checked = 0  # the position of the last checkpoint
+        self._confirmed = 0
+        self._bulk_until_s = 0.0
+        self._put_off_at = 0  # the position at which a plain call in an event loop has first skipped `room`, or 0
+        self._steady_until_s = 0.0
+        self._drains_at_exit = False
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `room` has anything to do."""
+        return self.written >= self.due_at
+
+    def reset(self, queue_bytes: int | None) -> None:
+        """Begin anew, after a start, a stop, a fork or a change of role. `queue_bytes` limits a follower's queue."""
+        self._open.clear()
+        self.step = _STEP if queue_bytes is None else max(1, min(_STEP, queue_bytes // _STEPS_OF_A_QUEUE))
+        self._checked = self._confirmed = self.written
+        self.due_at = self.written + self.step
+        self._put_off_at = 0
+        self._steady_until_s = self._bulk_until_s = 0.0
+        self._drains_at_exit = False
+        not_at_exit(self._at_exit)
+
+    def parts(self, pairs: list[tuple[Key, Value]], most: int) -> Iterator[list[tuple[Key, Value]]]:
+        """Yield `pairs` in parts of up to `most`. The caller writes each, and is then paced."""
+        start = 0
+        while part := pairs[start : start + most]:
+            while (cost := _cost_of(part)) > 2 * self.step and len(part) > 1:
+                del part[max(1, len(part) * self.step // cost) :]
+            yield part
+            start += len(part)
+            self.written += cost
+            self.pace()
+
+    def pace(self) -> None:
+        """After a write, and without the lock: block while this process is too far ahead."""
+        if self.written < self.due_at or not self._can_wait():
+            return
+        if event_loop() is not None:
+            self._put_off_at = self._put_off_at or self.written
+            if self.written - self._put_off_at < _LOOP_STEPS * self.step:
+                return
+        block(self.room())
+
+    def room(self) -> StepsTo[None]:
+        """Wait while this process is too far ahead.
+
+        Usually only the caller that reaches a checkpoint waits. So a request passes a job of its own process.
+        """
+        self._put_off_at = 0
+        while self.is_due:
+            if self.written - self._checked >= self.step:
+                yield from self._pass_checkpoint()
+                return
+            yield Poll(self._waiters, self._admits_others, inf)
+
+    def _admits_others(self) -> bool:
+        return self._is_confirmed(self._checked - _BURST_STEPS * self.step)
+
+    def _pass_checkpoint(self) -> StepsTo[None]:
+        self._add_checkpoint(is_last=False)
+        steps = _STEADY_STEPS if now() < self._steady_until_s else _BURST_STEPS
+        goal = self._checked - steps * self.step
+        if not self._is_confirmed(goal):
+            yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
+            self._steady_until_s = now() + _STEADY_S
+        self._bulk_until_s = now() + _STEADY_S
+
+    def _add_checkpoint(self, *, is_last: bool) -> None:
+        position = self._checked = self.written
+        if (cluster := self._cluster()) is None:
+            return
+        intake = cluster.intake(is_last=is_last)
+        self._open.append(_Checkpoint(position, intake))
+        intake.step()  # sends the request
+        if not self._drains_at_exit:
+            self._drains_at_exit = True
+            at_exit(self._at_exit)  # it runs before the hooks of the node's start
+
+    def _is_confirmed(self, position: int) -> bool:
+        """Drop the checkpoints that need no more waiting, and return whether they reach `position`."""
+        for checkpoint in tuple(self._open):
+            if not checkpoint.intake.step():
+                break
+            cancel(checkpoint.intake)
+            self._confirmed = max(self._confirmed, checkpoint.position)
+            with suppress(ValueError):  # another thread was quicker
+                self._open.remove(checkpoint)
+        if not self._open:
+            self._confirmed = self._checked
+        is_overfull = self._checked - self._confirmed > _BURST_STEPS * self.step
+        self.due_at = 0 if is_overfull else self._checked + self.step
+        return self._confirmed >= position
+
+    def drain(self) -> StepsTo[None]:
+        """Before a close without a timeout: if this process is ahead, wait until the region has all its writes."""
+        if now() < self._bulk_until_s or not self._is_confirmed(self._checked):
+            self._add_checkpoint(is_last=True)
+            goal = self._checked
+            yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
+
+    def _at_exit(self) -> None:
+        with suppress(SystemExit, KeyboardInterrupt):  # the node must still be closed
+            if self._can_wait():
+                block(self.drain())
