@@ -24,6 +24,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key, Value, Version, lacks_tag_versions, version_of
 from crdtcache.core.table.budget import weight
 from crdtcache.core.waits import Done, Wait, cancel
+from crdtcache.core.wire import replica_calls
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.process.event_loops import aside
 from crdtcache.process.steps import Blocking, Poll, StepsTo, await_, block
@@ -442,7 +443,7 @@ class BlockingCalls:
         # this `add` as a lock, which would otherwise get a second holder.
         if not (counter or self.lookups.is_sure(strict=True)):
             return Done(False)
-        pin = pin and state.rpc("admits_pin", key, weight(stored)) is not False
+        pin = pin and state.rpc(replica_calls.admits_pin(key, weight(stored))) is not False
 
         def add(at: Reading) -> Version | None:
             if state.is_assumed_absent(key) or not add_here(

@@ -13,6 +13,8 @@ from typing import Final
 from crdtcache import Node
 from crdtcache.cli.worker_reports import WorkerReports
 from crdtcache.core.waits import Done, Until, Wait
+from crdtcache.core.wire import replica_calls
+from crdtcache.core.wire.replica_calls import Answer, Fields
 from crdtcache.errors import ConfigError
 from crdtcache.followers.host_settings import answer_settings
 from crdtcache.followers.protocol.calls import UpstreamCall
@@ -33,10 +35,14 @@ class HostService:
         self._lock = assembly_of(node).state.lock
         self._overridden = overridden
         self._reports = WorkerReports(node)
-        self._request: UpstreamCall | None = None
+        self._request: UpstreamCall[bool] | None = None
         self._is_refused = False
         self._alone_since_s = inf
-        services = {"join": self._join, "leave": self._leave, "settings": self._settings}
+        services = {
+            **Answer(replica_calls.join).by(self._join),
+            **Answer(replica_calls.leave).by(self._leave),
+            **Answer(replica_calls.settings).by(self._settings),
+        }
         self._roles.serve_as_process(services, is_lasting=True)
 
     def open(self) -> None:
@@ -68,21 +74,21 @@ class HostService:
             return
         # A worker, another `crdtcache serve` or an earlier release keeps its role until it ends.
         self._is_refused = self._request is not None and bool(self._request.error)
-        self._request = connection.call("succeed", (), _CALL_S)
+        self._request = connection.call(replica_calls.succeed(), _CALL_S)
         connection.flush()
 
-    def _join(self, follower: FollowerState, *_: object) -> Wait[object]:
+    def _join(self, follower: FollowerState, *_: object) -> Wait[bool]:
         self._reports.joined[follower] = None
         self._reports.send()
         return Done(True)
 
-    def _leave(self, follower: FollowerState, *_: object) -> Wait[object]:
+    def _leave(self, follower: FollowerState, *_: object) -> Wait[bool | str | tuple[str, int, int]]:
         """Reply once the writes of the closing worker are on disk."""
         self._reports.joined.pop(follower, None)
         self._reports.send()
         disk = self._roles.disk
         return Done(True) if disk is None else Until(disk.commit())
 
-    def _settings(self, follower: FollowerState, *_: object) -> Wait[object]:
+    def _settings(self, follower: FollowerState, *_: object) -> Wait[Fields | None]:
         keeper = f"`crdtcache serve` ({self._node.name})"
         return answer_settings(follower, self._roles.settings, [keeper], self._overridden)

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from crdtcache.config.settings import Settings, Side, names_of
 from crdtcache.core.waits import Done, Wait
+from crdtcache.core.wire import replica_calls
+from crdtcache.core.wire.replica_calls import Fields
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.calls import UpstreamCall
 from crdtcache.followers.protocol.served_followers import FollowerState
@@ -39,7 +41,7 @@ def _compared(settings: Settings) -> dict[str, tuple[str, str]]:
 
 def answer_settings(
     follower: FollowerState, settings: Settings, keepers: Sequence[str], overridden: Collection[str] = ()
-) -> Wait[object]:
+) -> Wait[Fields | None]:
     """A replica's reply to the call "settings". It has passwords, so only processes of this user and host get it.
 
     `keepers` name the processes that must restart for new settings. Those in `overridden` differ on purpose.
@@ -56,7 +58,7 @@ class SettingsCheck:
         self._connection = connection
         self._own = _compared(settings)
         self._replica = 0  # the origin of the replica that is compared
-        self._call: UpstreamCall | None = None
+        self._call: UpstreamCall[Fields | None] | None = None
         self._due_s = inf
 
     def review(self, conditions: Conditions) -> None:
@@ -76,7 +78,7 @@ class SettingsCheck:
             self._call = None
         elif now() >= self._due_s:
             self._due_s = inf
-            self._call = self._connection.call("settings", (), _CALL_S)
+            self._call = self._connection.call(replica_calls.settings(), _CALL_S)
             self._connection.flush()
 
     def _report(self, conditions: Conditions, theirs: Mapping[str, Any], keepers: Sequence[str]) -> None:

@@ -14,11 +14,12 @@ from math import inf
 from typing import Final
 
 from crdtcache.config.settings import Settings
+from crdtcache.core.wire import replica_calls
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.host_settings import SettingsCheck
-from crdtcache.followers.protocol.calls import UpstreamCall
+from crdtcache.followers.protocol.calls import AnyCall
 from crdtcache.process.platforms import now, other_user
 from crdtcache.telemetry.condition_reports import Conditions
 
@@ -73,10 +74,10 @@ class UpstreamFinder:
         """Whether the first attempt to find an upstream has ended."""
         return bool(self.failure) or self._connection.is_current()
 
-    def farewell(self, seconds: float) -> UpstreamCall | None:
+    def farewell(self, seconds: float) -> AnyCall | None:
         """Begin the call whose reply tells a closing node that its writes are applied. None if they already are."""
         connection = self._connection
-        return connection.call("sync", (), seconds) if connection.follower.queue.waiting else None
+        return connection.call(replica_calls.sync(), seconds) if connection.follower.queue.waiting else None
 
     def await_departure(self, reply: object, seconds: float) -> None:
         """Wait until the upstream has left the cluster, if its `reply` to `farewell` says that it does."""

@@ -29,6 +29,7 @@ from crdtcache.config.times_and_sizes import MAX_MS, Seconds
 from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, Reading
 from crdtcache.core.entry import AS_OF, EXPIRES, LIVE, STAMP, STATE, VALUE, Entry, Value, Version, is_pinned, version_of
 from crdtcache.core.map.reservations import Reservation, fingerprint
+from crdtcache.core.wire import replica_calls
 from crdtcache.errors import CrdtCacheError, EncodeError, LockError, NoAnswer
 from crdtcache.process.steps import Poll, StepsTo, block
 from crdtcache.process.threads import start_daemon
@@ -234,7 +235,7 @@ class LockEntry:
         if not state.change(partial(state.unawaited, touch), False, (self._own,)):
             return state.cluster.touch_reservation(self._own, grant.version, min(state.wall_ms() + ttl_ms, MAX_MS))
         # A follower has only queued the touch. Its upstream answers a call after it has applied the writes before it.
-        return not (state.remote.exists and state.driver is not None) or state.rpc("sync") is not None
+        return not (state.remote.exists and state.driver is not None) or state.rpc(replica_calls.sync()) is not None
 
     def _entry(self, grant: Grant, reading: Reading) -> Entry | None:
         entry = self._state.backend.entry(self._own, reading)

@@ -42,6 +42,8 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
 from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
+from crdtcache.core.wire import replica_calls
+from crdtcache.core.wire.replica_calls import Reply, Request
 from crdtcache.errors import CrdtCacheError, StateError
 from crdtcache.native import compiled
 from crdtcache.process import own_writes
@@ -580,9 +582,9 @@ class NodeState:
         """The visible entry of a `key` that the backend lacks, if the shared memory of the host has it."""
         return None if self.disabled else self.remote.shared(key, with_value=with_value)
 
-    def rpc(self, name: str, *arguments: object) -> Any:
+    def rpc(self, request: Request[Reply]) -> Reply | None:
         """The upstream's answer to a call. None without an upstream, and without an answer."""
-        return None if self.disabled or self.interrupts() else self.remote.rpc(name, *arguments, full_wait=True)
+        return None if self.disabled or self.interrupts() else self.remote.rpc(request, full_wait=True)
 
     # ---- the driver, and what stands in its place until the first use ---------------------------------------------
 
@@ -686,7 +688,7 @@ class NodeState:
             before = self.listening
             self.backend.listening = self.listening = self.subscriptions.hears_changes or self.is_heard()
         if self.listening and not before:
-            self.rpc("sync")
+            self.rpc(replica_calls.sync())
 
 
 def _advance(replica: Replica, reading: Reading) -> bool:

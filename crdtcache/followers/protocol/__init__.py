@@ -14,6 +14,7 @@ The rules are under "Followers" in `core/RULES.md`.
 - In the replica: `upstream` answers, with the records of `served_followers` and their `lent_origins`. `apply_writes`
   hands their writes to `core.follower_relay`, and `barrier` waits until no follower shows an old value.
 - On both sides: `messages` has the frames, and `value_fetches` the call for an evicted value.
+  `core.wire.replica_calls` declares all calls.
 - `role_machine` decides when a node changes its role, and `crdtcache.runtime` carries that out.
 
 `crdtcache.followers` has the sockets.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cache
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from crdtcache.cache.interfaces.cluster_view import (
     ClusterView,
@@ -24,6 +24,8 @@ from crdtcache.core.map.reservations import Reservation
 from crdtcache.core.partitions import Cuts
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.core.waits import Done, Until, Wait, cancel
+from crdtcache.core.wire import replica_calls
+from crdtcache.core.wire.replica_calls import Fields, Reply, Request
 from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.messages import portable_value
@@ -65,7 +67,7 @@ class FollowerView:
     def peers(self, *, fresh: bool = True) -> list[Peer]:
         """The upstream, its peers, and the other followers of its host. This node connects only to the upstream."""
         upstream_link = self.connection.upstream_link
-        reply = self.connection.rpc("peers") if fresh and upstream_link.welcomed else None
+        reply = self.connection.rpc(replica_calls.peers()) if fresh and upstream_link.welcomed else None
         peers = [*map(peer_of, reply)] if reply else upstream_link.peers
         others = [peer for peer in peers if peer.origin != upstream_link.identity.number]
         if upstream_link.welcomed:
@@ -82,11 +84,11 @@ class FollowerView:
 
     def forget(self, name: str) -> list[str]:
         """Let the upstream declare the members with this name or address gone."""
-        return list(self.connection.rpc("forget", name, full_wait=True) or ())
+        return list(self.connection.rpc(replica_calls.forget(name), full_wait=True) or ())
 
     def ignoring_gone_seeds(self) -> list[str] | None:
         """The members that do not learn of a forgotten seed, by name. None if the upstream does not say."""
-        reply = self.connection.rpc("ignoring_gone_seeds", full_wait=True)
+        reply = self.connection.rpc(replica_calls.ignoring_gone_seeds(), full_wait=True)
         return None if reply is None else list(reply)
 
     def handler_candidates(self) -> list[int]:
@@ -105,26 +107,26 @@ class FollowerView:
 
     def digest(self) -> int:
         """The upstream's digest, after the writes of this process; 0 without an upstream."""
-        return int(self.connection.rpc("digest") or 0)
+        return int(self.connection.rpc(replica_calls.digest()) or 0)
 
     def count(self) -> int:
         """The upstream's number of values; without an upstream, the number cached here."""
-        reply = self.connection.rpc("count")
+        reply = self.connection.rpc(replica_calls.count())
         return len(self._cached_keys("")) if reply is None else int(reply)
 
     def keys(self) -> list[Key]:
         """The upstream's keys; without an upstream, those cached here."""
-        reply = self.connection.rpc("keys", "", False)
+        reply = self.connection.rpc(replica_calls.keys(below="", known=False))
         return self._cached_keys("") if reply is None else list(reply)
 
     def keys_in(self, prefixes: tuple[str, ...]) -> list[Key]:
         """The keys that `keys()` would return and that begin with one of `prefixes`."""
-        reply = self.connection.rpc("keys_in", *prefixes)
+        reply = self.connection.rpc(replica_calls.keys_in(*prefixes))
         return self._cached_keys(prefixes) if reply is None else list(reply)
 
     def known_keys(self) -> list[Key] | None:
         """The upstream's keys, with those of evicted values; None without an upstream."""
-        reply = self.connection.rpc("keys", "", True)
+        reply = self.connection.rpc(replica_calls.keys(below="", known=True))
         return None if reply is None else list(reply)
 
     def scan(self, cursor: int, count: int, prefix: str) -> tuple[int, list[Key]]:
@@ -132,7 +134,7 @@ class FollowerView:
 
         All replicas use the same cursors, so a scan can continue after a change of upstream.
         """
-        reply = self.connection.rpc("scan", cursor, count, prefix)
+        reply = self.connection.rpc(replica_calls.scan(cursor, count, prefix))
         return (0, self._cached_keys(prefix)) if reply is None else (reply[0], list(reply[1]))
 
     def _cached_keys(self, prefixes: str | tuple[str, ...]) -> list[Key]:
@@ -145,7 +147,7 @@ class FollowerView:
 
     def trace(self, key: Key) -> Trace:
         """The state of `key` at the upstream; without one, the entry that is cached here."""
-        reply = self.connection.rpc("trace", key)
+        reply = self.connection.rpc(replica_calls.trace(key))
         if reply is None:
             entry = self.connection.follower.table.entries.get(key)
             return Trace(entry if entry and entry[0] else None, Version(0, 0), 0, self.peers(fresh=False), 0, None)
@@ -154,7 +156,8 @@ class FollowerView:
 
     def conflicts(self) -> list[tuple[Key, Version, Version]]:
         """The conflicts that the upstream has recorded."""
-        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in self.connection.rpc("conflicts") or ()]
+        rows = self.connection.rpc(replica_calls.conflicts()) or ()
+        return [(key, Version(*kept), Version(*lost)) for key, kept, lost in rows]
 
     def conditions(self) -> list[Condition]:
         """No conditions: a follower that is full just forgets keys, and asks for them again."""
@@ -274,7 +277,7 @@ class FollowerView:
         awaited = follower.written.stamp if version is None else 0
         reach = to if not self.follows_process else 2 if to == "one" else to + 1 if isinstance(to, int) else to
 
-        def result(reply: Any) -> Replicated:
+        def result(reply: Fields | None) -> Replicated:
             peers = self.connection.upstream_link.peers
             upstream = [peers[0].name] if peers else []
             if reply is not None:
@@ -293,8 +296,8 @@ class FollowerView:
         def again(cluster: ClusterView) -> Wait[Replicated]:
             return cluster.replicated(version, to, seconds, skips=skips)
 
-        arguments = (version, follower.logged, reach, int(skips))
-        return _Asking(self, "replicated", arguments, seconds, result, again, skips=bool(skips))
+        request = replica_calls.replicated(version, follower.logged, reach, int(skips))
+        return _Asking(self, request, seconds, result, again, skips=bool(skips))
 
     def intake(self, *, is_last: bool) -> Wait[object]:
         """Let the upstream reply when its region has taken the writes so far."""
@@ -302,7 +305,8 @@ class FollowerView:
 
     def catch_up(self, election_key: Key | None, seconds: float) -> Wait[bool]:
         """Let the upstream catch up. It sends the changes of cached keys before its reply."""
-        return _Asking(self, "catch_up", (election_key,), seconds, bool, lambda to: to.catch_up(election_key, seconds))
+        request = replica_calls.catch_up(election_key)
+        return _Asking(self, request, seconds, bool, lambda to: to.catch_up(election_key, seconds))
 
     def region_calls_roll(self) -> bool:
         """What the upstream has last reported."""
@@ -310,9 +314,8 @@ class FollowerView:
 
     def named_writes(self, call: int, seconds: float) -> Wait[bool]:
         """Let the upstream wait for them. The result raises `ConfigError` if it runs a release up to 0.10.0."""
-        return _Asking(
-            self, "named_writes", (call,), seconds, bool, lambda to: to.named_writes(call, seconds), skips=True
-        )
+        request = replica_calls.named_writes(call)
+        return _Asking(self, request, seconds, bool, lambda to: to.named_writes(call, seconds), skips=True)
 
     def seen(self, version: Version, seconds: float) -> Wait[bool]:
         """Begin a wait until the upstream has seen `version`.
@@ -323,16 +326,16 @@ class FollowerView:
         logged = self.connection.follower.logged
         if version.origin == logged.origin and version.stamp <= logged.stamp:
             return Done(True)
-        return _Asking(self, "seen", version, seconds, bool, lambda to: to.seen(version, seconds))
+        return _Asking(self, replica_calls.seen(*version), seconds, bool, lambda to: to.seen(version, seconds))
 
     def repair(self, peer: str | None, seconds: float) -> Wait[RepairReport]:
         """Let the upstream run a repair."""
         began = now()
 
-        def result(reply: Any) -> RepairReport:
+        def result(reply: Fields | None) -> RepairReport:
             return RepairReport(*reply[:5]) if reply is not None else RepairReport(False, 0, 0, 0, now() - began)
 
-        return _Asking(self, "repair", (peer,), seconds, result, lambda to: to.repair(peer, seconds))
+        return _Asking(self, replica_calls.repair(peer), seconds, result, lambda to: to.repair(peer, seconds))
 
     def elect(
         self, key: Key, value: Value, expires_at: int, seconds: float, *, counter: bool, pin: bool = True
@@ -347,25 +350,25 @@ class FollowerView:
                 self.connection.follower.fencing.raise_base(reply)
             return bool(reply)
 
-        arguments = (key, portable_value(value), expires_at, counter if counter or pin else None)
-        return _Asking(self, "elect", arguments, seconds, has_won, again, skips=True, once=True)
+        request = replica_calls.elect(key, portable_value(value), expires_at, counter if counter or pin else None)
+        return _Asking(self, request, seconds, has_won, again, skips=True, once=True)
 
     def reservations(self, key: Key, *, full_wait: bool) -> list[Reservation] | None:
         """The reservations that keep `key` taken, or None if the upstream does not answer."""
         if not self.connection.running:
             return []
-        rows = self.connection.rpc("reservations", key, full_wait=full_wait, if_unknown=())
+        rows = self.connection.rpc(replica_calls.reservations(key), full_wait=full_wait, if_unknown=())
         if rows is None:
             return None
         return [Reservation(*row[: len(Reservation._fields)]) for row in rows]
 
     def touch_reservation(self, key: Key, version: Version, expires_at: int) -> bool:
         """Let the upstream give a new expiry to a reservation. False if there is none, or no answer."""
-        return bool(self.connection.rpc("touch_reservation", key, *version, expires_at, full_wait=True))
+        return bool(self.connection.rpc(replica_calls.touch_reservation(key, *version, expires_at), full_wait=True))
 
 
-class _Asking(Generic[T]):
-    """A wait that a follower asks its upstream to carry out, by the remote call `name`.
+class _Asking(Generic[Reply, T]):
+    """A wait that a follower asks its upstream to carry out, by `request`.
 
     `result` computes the outcome from the reply, or from None. If this process becomes a replica meanwhile, `again`
     begins the same wait on that replica. With `skips`, the wait ends at once while the upstream is stalled. `once`
@@ -375,10 +378,9 @@ class _Asking(Generic[T]):
     def __init__(
         self,
         cluster: FollowerView,
-        name: str,
-        arguments: Sequence[object],
+        request: Request[Reply],
         seconds: float,
-        result: Callable[[Any], T],
+        result: Callable[[Reply | None], T],
         again: Callable[[ClusterView], Wait[T]],
         *,
         skips: bool = False,
@@ -391,7 +393,7 @@ class _Asking(Generic[T]):
         self._skips = skips
         self._next: Wait[T] | None = None
         with cluster.lock:
-            self._call = self._connection.call(name, arguments, seconds, once=once)
+            self._call = self._connection.call(request, seconds, once=once)
             if self._is_futile():
                 self._connection.follower.calls.end(self._call.number)
 

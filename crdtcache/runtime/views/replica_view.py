@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from crdtcache.cache.interfaces.cluster_view import InSyncSet, Reach, Skips, Trace
 from crdtcache.cache.listing import Listing
@@ -19,6 +19,8 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer, peer_fields
 from crdtcache.core.spread.slow_hosts import ElectionSubject
 from crdtcache.core.waits import Done, Until, Wait
+from crdtcache.core.wire import replica_calls
+from crdtcache.core.wire.replica_calls import Answer, Fields
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.upstream import Service, Upstream
@@ -407,50 +409,61 @@ class ReplicaView:
         """The remote calls that this replica answers for its followers, by the name that a follower sends."""
         replica = self._replica
         return {
-            "sync": lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing),
-            "count": lambda _: self._swept(self.count),
-            "keys": self._keys_for,
-            "keys_in": self._keys_in_for,
-            "scan": self._scan_for,
-            "digest": lambda _: Done(self.digest()),
-            "peers": self._peers_for,
-            "conflicts": lambda _: Done(self.conflicts()),
-            "forget": lambda _, name: Done(replica.partitions.forget(str(name), self._clock.reading())),
-            "ignoring_gone_seeds": lambda _: Done(replica.partitions.ignoring_gone_seeds()),
-            "trace": self._trace_for,
-            "repair": lambda _, peer: self.repair(peer if peer != replica.name else None, 0),
-            "replicated": self._replicated_for,
-            "intake": self._intake_for,
-            "catch_up": lambda _, election_key: self._begin_catch_up(
-                None if election_key is None else checked_key(election_key)
+            **Answer(replica_calls.sync).by(
+                lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing)
             ),
-            "named_writes": self._named_writes_for,
-            "elect": self._elect_for,
-            "retract": self._retract_for,
-            "reservations": lambda _, key: Done(self.reservations(checked_key(key), full_wait=False)),
-            "touch_reservation": self._touch_reservation_for,
-            "admits_pin": self._admits_pin_for,
+            **Answer(replica_calls.count).by(lambda _: self._swept(self.count)),
+            **Answer(replica_calls.keys).by(self._keys_for),
+            **Answer(replica_calls.keys_in).by(self._keys_in_for),
+            **Answer(replica_calls.scan).by(self._scan_for),
+            **Answer(replica_calls.digest).by(lambda _: Done(self.digest())),
+            **Answer(replica_calls.peers).by(self._peers_for),
+            **Answer(replica_calls.conflicts).by(lambda _: Done(self.conflicts())),
+            **Answer(replica_calls.forget).by(self._forget_for),
+            **Answer(replica_calls.ignoring_gone_seeds).by(lambda _: Done(replica.partitions.ignoring_gone_seeds())),
+            **Answer(replica_calls.trace).by(self._trace_for),
+            **Answer(replica_calls.repair).by(lambda _, peer: self.repair(peer if peer != replica.name else None, 0)),
+            **Answer(replica_calls.replicated).by(self._replicated_for),
+            **Answer(replica_calls.intake).by(self._intake_for),
+            **Answer(replica_calls.catch_up).by(self._catch_up_for),
+            **Answer(replica_calls.named_writes).by(self._named_writes_for),
+            **Answer(replica_calls.elect).by(self._elect_for),
+            **Answer(replica_calls.retract).by(self._retract_for),
+            **Answer(replica_calls.reservations).by(self._reservations_for),
+            **Answer(replica_calls.touch_reservation).by(self._touch_reservation_for),
+            **Answer(replica_calls.admits_pin).by(self._admits_pin_for),
         }
 
-    def _swept(self, result: Callable[[], object], is_ready: Callable[[], bool] = lambda: True) -> Wait[object]:
+    def _swept(self, result: Callable[[], T], is_ready: Callable[[], bool] = lambda: True) -> Wait[T]:
         return _Swept(self._replica, self._clock, result, is_ready)
 
-    def _peers_for(self, _served: FollowerState) -> Wait[object]:
+    def _catch_up_for(self, _served: FollowerState, election_key: Key | None) -> Wait[bool]:
+        return self._begin_catch_up(None if election_key is None else checked_key(election_key))
+
+    def _forget_for(self, _served: FollowerState, name: str) -> Wait[Sequence[str]]:
+        return Done(self._replica.partitions.forget(str(name), self._clock.reading()))
+
+    def _reservations_for(self, _served: FollowerState, key: Key) -> Wait[Sequence[Fields]]:
+        return Done(self.reservations(checked_key(key), full_wait=False))
+
+    def _peers_for(self, _served: FollowerState) -> Wait[Sequence[Fields]]:
         assert self.upstream is not None
         return Done([*map(peer_fields, self.upstream.peers(self._clock.reading().mono_ns))])
 
-    def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[object]:
+    def _keys_for(self, _served: FollowerState, below: str, known: bool) -> Wait[Sequence[Key]]:
         listing = self._listing(str(below), known=bool(known))
         return self._swept(listing.result, listing.step)
 
-    def _keys_in_for(self, _served: FollowerState, *prefixes: str) -> Wait[object]:
+    def _keys_in_for(self, _served: FollowerState, *prefixes: str) -> Wait[Sequence[Key]]:
         return self._swept(partial(self.keys_in, tuple(map(str, prefixes))))
 
-    def _scan_for(self, _served: FollowerState, cursor: int, count: int, prefix: str) -> Wait[object]:
+    def _scan_for(
+        self, _served: FollowerState, cursor: int, count: int, prefix: str
+    ) -> Wait[tuple[int, Sequence[Key]]]:
         check_numbers(cursor, count, bits=64)
         return self._swept(partial(self.scan, cursor, count, str(prefix)))
 
-    def _trace_for(self, served: FollowerState, key: Key) -> Wait[object]:
+    def _trace_for(self, served: FollowerState, key: Key) -> Wait[Fields]:
         assert self.upstream is not None
         assert served.identity is not None
         entry, clear_version, seen, peers, *rest = self.trace(checked_key(key))
@@ -460,7 +473,7 @@ class ReplicaView:
 
     def _replicated_for(
         self, served: FollowerState, version: tuple[int, int] | None, logged: tuple[int, int], to: Any, skips: int
-    ) -> Wait[object]:
+    ) -> Wait[Fields]:
         """Wait for acks on behalf of a follower.
 
         This replica counts as one node. `logged` is the follower's last set or delete, which may have gone to an
@@ -486,17 +499,17 @@ class ReplicaView:
             versions, others, skips=Skips(min(skips, Skips.SLOW)), asks_for=own, caller=served, writer=served
         )
 
-    def _named_writes_for(self, _served: FollowerState, call: int) -> Wait[object]:
+    def _named_writes_for(self, _served: FollowerState, call: int) -> Wait[bool]:
         check_numbers(call, bits=64)
         return NamedWrites(self._replica, self._lock, self._clock, None, call)
 
-    def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[object]:
+    def _admits_pin_for(self, _served: FollowerState, key: Key, size: int) -> Wait[bool]:
         check_numbers(size)
         return Done(self._replica.operations.admits_pin(checked_key(key), size, self._clock.reading()))
 
     def _retract_for(
         self, _served: FollowerState, key: Key, stamp: int, origin: int, counted: int, in_register: bool
-    ) -> Wait[object]:
+    ) -> Wait[bool]:
         check_numbers(stamp, origin, bits=64)
         proposal = Proposal(checked_key(key), Version(stamp, origin), 0, counted, in_register)
         retract(self._replica, proposal, self._clock.reading())
@@ -505,7 +518,7 @@ class ReplicaView:
 
     def _touch_reservation_for(
         self, served: FollowerState, key: Key, stamp: int, origin: int, expires_at: int
-    ) -> Wait[object]:
+    ) -> Wait[bool]:
         check_numbers(stamp, origin, bits=64)
         check_numbers(expires_at, bits=54)
         operations = self._replica.operations
@@ -516,8 +529,8 @@ class ReplicaView:
         return Done(found)
 
     def _elect_for(
-        self, served: FollowerState, key: Key, value: Value, expires_at: int, counter: bool | None
-    ) -> Wait[object]:
+        self, served: FollowerState, key: Key, value: object, expires_at: int, counter: bool | None
+    ) -> Wait[int]:
         """Run a confirmed `add` for a follower.
 
         `counter` is True for the first increment of a counter, False for a pinned value, and None for a value without a
@@ -542,11 +555,11 @@ class ReplicaView:
         return ForFollower(election, self._replica) if isinstance(election, Election) else election
 
 
-class _Swept:
+class _Swept(Generic[T]):
     """Delays the reply to a follower's count or list of keys until the expired entries have been removed."""
 
     def __init__(
-        self, replica: Replica, clock: TimeSource, result: Callable[[], object], is_ready: Callable[[], bool]
+        self, replica: Replica, clock: TimeSource, result: Callable[[], T], is_ready: Callable[[], bool]
     ) -> None:
         self._replica, self._clock, self._result, self._is_ready = replica, clock, result, is_ready
 
@@ -556,6 +569,6 @@ class _Swept:
         self._replica.operations.take_events()
         return not more and self._is_ready()
 
-    def result(self) -> object:
+    def result(self) -> T:
         """Compute the reply, now that the expired entries are gone."""
         return self._result()

@@ -29,6 +29,7 @@ from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Version
 from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.replica import Replica
+from crdtcache.core.wire import replica_calls
 from crdtcache.errors import NotSaved
 from crdtcache.runtime.waits.wait_replicated import AckWait
 
@@ -102,11 +103,11 @@ class Election:
         *,
         reserves: bool = False,
     ) -> None:
-        #: The name and arguments of the call that undoes this `add`. It is made if a follower has asked for the `add`,
+        #: The call that undoes this `add`. It is made if a follower has asked for the `add`,
         #: and the follower's caller gave up before the reply arrived.
-        self.undo: tuple[str, tuple[object, ...]] = ("withdraw", (proposal.key, *proposal.version))
+        self.undo = replica_calls.withdraw(proposal.key, *proposal.version)
         if proposal.counted or proposal.in_register:
-            self.undo = ("retract", (proposal.key, *proposal.version, proposal.counted, proposal.in_register))
+            self.undo = replica_calls.retract(proposal.key, *proposal.version, proposal.counted, proposal.in_register)
         #: Whether the entry may be a lock or a counter, which would keep others out if nobody undid it.
         self.guards = proposal.in_register or proposal.version.stamp % STEP == PIN
         self._replica = replica

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from crdtcache.core.wire import replica_calls
 from crdtcache.followers.connection import Connection
-from crdtcache.followers.protocol.calls import UpstreamCall
+from crdtcache.followers.protocol.calls import AnyCall
 from crdtcache.timeouts import TIMEOUTS
 
 _FEW_WRITES: Final = 512  # a close delivers so many within its own time
@@ -26,7 +27,7 @@ class UpstreamIntake:
         self._connection = connection
         self._outage_s = outage_s
         self._is_last = is_last
-        self._call: UpstreamCall | None = None
+        self._call: AnyCall | None = None
 
     def step(self) -> bool:
         """Ask the upstream as soon as there is one. Returns whether the writer may go on."""
@@ -37,7 +38,7 @@ class UpstreamIntake:
             may_return = connection.upstream_link.was_ready and self._outage_s() < TIMEOUTS.full_queue_s
             return not (may_return and self._risks_loss())
         if self._call is None:
-            self._call = connection.call("intake", (), inf)
+            self._call = connection.call(replica_calls.intake(), inf)
         connection.exchange()
         return self.result()
 

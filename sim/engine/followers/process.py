@@ -8,7 +8,8 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.followers.protocol.calls import UpstreamCall
+from crdtcache.core.wire.replica_calls import Request
+from crdtcache.followers.protocol.calls import AnyCall
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
@@ -86,7 +87,7 @@ class Process:
             self.follower,
             Identity(number, f"f{number}" if slot else f"n{node.index}", machine.region_name, "", plain.wall_ms),
         )
-        self._asking: list[tuple[UpstreamCall, int, Op]] = []
+        self._asking: list[tuple[AnyCall, int, Op]] = []
         self._loads: dict[Key, tuple[int, int]] = {}  # key -> as of, and true time when its load began
         self._began = self._alarm = self._dial_at = 0
         self._receiving = self._restamped = False
@@ -301,7 +302,7 @@ class Process:
         self.follower.delete(key, reading)
         entry = self.follower.table.entries.get(key)
         if entry is not None and entry[STATE] == DEAD:
-            self.follower.call("replicated", (key, order_of(entry)), reading.mono_ns + 2_500 * MS, once=True)
+            self.follower.call(Request("replicated", (key, order_of(entry))), reading.mono_ns + 2_500 * MS, once=True)
 
     def _made(self, code: int, stamp: int, key: Key | None, entry: Entry | None) -> QueuedWrite:
         """In the place of `Follower.enqueue`. Writes that are stamped again (N1) come here, too."""

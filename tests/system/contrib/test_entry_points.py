@@ -24,6 +24,7 @@ from flask_caching import Cache
 from crdtcache import Node
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
+from crdtcache.core.wire import replica_calls
 from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
 from tests.pages import rows
@@ -165,7 +166,7 @@ class Site:
     def sync_followers(self):
         for node, replica in zip(self.nodes, self.cluster, strict=True):
             if node is not replica:
-                eventually(partial(assembly_of(node).state.rpc, "sync"))
+                eventually(partial(assembly_of(node).state.rpc, replica_calls.sync()))
 
     def cut(self):
         self.cluster.cut("us")

@@ -1,0 +1,231 @@
+"""Declares each call of a worker (follower) to its replica (upstream), with the types of its arguments and its reply.
+
+    connection.rpc(replica_calls.keys(below="", known=False))   # in the worker
+    Answer(replica_calls.keys).by(self._keys_for)               # in the replica's table of services
+
+mypy checks both sides against the declaration. The replica still checks the values, which come from a socket.
+
+The name of a function and the order of its arguments are on the wire, so neither may change. A replica of an earlier
+release replies to an unknown name with an error, and may hang up on a further argument.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar
+
+from crdtcache.core.entry import Key
+from crdtcache.core.waits import Wait
+
+P = ParamSpec("P")
+Reply = TypeVar("Reply")
+
+Fields: TypeAlias = Sequence[Any]
+"""The fields of a named tuple. A later release may append some, so a reader takes only those that it knows."""
+
+WireVersion: TypeAlias = tuple[int, int]
+"""A `Version` as it arrives: the stamp and the origin."""
+
+
+@dataclass(slots=True)
+class Request(Generic[Reply]):
+    """One call with its arguments, as it is sent."""
+
+    name: str
+    arguments: tuple[object, ...] = ()
+    #: Whether the replica walks all keys for it, which may take up to `TIMEOUTS.upstream_scan_ns`.
+    scans: bool = False
+
+
+class Answer(Generic[P, Reply]):
+    """Pairs a call with its service. It takes two steps, because in one mypy would not compare their parameters."""
+
+    def __init__(self, call: Callable[P, Request[Reply]]) -> None:
+        self._name = call.__name__
+
+    def by(self, service: Callable[Concatenate[Any, P], Wait[Reply]]) -> dict[str, Callable[..., Wait[object]]]:
+        """The row for a replica's table of services. The first argument of `service` is the calling follower."""
+        return {self._name: service}
+
+
+# ---- entries --------------------------------------------------------------------------------------------------------
+
+
+def sync() -> Request[bool]:
+    """Wait until the replica has applied this worker's writes, and has sent the pending events."""
+    return Request("sync")
+
+
+def count() -> Request[int]:
+    """The number of values in memory."""
+    return Request("count", scans=True)
+
+
+def keys(below: str, known: bool) -> Request[Sequence[Key]]:
+    """The keys below a namespace, or all for "". With `known`, also those of evicted values."""
+    return Request("keys", (below, known), scans=True)
+
+
+def keys_in(*prefixes: str) -> Request[Sequence[Key]]:
+    """The keys that begin with one of `prefixes`."""
+    return Request("keys_in", prefixes, scans=True)
+
+
+def scan(cursor: int, count: int, prefix: str) -> Request[tuple[int, Sequence[Key]]]:
+    """The next cursor, and about `count` keys that begin with `prefix`."""
+    return Request("scan", (cursor, count, prefix), scans=True)
+
+
+def digest() -> Request[int]:
+    """A hash over all visible entries."""
+    return Request("digest")
+
+
+def trace(key: Key) -> Request[Fields]:
+    """The `Trace` by which `inspect` explains `key`."""
+    return Request("trace", (key,))
+
+
+def conflicts() -> Request[Sequence[tuple[Key, WireVersion, WireVersion]]]:
+    """The latest concurrent writes: key, winner, loser."""
+    return Request("conflicts")
+
+
+def fetch(key: Key, within_ms: int | None = None) -> Request[object]:
+    """Get an evicted value back. An upstream that knows no regional values accepts no time limit."""
+    return Request("fetch", (key,) if within_ms is None else (key, within_ms))
+
+
+# ---- loads ----------------------------------------------------------------------------------------------------------
+
+
+def announce(key: Key, expires_at: int) -> Request[bool]:
+    """Tell the region that this worker loads `key`. A time in the past withdraws the announcement."""
+    return Request("announce", (key, expires_at))
+
+
+def ask_regions(within_ms: int) -> Request[bool]:
+    """Wait until the regions that can answer in that time have the announcements."""
+    return Request("ask_regions", (within_ms,))
+
+
+# ---- confirmed adds and locks ---------------------------------------------------------------------------------------
+
+
+def admits_pin(key: Key, size: int) -> Request[bool]:
+    """Whether there is room to pin a value of `size` bytes."""
+    return Request("admits_pin", (key, size))
+
+
+def elect(key: Key, value: object, expires_at: int, counter: bool | None) -> Request[int]:
+    """Run a confirmed `add`. The winner gets True, or the base of the fencing tokens. `counter=None`: no pin."""
+    return Request("elect", (key, value, expires_at, counter))
+
+
+def withdraw(key: Key, stamp: int, origin: int) -> Request[bool]:
+    """Undo an `elect` of a plain value, whose caller has given up."""
+    return Request("withdraw", (key, stamp, origin))
+
+
+def retract(key: Key, stamp: int, origin: int, counted: int, in_register: bool) -> Request[bool]:
+    """Undo an `elect` that has begun a counter or is in a register."""
+    return Request("retract", (key, stamp, origin, counted, in_register))
+
+
+def reservations(key: Key) -> Request[Sequence[Fields]]:
+    """Each `Reservation` that keeps `key` taken."""
+    return Request("reservations", (key,))
+
+
+def touch_reservation(key: Key, stamp: int, origin: int, expires_at: int) -> Request[bool]:
+    """Give a reservation a new expiry. False if there is none."""
+    return Request("touch_reservation", (key, stamp, origin, expires_at))
+
+
+# ---- the cluster ----------------------------------------------------------------------------------------------------
+
+
+def peers() -> Request[Sequence[Fields]]:
+    """A `Peer` for the replica, for each member, and for each other follower of its host."""
+    return Request("peers")
+
+
+def forget(name: str) -> Request[Sequence[str]]:
+    """Declare the members with this name or address gone. The reply has their names."""
+    return Request("forget", (name,))
+
+
+def ignoring_gone_seeds() -> Request[Sequence[str]]:
+    """The names of the members that do not learn of a forgotten seed."""
+    return Request("ignoring_gone_seeds")
+
+
+def replicated(version: WireVersion | None, logged: WireVersion, to: str | int, skips: int) -> Request[Fields]:
+    """Collect the acks of `version`, or of all writes of this worker. The reply is a `Replicated`."""
+    return Request("replicated", (version, logged, to, skips))
+
+
+def intake() -> Request[object]:
+    """Wait until the members have taken this worker's writes, by the rule "write window" (W13)."""
+    return Request("intake")
+
+
+def seen(stamp: int, origin: int) -> Request[bool]:
+    """Wait until the replica has seen this version."""
+    return Request("seen", (stamp, origin))
+
+
+def catch_up(election_key: Key | None) -> Request[bool]:
+    """Wait for the writes that were confirmed without the replica."""
+    return Request("catch_up", (election_key,))
+
+
+def named_writes(call: int) -> Request[bool]:
+    """Wait for the writes that were named in answer to the roll call with this stamp."""
+    return Request("named_writes", (call,))
+
+
+def repair(peer: str | None) -> Request[Fields]:
+    """Compare the entries with those of one peer, or of all. The reply is a `RepairReport`."""
+    return Request("repair", (peer,))
+
+
+# ---- the replica process of a host ----------------------------------------------------------------------------------
+
+
+def join(
+    number: int, fingerprint: str, process: tuple[int, int], supervisor: tuple[int, int] | None, /
+) -> Request[bool]:
+    """Register a worker, with a hash of its settings and the `ProcessId` of itself and of its supervisor."""
+    return Request("join", (number, fingerprint, process, supervisor))
+
+
+def settings() -> Request[Fields | None]:
+    """The settings in force, and the processes that keep them so. None for a worker of another host."""
+    return Request("settings")
+
+
+def seeds(seeds: list[str], error: str) -> Request[bool]:
+    """Pass on what the application's `peers=` function has returned or raised."""
+    return Request("seeds", (seeds, error))
+
+
+def stopping() -> Request[bool]:
+    """Report that the server of this worker has begun to stop."""
+    return Request("stopping")
+
+
+def allow(seconds: float) -> Request[bool]:
+    """Say how long this closing worker will wait for a handover."""
+    return Request("allow", (seconds,))
+
+
+def leave() -> Request[bool | str | tuple[str, int, int]]:
+    """Remove this worker. A replica that ends replies "leaving", or "handing over" with its `ProcessId`."""
+    return Request("leave")
+
+
+def succeed() -> Request[bool]:
+    """Ask the replica to hand over to the calling `crdtcache serve`."""
+    return Request("succeed")

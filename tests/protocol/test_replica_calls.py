@@ -1,0 +1,25 @@
+"""A worker sends each call as the replica's service expects it. mypy checks the signatures, but not the bodies."""
+
+import inspect
+
+import pytest
+
+from crdtcache.core.wire import replica_calls
+
+CALLS = [
+    each
+    for _, each in inspect.getmembers(replica_calls, inspect.isfunction)
+    if each.__annotations__.get("return", "").startswith("Request")
+]
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_a_call_is_sent_under_its_name_with_its_arguments_in_order(call):
+    arguments = tuple(inspect.signature(call).parameters)
+    request = call(*arguments)
+    assert replica_calls.Answer(call).by(print) == {request.name: print}
+    assert request.arguments == arguments
+
+
+def test_a_fetch_without_a_time_limit_has_the_one_argument_that_older_replicas_accept():
+    assert replica_calls.fetch("key").arguments == ("key",)
