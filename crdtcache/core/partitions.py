@@ -87,11 +87,14 @@ class Partitions:
         self._state.send(link, Untrusted(starts, ends))
 
     def forget(self, name: str, reading: Reading) -> list[str]:
-        """Declare that the members with this name, address or IP address have ended, and return their names.
+        """Declare that the members called `name` have ended, and return their names.
 
-        All members learn of it. Nothing happens if such a member is connected.
+        That is a member's name, address or IP address, a name in `peers=`, or another region. All members learn of it.
+        Nothing happens if such a member is connected.
         """
-        named = [each for each in self._members.known.values() if _is_named(each, name)]
+        seed_names = [each for each in self._book.names if _is_at(each.lower(), name.lower())]
+        places = [name, *(address for each in seed_names for address in self._book.names[each])]
+        named = self._members_at(places) or self._members_of_region(name)
         if any(member.link is not None for member in named):
             return []
         named = list(filter(self._members.may_return, named)) or named
@@ -99,11 +102,22 @@ class Partitions:
             self._give_up(reading)
         for member in named:
             self._state.detector.declare_left(member, reading.mono_ns)
-        places = [name, *(member.record.advertise for member in named)]
+        places += [member.record.advertise for member in named]
         seeds = [address for address in self._book.seeds() if any(_is_at(address, place) for place in places)]
-        self._state.detector.declare_gone(seeds, reading.mono_ns)
+        # Their names are gone too, since the operator may next remove them from DNS.
+        seed_names += [each for each, found in self._book.names.items() if found and {*found} <= {*seeds}]
+        self._state.detector.declare_gone([*seeds, *seed_names], reading.mono_ns)
         names = list(dict.fromkeys(member.record.name for member in named))
-        return names or [address for address in seeds if address in self._book.gone]
+        return names or [seed for seed in seeds or seed_names if seed in self._book.gone]
+
+    def _members_at(self, places: list[str]) -> list[Member]:
+        return [each for each in self._members.known.values() if any(_is_named(each, place) for place in places)]
+
+    def _members_of_region(self, region: str) -> list[Member]:
+        """The members of another region, unless the writes of one may still come by a detour."""
+        members = [each for each in self._members.known.values() if each.record.region == region]
+        is_silent = all(each.claim.state != MemberState.ALIVE for each in members)
+        return members if is_silent and region != self._state.region else []
 
     def ignoring_gone_seeds(self) -> list[str]:
         """The names of the linked members whose release does not learn from others that a seed is gone."""
@@ -179,7 +193,7 @@ class Partitions:
         }
         unresolved_ns = self._book.unresolved_ns
         if unresolved_ns is not None and self._still_counts(unresolved_ns, reading.mono_ns):
-            found.append(_SEEDS)
+            found += self._book.awaited_names() or [_SEEDS]
         self._seeds = found if self._joining.ready else []
         return found
 

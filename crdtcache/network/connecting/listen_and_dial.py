@@ -461,6 +461,21 @@ class Listener:
             with self._lock:
                 self._replica.links.directory.book.note_lookup(began_ns, complete=complete)
 
+    async def _resolve_seeds(self) -> tuple[list[str], list[str]]:
+        """The addresses of the seeds, and the names that have given none although they were not declared gone."""
+        addresses, reasons = await self._seeds.resolve(self._limiter)
+        with self._lock:
+            book = self._replica.links.directory.book
+            book.note_names(self._seeds.names, list(reasons))
+            failures = book.awaited_names()
+            is_empty_answer = not (addresses or reasons)
+            self._replica.joining.set_blocker("names", holds=bool(failures) or is_empty_answer)
+        self.conditions.end_others("seed ", reasons, "has addresses now")
+        self.conditions.end_others("seed ", failures, "was declared gone")
+        for seed in failures:
+            self.conditions.begin(f"seed {seed}", f"no address for {seed}: {reasons[seed]}; asking again")
+        return addresses, failures
+
     @trio.lowlevel.enable_ki_protection
     async def _find_seeds(self) -> None:
         wait_ms = float(self._tuning.redial_ms)
@@ -468,12 +483,7 @@ class Listener:
         self._note_lookup(self._clock.reading().mono_ns, complete=False)
         while True:
             began_ns = self._clock.reading().mono_ns
-            addresses, failures = await self._seeds.resolve(self._limiter)
-            self.conditions.end_others("seed ", failures, "has addresses now")
-            for seed, why in failures.items():
-                self.conditions.begin(f"seed {seed}", f"no address for {seed}: {why}; asking again")
-            with self._lock:
-                self._replica.joining.set_blocker("names", holds=bool(failures) or not addresses)
+            addresses, failures = await self._resolve_seeds()
             addresses += self._near
             if addresses != known:
                 known = addresses

@@ -63,6 +63,11 @@ class Seeds:
         """Whether another lookup can give another result."""
         return self._ask is not None or any(seed.ip is None for seed in self.given)
 
+    @property
+    def names(self) -> dict[str, list[str]]:
+        """The last known addresses of each seed that is a name."""
+        return {str(seed): self._addresses.get(str(seed), []) for seed in self.given if seed.ip is None}
+
     def is_own_name(self, address: str) -> bool:
         """Whether the loopback `address` stands for a seed with this machine's name. Debian gives that 127.0.1.1."""
         names = [str(seed) for seed in self.given if not seed.loopback]

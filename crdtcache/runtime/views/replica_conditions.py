@@ -72,7 +72,10 @@ def search_of(replica: Replica, now_ns: int) -> list[Condition]:
         return []
     awaited = joining.silent_seeds()
     cure = "run `crdtcache forget` with that address"
-    if joining.lacks_addresses():
+    book = replica.links.directory.book
+    if names := [name for name in book.awaited_names() if name in book.names]:
+        awaited = names + awaited
+    elif joining.lacks_addresses():
         cure = "restart with CRDTCACHE_JOIN_TIMEOUT=1s"
         awaited.insert(0, "the lookup of peers=")
     if not awaited:
@@ -86,7 +89,10 @@ def search_of(replica: Replica, now_ns: int) -> list[Condition]:
 
 def slow_hosts_of(replica: Replica) -> list[Condition]:
     """A condition for each replica of this region that has left the in-sync set. The caller holds the lock."""
-    text = "is much slower than the rest of its region: writers skip it, and its lookups wait until it has caught up"
+    text = (
+        "is much slower than the rest of its region: writers skip it, and its lookups wait until it has caught up. "
+        "If it is far away, check the region= in its URL"
+    )
     return [Condition("slow-host", name, f"{name} {text}") for name in replica.slow_hosts.names()]
 
 

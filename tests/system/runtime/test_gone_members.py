@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -10,6 +11,8 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cli.commands import main
+from crdtcache.config.security import new_secret
+from crdtcache.network.connecting import seed_lookup
 from tests.ports import free_port
 from tests.unit.cache.test_partition_ttl import applies
 from tests.waiting import LIMIT_S, eventually
@@ -55,6 +58,59 @@ def test_a_killed_member_counts_until_it_is_replaced_or_declared_gone(remedy, ca
         else:
             stack.enter_context(Node(seed, listen=address if remedy == "same port" else "127.0.0.1:0"))
         eventually(lambda: not any(map(applies, nodes)))
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    """The IP address of each name that resolves."""
+    records = {"eu1": "127.0.0.2", "eu2": "127.0.0.3", "ap1": "127.0.0.4"}
+
+    def hosts_of(name):
+        if name not in records:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [records[name]]
+
+    monkeypatch.setattr(seed_lookup, "hosts_of", hosts_of)
+    return records
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["ap1", "ap"])
+def test_a_host_is_forgotten_by_its_name_in_the_url_or_by_its_region(dns, name):
+    port = free_port()
+    seeds = [f"eu1:{port}", f"ap1:{port}"]
+    secret = new_secret()
+    far = {"listen": f"127.0.0.4:{port}", "region": "ap", "secret": secret}
+    code = f"from crdtcache import Node; node = Node(**{far}).start(); input()"
+    with ExitStack() as stack:
+        victim = stack.enter_context(subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE))
+        stack.callback(victim.kill)
+        node = stack.enter_context(Node(seeds, listen=f"127.0.0.2:{port}", region="eu", secret=secret))
+        assert node.wait_ready(LIMIT_S, min_peers=1)
+        node.namespace("role", partition_ttl=1)
+        for running in (name, "eu1", "eu"):
+            assert main(["forget", running, "--node", node.name]) != 0
+        del dns["ap1"]
+        victim.kill()
+        eventually(lambda: applies(node) and any("no address for ap1" in text for text in node.status()["conditions"]))
+        eventually(lambda: all(peer.standing != "alive" for peer in node.peers))
+        assert main(["forget", name, "--node", node.name]) == 0
+        eventually(lambda: not applies(node))
+
+
+@pytest.mark.slow
+def test_forgetting_a_name_that_never_resolved_lets_all_hosts_become_ready(dns):
+    port = free_port()
+    settings = {
+        "peers": [f"{name}:{port}" for name in ("eu1", "eu2", "eu9")],
+        "secret": new_secret(),
+        "join_timeout": "1d",
+    }
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(Node(listen=f"{dns[name]}:{port}", **settings)) for name in ("eu1", "eu2")]
+        eventually(lambda: any(f"answer from eu9:{port}" in text for text in nodes[0].status()["conditions"]))
+        assert main(["forget", "eu9", "--node", nodes[0].name]) == 0
+        eventually(lambda: all(node.status()["ready"] and not node.status()["conditions"] for node in nodes))
 
 
 def test_hosts_that_form_a_cluster_together_report_no_partition():
