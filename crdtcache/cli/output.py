@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from crdtcache.telemetry.log import harmless
+from crdtcache.telemetry.usage.function_table import function_table
 from crdtcache.telemetry.usage.host_table import host_table, size_text
 from crdtcache.telemetry.usage.overview import hot_keys_of
 
@@ -149,8 +150,36 @@ def top_lines(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]])
         yield f"  {100 * share:5.1f} % of lookups: {text_of(key)}"
     clusters = sorted({status["cluster"] for status in nodes})
     for cluster in clusters:
-        title = "function or prefix" + (f" in {cluster}" if len(clusters) > 1 else "")
-        yield from _usage_lines(title, [status for status in nodes if status["cluster"] == cluster])
+        where = f" in {cluster}" if len(clusters) > 1 else ""
+        members = [status for status in nodes if status["cluster"] == cluster]
+        yield from _function_lines(f"cached function{where}", members)
+        yield from _usage_lines(f"function or prefix{where}", members)
+
+
+def _function_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
+    if not (rows := function_table(nodes)):
+        return
+    table = [[title, "calls", "hit rate", "mean run", "time saved"]]
+    for row in rows:
+        name = f"{row['name']} ({row['key']})" if row["key"] else row["name"]
+        times = map(_duration, (row["mean_seconds"], row["saved_seconds"]))
+        table.append([name, f"{row['calls']:,.0f}", f"{100 * row['hit_rate']:.1f} %", *times])
+    yield from _aligned(table)
+    yield "(the last one to two minutes; time saved is an estimate: the hits times the mean run on this host)"
+
+
+def _duration(seconds: float | None) -> str:
+    if seconds is None:
+        return "?"
+    return f"{1_000 * seconds:.1f} ms" if seconds < 1 else f"{seconds:,.1f} s"
+
+
+def _aligned(table: Sequence[Sequence[str]]) -> Iterator[str]:
+    """An empty line, and then the rows: the first column to the left, the others to the right."""
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    yield ""
+    for name, *cells in table:
+        yield "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
 
 
 def _usage_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
@@ -163,10 +192,7 @@ def _usage_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
         table.append(
             [row["name"], f"{row['keys']:,.0f}", size_text(row["bytes"]), *counts, f"{row['load_seconds']:.2f} s"]
         )
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    yield ""
-    for name, *cells in table:
-        yield "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
+    yield from _aligned(table)
     yield "(estimates; all but keys and memory cover the last one to two minutes)"
     if all(status["partial"] for status in nodes):
         yield "(only followers were asked: their replica has the keys, memory, writes and evictions)"

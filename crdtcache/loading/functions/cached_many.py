@@ -34,6 +34,7 @@ from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.functions import id_spellings
 from crdtcache.loading.functions.cached import Cached, CachedOptions, check_function, is_async
 from crdtcache.loading.functions.call_result import loaded, result_of
+from crdtcache.loading.functions.function_loader import FunctionLoader
 from crdtcache.loading.functions.native_hits import NOT_LOOKED_UP, NoHit, native_lookup
 from crdtcache.loading.keys.call_keys import KeyOf, TagsOf, explicit_key, listed, tag_maker
 from crdtcache.loading.loader_api import LoaderApi
@@ -357,7 +358,7 @@ def make_cached_many(
     tags = options.tags if callable(options.tags) else [_named(each, ids.name) for each in listed(options.tags)]
     tags_of: TagsOf | None = tag_maker(function, tags)
 
-    loader = Loader(cache, flights, options.rule(cache, key_of.name))
+    loader = FunctionLoader(cache, flights, options.rule(cache, key_of.name), key_of)
     native = native_lookup(loader, key_of)
 
     def look_up(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Hashable, Any]:

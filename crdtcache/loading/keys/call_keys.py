@@ -128,6 +128,8 @@ class KeyOf:
     by_arguments = False
     later: Sequence[CellType] = ()
     has_usual_keys = False
+    #: The text of `key=`, if that is a template.
+    template = ""
 
     def __init__(self, function: Callable[..., object], ignore: Collection[str] = (), version: int = 0) -> None:
         self.name = plain_name(function) + (f"@{version}" if version else "")

@@ -177,7 +177,7 @@ class Loader(Source):
         is returned. A `batch` is its own.
         """
         try:
-            self.note_run(loads[0], run, self.pace_of(produce))
+            self.note_run(loads, run, self.pace_of(produce))
             is_plain = not run.learned and run.until_ms == inf and not self.rule.lag_ms
             if run.has_returned and is_plain and not (unseen.blocks or current()):
                 self.note_return()

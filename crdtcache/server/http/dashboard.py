@@ -22,6 +22,7 @@ from starlette.responses import HTMLResponse, JSONResponse, Response
 
 from crdtcache.network.control_client import Workers, ask_workers
 from crdtcache.telemetry.redaction import without_tokens
+from crdtcache.telemetry.usage.function_table import function_table
 from crdtcache.telemetry.usage.host_table import host_table
 from crdtcache.telemetry.usage.overview import hot_keys_of, learn_session_prefixes, overview_of
 
@@ -105,6 +106,7 @@ class Dashboard:
                 "evicted": max(node["stats"]["evicted"] for node in all_here if node["partial"] == fullest["partial"]),
                 "partial": fullest["partial"],
             },
+            "functions": function_table(all_here),
             "usage": host_table(all_here),
             "workers": [node["name"] for node in all_here],
             "hits": sum(node["stats"]["hits"] for node in all_here),

@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from weakref import ref
 
 from crdtcache.process.fork_hooks import rng
 from crdtcache.telemetry.usage.key_groups import OTHER, Group, groups_of
@@ -32,6 +33,25 @@ _PERIOD_S: Final = 60.0
 # A load that takes at least this long is always counted. Only faster ones are sampled, because sampling would miss a
 # rare, slow load.
 _SLOW_S: Final = 0.001
+
+
+class Function(NamedTuple):
+    """A cached function. `key` is its template or "", and tells the closures of one `def` apart."""
+
+    name: str
+    key: str = ""
+
+
+class CountsCalls(Protocol):
+    """A cached function, which counts its calls itself."""
+
+    def report_calls(self) -> None:
+        """Pass the counts since the last report to `Counts.note_calls`."""
+
+
+def figures_by_name() -> defaultdict[Any, Figures]:
+    """An empty table, in which each figure of each row begins at 0."""
+    return defaultdict(lambda: defaultdict(float))
 
 
 class EventSampler:
@@ -76,11 +96,21 @@ class Period:
     """The hits, misses, writes, evictions and load times of each group of keys, counted during one span of time."""
 
     def __init__(self) -> None:
-        self.groups: defaultdict[Group, Figures] = defaultdict(lambda: defaultdict(float))
+        self.groups: defaultdict[Group, Figures] = figures_by_name()
+        self.functions: defaultdict[Function, Figures] = figures_by_name()
         #: A key of each group that was missed, as an example.
         self.missed: dict[Group, Any] = {}
         #: The keys that were written most, each with its number of writes.
         self.written: Counter[Any] = Counter()
+
+    def figures_of(self, function: Function) -> Figures:
+        """The row of `function`. In a full table it shares one: first with those of its name, and at last with all."""
+        rows = self.functions
+        if function not in rows and len(rows) >= _MOST_GROUPS:
+            function = Function(function.name)
+        if function not in rows and len(rows) >= 2 * _MOST_GROUPS:
+            function = Function(OTHER.name)
+        return rows[function]
 
     def trim(self) -> None:
         """Bound the memory by merging the least used groups: first by their prefix, and if need be all into `OTHER`."""
@@ -114,12 +144,24 @@ class Counts:
         }
         #: The exact number of misses whose value then came from a disk or another node.
         self.fetches = 0
+        self._functions: set[ref[CountsCalls]] = set()
         self._begin()
 
     def _begin(self) -> None:
         self.total, self.recent = Period(), (Period(), Period())
         self._pid = os.getpid()
         self._adapted_s = self._period_s = time.monotonic()
+
+    def add_function(self, function: CountsCalls) -> None:
+        """Ask `function` for its counts in each `assign`, for as long as it lives."""
+        self._functions.add(ref(function, self._functions.discard))
+
+    def note_calls(self, function: Function, growth: Mapping[str, float]) -> None:
+        """Add to the figures of a cached function."""
+        for period in self.total, self.recent[0]:
+            figures = period.figures_of(function)
+            for name, number in growth.items():
+                figures[name] += number
 
     def note_load(self, key: Any, seconds: float) -> None:
         """Add `seconds` to the time that cached functions and loaders have spent on computing `key`."""
@@ -156,7 +198,10 @@ class Counts:
             self._period_s, self.recent = now_s, (Period(), self.recent[0])
 
     def assign(self) -> None:
-        """Add the pending samples to their groups."""
+        """Add the pending samples to their groups, and the latest calls to their functions."""
+        for reference in self._functions.copy():
+            if (function := reference()) is not None:
+                function.report_calls()
         total, current = self.total, self.recent[0]
         for name, tally in self._tallies.items():
             pending, tally.pending = tally.pending, defaultdict(float)

@@ -10,8 +10,10 @@ from math import inf
 from typing import Any, Final
 
 from crdtcache.core.replica import Replica
+from crdtcache.telemetry.redaction import without_tokens
 from crdtcache.telemetry.usage.census import GroupSize, census
-from crdtcache.telemetry.usage.counts import Counts
+from crdtcache.telemetry.usage.counts import Counts, Function
+from crdtcache.telemetry.usage.function_table import OF_FUNCTION
 from crdtcache.telemetry.usage.key_groups import Group, group_of
 
 # Estimating the memory of each group of keys (`census`) costs CPU. An estimate is reused for long enough that this work
@@ -57,6 +59,21 @@ class Usage(Counts):
             if recent:
                 rows[group]["largest"] = [contents.largest[0], shown(contents.largest[1])]
         return [{**group._asdict(), **row} for group, row in rows.items()]
+
+    def report_functions(self) -> list[dict[str, Any]]:
+        """A row for each cached function, with its hits and misses in the last one to two minutes.
+
+        `results` and `run_seconds` count since the start, because a function that always hits has no recent run.
+        """
+        self.assign()
+        rows: defaultdict[Function, dict[str, float]] = defaultdict(lambda: dict.fromkeys(OF_FUNCTION, 0))
+        for function, figures in self.total.functions.copy().items():
+            rows[function].update(results=figures["results"], run_seconds=figures["run_seconds"])
+        for period in self.recent:
+            for function, figures in period.functions.copy().items():
+                rows[function]["hits"] += figures["hits"]
+                rows[function]["misses"] += figures["misses"]
+        return [{"name": name, "key": without_tokens(key), **row} for (name, key), row in rows.items()]
 
     def _census(self) -> dict[Group, GroupSize]:
         if (replica := self._replica) is not None and time.monotonic() >= self._valid_until_s:
