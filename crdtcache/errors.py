@@ -180,6 +180,7 @@ class NoAnswer(CrdtCacheError, TimeoutError):
     silent. Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
     A scan such as `cache_clear` raises it if it could not list all keys. It has then deleted only some.
+    A listing such as `items()` raises it in a worker whose replica stays away.
 
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)

@@ -2,6 +2,9 @@
 
 A node that has just started knows few keys, and a follower without its replica only those that it has cached.
 
+A listing, such as `items()`, waits in the same way for a replica that is away. But it lists the memory of a replica as
+it is, also while that one is cut off, as its lookups do.
+
 Decision: a scan that gives up still runs on the keys that are known, because its caller has changed the database.
 
 Decision: a node that does not run scans its own copy, and warns. The fixture of a unit test must not join a cluster.
@@ -10,6 +13,7 @@ Decision: a node that does not run scans its own copy, and warns. The fixture of
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final, TypeVar
 
@@ -66,16 +70,47 @@ class Scans:
                 return result
         raise NoAnswer(f"a scan has covered only the keys that this process knows, because {self._reason()}")
 
+    def listing(self, read: Callable[[], T]) -> T:
+        """Call `read`, which lists keys, once this node has its replica. It may be repeated. Raises `NoAnswer`."""
+        state = self._state
+        state.use()
+        if state.disabled or state.interrupts():
+            return read()
+        for _ in range(_ATTEMPTS):
+            if not (block(self._wait_until(self._has_replica)) if state.can_wait() else self._has_replica()):
+                break
+            partial_lists = self._reader.partial_lists
+            result = read()
+            if self._is_private() or (self._reader.partial_lists == partial_lists and self._has_replica()):
+                return result
+        raise NoAnswer(f"this process cannot list all keys, because {self._reason()}")
+
+    def reread(self, key: object, peek: Callable[[], T]) -> T:
+        """Repeat `peek`, which has missed the listed `key`, if an answer may have been missing. Raises `NoAnswer`."""
+        if not self._state.remote.exists and self._has_replica():
+            return peek()
+        return self.listing(partial(self._reader.with_answer, key, peek))
+
+    def _has_replica(self) -> bool:
+        if self._is_private():
+            return True
+        readiness = self._state.cluster.readiness()
+        return readiness.is_authoritative if self._state.remote.exists else readiness.is_settled
+
     def wait(self) -> StepsTo[bool]:
         """Wait until this node knows all keys. Returns False if the time runs out, or its peers refuse it."""
-        if not self._has_all_keys():
+        return self._wait_until(self._has_all_keys)
+
+    def _wait_until(self, is_met: Callable[[], bool]) -> StepsTo[bool]:
+        if not is_met():
             if now() - self._last_s > TIMEOUTS.scan_outage_s:
                 self._first_s = now()
             self._last_s = now()
-            yield Poll(self._state.waiters, lambda: self._has_all_keys() or self._is_over(), TIMEOUTS.scan_join_s)
-            if not self._has_all_keys():
+            yield Poll(self._state.waiters, lambda: is_met() or self._is_over(), TIMEOUTS.scan_join_s)
+            if not is_met():
                 return False
-        self._last_s = -inf
+        if self._has_all_keys():
+            self._last_s = -inf
         return True
 
     def _is_private(self) -> bool:

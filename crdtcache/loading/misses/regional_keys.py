@@ -18,7 +18,7 @@ def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
     """Map each plain key with the prefix `below` to the key of its regional value, if that is in memory."""
     reader, region = cache.reader, cache.converter.region
     guards = reader.known_keys(below)
-    found = {guard: key for guard in guards if (key := regional_key(region, guard)) in cache.mapping}
+    found = {guard: key for guard in guards if _is_present(cache, key := regional_key(region, guard))}
     short = {guard for guard in guards if guard not in found and may_be_short(guard)}
     # The key of a regional value cannot be derived from a guard whose long key was shortened. Find such values by
     # scanning all keys, and read each value's guard from its tag versions.
@@ -28,3 +28,7 @@ def regional_keys(cache: LoaderApi, below: str) -> dict[Any, Any]:
             if guard is not None and guard in short:
                 found[guard] = regional_key(region, Listed(guard, key))
     return found
+
+
+def _is_present(cache: LoaderApi, key: Any) -> bool:
+    return key in cache.mapping or (cache.follows and cache.reader.with_answer(key, lambda: key in cache.mapping))

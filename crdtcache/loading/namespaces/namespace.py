@@ -464,6 +464,9 @@ class Namespace(MutableMapping[K, V]):
         return own in self._cache.mapping and not self._is_too_old(own)
 
     def __iter__(self) -> Iterator[K]:
+        return self._cache.scans.listing(self._listed)
+
+    def _listed(self) -> Iterator[K]:
         return (key for own, key in self._own(self._loading.present_keys(self._prefix)) if not self._is_too_old(own))
 
     def __len__(self) -> int:
@@ -475,7 +478,7 @@ class Namespace(MutableMapping[K, V]):
 
     def items(self) -> ItemsView[K, V]:
         """As `Node.items`: without keys that are removed meanwhile, and without a call of the loader."""
-        return Items(self, self._prefetched)
+        return Items(self, self._prefetched, lambda key, peek: self._cache.scans.reread(self.key(key), peek))
 
     def ttl(self, key: K) -> float | None:
         """As `Node.ttl`."""
@@ -565,7 +568,8 @@ class Namespace(MutableMapping[K, V]):
         return source(default_or_factory, self._loader, key)
 
     def __repr__(self) -> str:
-        return f"<Namespace {self.name} {len(self)} keys of {self._cache.mapping!r}>"
+        count = sum(1 for _ in self._listed())  # `len` would raise in an outage
+        return f"<Namespace {self.name} {count} keys of {self._cache.mapping!r}>"
 
 
 class RegionalNamespace(Namespace[K, V]):
@@ -591,7 +595,7 @@ class RegionalNamespace(Namespace[K, V]):
         known = self._short_keys.get(plain) if self._short_keys and is_key(plain) else None
         return known or self._loading.rule.stored_key(plain)
 
-    def __iter__(self) -> Iterator[K]:
+    def _listed(self) -> Iterator[K]:
         found = regional_keys(self._cache, self._prefix)
         self._short_keys = {guard: key for guard, key in found.items() if may_be_short(guard)}
         return (key for guard, key in self._own(found) if not self._is_too_old(found[guard]))

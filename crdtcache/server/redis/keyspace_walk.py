@@ -27,7 +27,9 @@ def sizes(keyspace: Keyspace) -> Counter[int]:
 def names(keyspace: Keyspace, each: Callable[[list[Key]], Iterable[Key]]) -> Iterator[bytes]:
     """The key names in the selected database. `each` wraps the iteration, so a script's time limit can abort it."""
     keyspace.refuse_partial_list()
-    return _each_name(keyspace, each(_candidates(keyspace)))
+    keys = _candidates(keyspace)
+    keyspace.refuse_partial_list()  # a follower may learn only by its request that its replica is away
+    return _each_name(keyspace, each(keys))
 
 
 def any_name(keyspace: Keyspace) -> bytes | None:
@@ -44,6 +46,7 @@ def scan(keyspace: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]
     """About `count` names of the selected database from `cursor` on, and the next cursor. 0 begins and ends."""
     keyspace.refuse_partial_list()
     cursor, keys = keyspace.cluster.scan(cursor, count, _PREFIXES.get(keyspace.database, ""))
+    keyspace.refuse_partial_list()  # as in `names`
     return cursor, [name for name in _names(keyspace, keys) if keyspace.remote.exists or name in keyspace]
 
 
