@@ -44,6 +44,7 @@ class NodeConditions:
             *self._of_start(),
             *self._state.use_after_close.conditions(),
             *self._state.subscriptions.thread.conditions(),
+            *self._state.unconfirmed.conditions(),
             *self._of_machine(),
             *self._of_default_maxsize(),
             *self._of_results(),

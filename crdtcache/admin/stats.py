@@ -24,6 +24,7 @@ def stats_of(state: NodeState, loads: LoaderApi, port_counts: PortCounts) -> dic
         "unstored_in_transaction": loads.outcomes.unstored_in_transaction,
         "stale_answers": loads.outcomes.stale_answers,
         "failed_renewals": loads.outcomes.failed_refreshes,
+        "waits_timed_out": state.unconfirmed.count,
         "handlers_failed": state.subscriptions.failed,
         **counts,
     }

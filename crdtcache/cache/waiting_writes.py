@@ -206,6 +206,12 @@ class BlockingCalls:
         wanted = as_version(version) if version is not None else None
         return self._state.cluster.replicated(wanted, to, seconds(timeout), skips=skips)
 
+    def counted(self, to: Reach, timeout: Seconds | None, result: Replicated) -> Replicated:
+        """Pass on the `result` of `Node.wait_replicated`, and count it if that has waited for the region in vain."""
+        if not result.ok and to == "region" and seconds(timeout):
+            self._state.unconfirmed.note(result)
+        return result
+
     def repairing(self, peer: str | None, timeout: Seconds) -> Wait[RepairReport]:
         """Begin the wait of `Node.repair`."""
         self._state.refuse_interrupt("repair()")
@@ -227,6 +233,7 @@ class BlockingCalls:
 
     def _noted(self, last: int, to: Reach, result: Replicated) -> bool:
         """Whether a wait has succeeded. If so, the middleware need not repeat it for the writes up to `last`."""
+        self._state.unconfirmed.note(result)
         if result.ok and to in ("region", "all"):
             self._state.ledger.confirmed = last
         return result.ok

@@ -25,6 +25,7 @@ CALL_COUNTERS: Final = {
     "unstored_in_transaction": "Results that were not stored because of the transaction of their caller",
     "stale_answers": "Old results that were served during a refresh or an outage",
     "failed_renewals": "Refreshes that stored no result",
+    "waits_timed_out": "Waits for the region that ended without the ack of a node",
     "handlers_failed": "Event handlers that raised",
 }
 """What each process counts of its own calls. `admin.stats` collects them."""

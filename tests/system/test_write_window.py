@@ -9,6 +9,7 @@ import time
 import pytest
 
 from crdtcache.cache.state import write_window
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.followers.protocol import near_cache
 from crdtcache.testing import Simulation, sleep
 
@@ -171,3 +172,23 @@ def test_a_job_waits_for_its_replica_before_its_queue_overflows(fault: str, monk
         sim.fault(fault, "eu-1", 8, process="replica")
         assert sim.call(job, at="eu-1")
         assert sim.call(lambda cache: {cache.get(key) for key in KEYS[:100]}, at="eu-2") == {9}
+
+
+@pytest.mark.parametrize("host", ["eu-1", "eu-2"])
+def test_a_wait_that_timed_out_shows_for_a_minute(host: str) -> None:
+    def shown(cache) -> tuple[int, bool]:
+        kinds = [condition["kind"] for condition in cache.status()["condition_records"]]
+        return cache.stats()["waits_timed_out"], "unconfirmed" in kinds
+
+    def change(cache) -> bool:
+        cache.set("price", 1)
+        return Internals(cache).waiting.wait_region(1)
+
+    with hosts() as sim:
+        assert sim.call(change, at="eu-1")
+        assert sim.call(shown, at="eu-1") == (0, False)
+        sim.fault("stall", host, 2, process="replica")
+        assert not sim.call(change, at="eu-1")
+        assert sim.call(shown, at="eu-1") == (1, True)
+        sleep(61)
+        assert sim.call(shown, at="eu-1") == (1, False)

@@ -29,6 +29,7 @@ from crdtcache.cache.state.hot_keys import NEVER_SAMPLED, Countdown
 from crdtcache.cache.state.lost_values import LostValues, may_be_lost
 from crdtcache.cache.state.missing_start import MissingStart
 from crdtcache.cache.state.node_lock import Postponed, new_lock
+from crdtcache.cache.state.unconfirmed_waits import UnconfirmedWaits
 from crdtcache.cache.state.use_after_close import UseAfterClose
 from crdtcache.cache.state.write_ledger import WriteKind, WriteLedger
 from crdtcache.cache.state.write_window import WRITE_COST, WriteWindow
@@ -103,6 +104,7 @@ class NodeState:
         "saved",
         "subscriptions",
         "table",
+        "unconfirmed",
         "until_sample",
         "usage",
         "use_after_close",
@@ -150,6 +152,7 @@ class NodeState:
         #: `Lifecycle` sets it.
         self.can_wait: Callable[[], bool] = lambda: False
         self.window: Final = WriteWindow(self.waiters, self._running_cluster, lambda: self.can_wait())  # noqa: PLW0108
+        self.unconfirmed: Final = UnconfirmedWaits()
         self.lost: Final = LostValues()
         self.listening = False
         self.subscriptions: Final = Subscriptions(self.lock, self.listen, self._handler_candidates, self.use, unpack)

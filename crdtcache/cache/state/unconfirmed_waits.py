@@ -1,0 +1,39 @@
+"""Reports the waits for the region that have ended without its acks.
+
+The middleware, sessions and adapters go on after such a wait, because a silent host must not fail their requests. So
+only `status()` and the metrics can tell that another host may have served an old value.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from crdtcache.cache.interfaces.cluster_view import Replicated
+from crdtcache.process.wait import now
+from crdtcache.telemetry.conditions import Condition
+
+_SHOWN_S: Final = 60.0
+
+
+class UnconfirmedWaits:
+    """The number of such waits in one process, and the reason of the latest."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._why = ""
+        self._at_s = -inf
+
+    def note(self, result: Replicated) -> None:
+        """Count a wait if it has given up on a node."""
+        if result.missing and not result.ok:
+            self.count += 1
+            self._why = result.why
+            self._at_s = now()
+
+    def conditions(self) -> list[Condition]:
+        """A condition for a minute after the latest."""
+        if now() - self._at_s > _SHOWN_S:
+            return []
+        text = f"a wait for the region timed out ({self._why}), {self.count} so far: a host may have served old values"
+        return [Condition("unconfirmed", "", text)]
