@@ -182,6 +182,8 @@ class NoAnswer(CrdtCacheError, TimeoutError):
     A scan such as `cache_clear` raises it if it could not list all keys. It has then deleted only some.
     A listing such as `items()` raises it in a worker whose replica stays away.
 
+    A write of a worker raises it if the worker has had no replica for so long that its queue of writes is full.
+
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)
     True

@@ -10,6 +10,7 @@ from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.cache.interfaces.backend import NodeMapping
 from crdtcache.cache.reading import Reader
 from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.state.write_window import WRITE_COST
 from crdtcache.cache.writing import Writer
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.clock import Reading, stamp_ms
@@ -84,6 +85,7 @@ class Invalidations:
             for other in others:
                 backend.delete(other, reading)
 
+        self._state.check_room(is_removal=True)
         self._state.change(hide, None, (own,))
         return was_visible
 
@@ -95,6 +97,8 @@ class Invalidations:
     def _invalidate(self, keys: list[Key], *, keep_stale: bool) -> None:
         if keys:
             state = self._state
+            state.check_room(is_removal=True)
+            state.window.written += len(keys) * WRITE_COST
             state.change(lambda now: tagging.invalidate(state.backend, keys, now, keep_stale=keep_stale), None, keys)
 
     def tag_versions_now(self, tags: Sequence[Key], lasting_ms: int | None = 0) -> TagVersions:

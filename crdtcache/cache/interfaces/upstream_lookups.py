@@ -40,6 +40,10 @@ class UpstreamLookups:
         """The limit of a follower's queue of writes, if there is one."""
         return None
 
+    def refuses(self, *, is_removal: bool = False) -> bool:
+        """Whether a follower has been without an upstream for so long that its queue has no room for a write."""
+        return False
+
     def lease_ms(self) -> int:
         """The Unix ms until which the entries of the table may be served."""
         return NEVER

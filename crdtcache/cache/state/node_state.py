@@ -45,7 +45,7 @@ from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.core.wire import replica_calls
 from crdtcache.core.wire.replica_calls import Reply, Request
-from crdtcache.errors import CrdtCacheError, StateError
+from crdtcache.errors import CrdtCacheError, NoAnswer, StateError
 from crdtcache.native import compiled
 from crdtcache.process import own_writes
 from crdtcache.process.clocks import TimeSource
@@ -279,6 +279,11 @@ class NodeState:
         if self.saved is not None or window.written >= window.due_at:
             self.save()
         return version
+
+    def check_room(self, *, is_removal: bool = False) -> None:
+        """Raise `NoAnswer` if a follower could queue a caller's write only by dropping an earlier one."""
+        if self.remote.refuses(is_removal=is_removal) and not self.disabled:
+            raise NoAnswer("this node has no replica that answers, and its queue of writes is full: a write is refused")
 
     def _after_interruption(self, error: BaseException) -> None:
         """A signal handler may have raised between a write and its event. Tell the subscribers, and send the write."""

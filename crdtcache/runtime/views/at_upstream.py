@@ -157,6 +157,11 @@ class AtUpstream(UpstreamLookups):
         """The limit of the follower's queue of writes."""
         return self._follower.queue.most_bytes
 
+    def refuses(self, *, is_removal: bool = False) -> bool:
+        """Whether the follower runs without a lease, and its queue is nearly full."""
+        follower = self._follower
+        return follower.lease_ms == NEVER and self._connection.running and follower.queue.refuses(is_removal=is_removal)
+
     def lease_ms(self) -> int:
         """The Unix ms at which the follower's lease (N6) ends. After it, cached entries must not be served."""
         return max(0, self._follower.lease_ms)
