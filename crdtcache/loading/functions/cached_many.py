@@ -40,6 +40,7 @@ from crdtcache.loading.keys.call_keys import KeyOf, TagsOf, explicit_key, listed
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.misses.loader import Loader
 from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.misses.producer import Producer
 from crdtcache.loading.results import Load
 from crdtcache.loading.runs import Steps
 from crdtcache.loading.single_flight import Flights
@@ -103,7 +104,7 @@ class _Ids:
         return args, {**kwargs, self.name: by}
 
 
-class _BatchMiss(Miss):
+class _Batch(Producer):
     """One call of a batch function: looks up each id, runs the function for the missing ones, and joins the results."""
 
     # A batch waits longer for the acks of its region than a single load. Hundreds of announcements take a while, and
@@ -119,9 +120,14 @@ class _BatchMiss(Miss):
         kwargs: dict[str, Any],
         by_id: dict[Hashable, Any] | None = None,
     ) -> None:
-        produce = functools.partial(function.__wrapped__, *args, **kwargs)
-        super().__init__(function._loader, [], produce, plain=not function.is_async)  # noqa: SLF001
-        self._function, self._args, self._kwargs = function, args, kwargs
+        super().__init__(functools.partial(function.__wrapped__, *args, **kwargs))
+        self._function = function
+        self._args = args
+        self._kwargs = kwargs
+        self._source = function._loader  # noqa: SLF001
+        self._cache = self._source.cache
+        #: One for each key that was no plain hit.
+        self.loads: list[Load] = []
         #: Each id that was asked for, with the value that the C code has found, or a `NoHit`.
         self._by_id = dict.fromkeys(function.ids.of(args, kwargs), NOT_LOOKED_UP) if by_id is None else by_id
         #: The key of each id that is no hit of the C code. Two ids may have one key, as 7 and "7".
@@ -167,11 +173,11 @@ class _BatchMiss(Miss):
                     else:
                         self._add_load(key, value)
 
-    def reloads(self) -> Steps:
-        """The steps of a `refresh`: run the function for all ids, whatever is cached, and store the results."""
+    def miss_all(self) -> Miss:
+        """For a `refresh`: a miss of all ids, whatever is cached."""
         for key in self._ids:
             self._add_load(key, MISSING)
-        return self.steps(None)
+        return Miss(self._source, self.loads, self, plain=not self._function.is_async)
 
     def _add_load(self, key: Hashable, found: object) -> None:
         self.found.append(found)
@@ -220,12 +226,12 @@ class _BatchMiss(Miss):
         return [self._function.ids.replaced(produce.args, produce.keywords, each) for each in self._ids.values()]
 
     def result(self) -> dict[Any, Any]:
-        self.raise_error()
+        """The value of each id that has one, after all loads."""
         values = self._hits | {load.key: load.value for load in self.loads}
         return _without_none(self._by_id | {each: values[key] for each, key in self._keys.items()}) | self._strays
 
 
-class _BatchWithStatus(_BatchMiss):
+class _BatchWithStatus(_Batch):
     """One call of a batch function that also reports, for each id, whether it was a hit, stale or loaded."""
 
     _tracks_hits = True
@@ -305,33 +311,37 @@ class CachedMany(Cached[P, R]):
 
     def refresh(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Run the function for all these ids whatever is cached, and store what it returns."""
-        batch = _BatchMiss(self._declared, self.args + args, kwargs)
+        batch = _Batch(self._declared, self.args + args, kwargs)
         return (_areload if self.is_async else _reload)(batch)
 
 
-def _load(loader: Loader, batch: _BatchMiss) -> dict[Any, Any]:
+def _load(loader: Loader, batch: _Batch) -> dict[Any, Any]:
     if batch.unread:
         block(batch.lookups())
     if batch.loads:
-        loader.load_batch(batch, batch.found)
+        loader.load_batch(batch, batch.loads, batch.found)
     return batch.result()
 
 
-async def _aload(loader: Loader, batch: _BatchMiss) -> dict[Any, Any]:
+async def _aload(loader: Loader, batch: _Batch) -> dict[Any, Any]:
     if batch.unread:
         await await_(batch.lookups())
     if batch.loads:
-        await loader.aload_batch(batch, batch.found)
+        await loader.aload_batch(batch, batch.loads, batch.found)
     return batch.result()
 
 
-def _reload(batch: _BatchMiss) -> dict[Any, Any]:
-    block(batch.reloads())
+def _reload(batch: _Batch) -> dict[Any, Any]:
+    miss = batch.miss_all()
+    block(miss.steps(None))
+    miss.raise_error()
     return batch.result()
 
 
-async def _areload(batch: _BatchMiss) -> dict[Any, Any]:
-    await await_(batch.reloads())
+async def _areload(batch: _Batch) -> dict[Any, Any]:
+    miss = batch.miss_all()
+    await await_(miss.steps(None))
+    miss.raise_error()
     return batch.result()
 
 
@@ -372,13 +382,13 @@ def make_cached_many(
         by_id = look_up(args, kwargs)
         if NoHit not in map(type, by_id.values()):
             return _without_none(by_id)
-        return _load(loader, _BatchMiss(many, args, kwargs, by_id))
+        return _load(loader, _Batch(many, args, kwargs, by_id))
 
     async def acall(*args: Any, **kwargs: Any) -> Any:
         by_id = look_up(args, kwargs)
         if NoHit not in map(type, by_id.values()):
             return _without_none(by_id)
-        return await _aload(loader, _BatchMiss(many, args, kwargs, by_id))
+        return await _aload(loader, _Batch(many, args, kwargs, by_id))
 
     caller = functools.wraps(function)(acall if is_async(function) else call)
     many: CachedMany[P, R] = CachedMany(caller)

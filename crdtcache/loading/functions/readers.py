@@ -9,8 +9,8 @@ from typing import Any, NamedTuple, TypeVar
 from crdtcache.config.times_and_sizes import Default
 from crdtcache.loading.functions.cached import Cached
 from crdtcache.loading.keys.call_keys import Call, KeyOf, by_name
-from crdtcache.loading.misses.run_and_store import Source
 from crdtcache.loading.misses.saved_values import Trust
+from crdtcache.loading.misses.source import Source
 from crdtcache.loading.results import Rule
 from crdtcache.values.second_attempt import unless_failing
 

@@ -19,8 +19,8 @@ from crdtcache.cache.prefetch import Prefetch
 from crdtcache.cache.tags import VOID
 from crdtcache.core.entry import ORIGIN, STAMP
 from crdtcache.loading.functions.cached import Cached
-from crdtcache.loading.misses.run_and_store import Source
 from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
+from crdtcache.loading.misses.source import Source
 from crdtcache.loading.routes.gate import follow_frameworks
 from crdtcache.loading.runs import MOST_RESULTS, Run, running
 from crdtcache.process import request_scope

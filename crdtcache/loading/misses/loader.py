@@ -15,8 +15,10 @@ from typing import Any, Final
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading.misses.cluster_single_flight import SLOW_S
 from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.misses.producer import Producer, arguments_of
 from crdtcache.loading.misses.regional_keys import regional_keys
-from crdtcache.loading.misses.run_and_store import Execution, Source, arguments_of
+from crdtcache.loading.misses.run_and_store import Execution
+from crdtcache.loading.misses.source import Source
 from crdtcache.loading.results import Load, store, store_natively, suppress_not_saved
 from crdtcache.loading.routes.side_effects import probes_of
 from crdtcache.loading.runs import Run, results_read
@@ -66,7 +68,7 @@ class Loader(Source):
             finally:
                 unusual = self._end_uncontended(loads, produce, run)
             return loads[0].value if unusual is None else unusual.result()
-        call = Miss(self, loads, produce, plain=True)
+        call = Miss(self, loads, Producer(produce), plain=True)
         block(call.steps([found]))
         return call.result()
 
@@ -78,34 +80,40 @@ class Loader(Source):
         if found is MISSING and (run := self._begin_uncontended(loads, produce, plain=False)) is not None:
             unusual = await self._arun_uncontended(loads, produce, run)
             return loads[0].value if unusual is None else unusual.result()
-        call = Miss(self, loads, produce, plain=False)
+        call = Miss(self, loads, Producer(produce), plain=False)
         await await_(call.steps([found]))
         return call.result()
 
-    def load_batch(self, batch: Miss, found: Sequence[object]) -> None:
-        """As `load`, for the loads of `batch`, which then has the result. `found` has the lookup of each."""
-        if (run := self._begin_batch(batch, found, plain=True)) is None:
-            block(batch.steps(found))
+    def load_batch(self, batch: Producer, loads: list[Load], found: Sequence[object]) -> None:
+        """As `load`, for several `loads`, which then have their values. `found` has the lookup of each."""
+        if (run := self._begin_batch(batch, loads, found, plain=True)) is None:
+            miss = Miss(self, loads, batch, plain=True)
+            block(miss.steps(found))
+            miss.raise_error()
             return
         try:
             run.block()
         finally:
-            self._end_uncontended(batch.loads, batch.produce, run, batch)
+            unusual = self._end_uncontended(loads, batch.produce, run, batch)
+        if unusual is not None:
+            unusual.raise_error()
 
-    async def aload_batch(self, batch: Miss, found: Sequence[object]) -> None:
+    async def aload_batch(self, batch: Producer, loads: list[Load], found: Sequence[object]) -> None:
         """As `load_batch`, in trio or asyncio."""
-        if (run := self._begin_batch(batch, found, plain=False)) is None:
-            await await_(batch.steps(found))
-        else:
-            await self._arun_uncontended(batch.loads, batch.produce, run, batch)
+        if (run := self._begin_batch(batch, loads, found, plain=False)) is None:
+            miss = Miss(self, loads, batch, plain=False)
+            await await_(miss.steps(found))
+            miss.raise_error()
+        elif (unusual := await self._arun_uncontended(loads, batch.produce, run, batch)) is not None:
+            unusual.raise_error()
 
-    def _begin_batch(self, batch: Miss, found: Sequence[object], *, plain: bool) -> Run | None:
+    def _begin_batch(self, batch: Producer, loads: list[Load], found: Sequence[object], *, plain: bool) -> Run | None:
         if not found or any(each is not MISSING for each in found):
             return None
-        return self._begin_uncontended(batch.loads, batch.bind(batch.loads), plain=plain)
+        return self._begin_uncontended(loads, batch.bind(loads), plain=plain)
 
     async def _arun_uncontended(
-        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Execution | None = None
+        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Producer | None = None
     ) -> Execution | None:
         """Await `run`, and then the entries that a follower needs to store its results. It may have dropped them."""
         cache = self.cache
@@ -169,12 +177,12 @@ class Loader(Source):
             load.flight, load.leads, load.as_of = None, False, 0
 
     def _end_uncontended(
-        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Execution | None = None
+        self, loads: list[Load], produce: Callable[[], Any], run: Run, batch: Producer | None = None
     ) -> Execution | None:
         """Store the results of `run`, and end its flights.
 
         If the run has failed, or involves tags, a `source_lag` or a transaction, an `Execution` handles the outcome and
-        is returned. A `batch` is its own.
+        is returned.
         """
         try:
             self.note_run(loads, run, self.pace_of(produce))
@@ -187,7 +195,7 @@ class Loader(Source):
                 else:
                     self._store_batch(loads, batch.split(result, loads), run)
                 return None
-            execution = batch or Execution(self, loads, produce)
+            execution = Execution(self, loads, batch or Producer(produce))
             execution.finish(loads, run, ())
             execution.pass_tags_on()
             return execution

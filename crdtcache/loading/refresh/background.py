@@ -29,7 +29,7 @@ MOST_RUNS: Final = 16
 
 
 class RefreshedSource(Protocol):
-    """The part of `run_and_store.Source`, a cached function, that its refreshes change."""
+    """The part of `misses.source.Source`, a cached function, that its refreshes change."""
 
     needs_caller: str
 

@@ -16,9 +16,9 @@ pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find
 SERVICE = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from crdtcache.loading.misses.miss import Miss
+from crdtcache.loading.misses.producer import Producer
 
-Miss.near_s = 5  # on a busy machine, an ack may take longer than a caller usually waits for it
+Producer.near_s = 5  # on a busy machine, an ack may take longer than a caller usually waits for it
 runs, calls, done, pool = [], [], threading.Event(), ThreadPoolExecutor(4)
 
 @cache.cached(ttl="1h", key="forecast")

@@ -1,0 +1,39 @@
+"""Hides from a miss whether one run of the user's function gives the value of one key, or those of many."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from crdtcache.loading.keys.call_keys import Call
+from crdtcache.loading.results import Load
+
+
+def arguments_of(produce: Callable[[], Any]) -> tuple[object, ...]:
+    """The arguments of a call of a cached function."""
+    if not isinstance(produce, functools.partial):
+        return ()
+    return (*produce.args, *produce.keywords.values()) if produce.keywords else produce.args
+
+
+class Producer:
+    """One call of the user's function, `produce`, for one key. `cached_many` has a subclass for batches."""
+
+    #: For how long a load waits at most until the nodes of this region have acknowledged its announcement.
+    near_s = 0.0
+
+    def __init__(self, produce: Callable[[], Any]) -> None:
+        self.produce = produce
+
+    def bind(self, loads: list[Load]) -> Callable[[], Any]:  # noqa: ARG002
+        """A callable without arguments that runs the user's function for the keys of `loads`."""
+        return self.produce
+
+    def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:  # noqa: ARG002
+        """Split the function's `result` into one value for each of `loads`."""
+        return (result,)
+
+    def calls(self, produce: functools.partial[Any]) -> list[Call]:
+        """For each key of this call, the arguments that make it. A batch has one set for each id."""
+        return [(produce.args, produce.keywords)]

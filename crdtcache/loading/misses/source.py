@@ -1,0 +1,226 @@
+"""Keeps the options and counts of one cached function or namespace, and decides whether a found value is a hit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable
+from math import inf
+from typing import Any, Final
+
+from crdtcache.cache.tags import ANY
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.core.entry import EXPIRES, Entry
+from crdtcache.loading.freshness import fresh_until_ms
+from crdtcache.loading.keys.call_keys import KeyOf
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.misses.cluster_single_flight import SourceStats
+from crdtcache.loading.misses.saved_values import Trust
+from crdtcache.loading.results import Load, Rule
+from crdtcache.loading.routes.gate import RouteGate
+from crdtcache.loading.runs import MOST_RESULTS, Run, end_refresh, inside, results_read, running
+from crdtcache.loading.single_flight import Flights
+from crdtcache.loading.transactions.django_hooks import follow_django
+from crdtcache.loading.transactions.tracking import is_in_doubt
+from crdtcache.native import compiled
+from crdtcache.process.event_loops import event_loop
+from crdtcache.process.request_scope import ResultsRead
+from crdtcache.process.wait import now
+
+_MOST_LEARNERS: Final = 10_000
+
+
+class Source:
+    """The options and statistics of a cached function, a namespace or `get_or_set` in this process."""
+
+    __slots__ = (
+        "__weakref__",
+        "cache",
+        "checks_age",
+        "checks_saves",
+        "flights",
+        "gate",
+        "hits",
+        "key_of",
+        "misses",
+        "native",
+        "needs_caller",
+        "pace",
+        "refreshes",
+        "results",
+        "rule",
+        "run_s",
+        "trust",
+    )
+
+    def __init__(self, cache: LoaderApi, flights: Flights, rule: Rule, pace: SourceStats | None = None) -> None:
+        self.cache = cache
+        self.flights = flights
+        self.rule = rule
+        self.pace = pace or SourceStats(one_source=True)
+        #: Whether a value that is found may be due for a refresh.
+        self.refreshes = bool(rule.stale_ms or rule.refresh_ahead)
+        #: Whether a value that is found may be too old for a hit.
+        self.checks_age = self.refreshes or rule.partition_ms > 0
+        self.hits = self.misses = 0
+        #: How many results its runs have returned, and how long those runs took together.
+        self.results = 0
+        self.run_s = 0.0
+        #: Makes the keys of a cached function.
+        self.key_of: KeyOf | None = None
+        #: Decides which requests use the cache, if the cached function is a route.
+        self.gate: RouteGate | None = None
+        #: The reason why refreshes must run in their callers, or "". A background refresh sets it when it computes
+        #: another key than its caller did, or reaches a function with `background=False`.
+        self.needs_caller = ""
+        #: Only cached functions begin with less (`Readers.add`).
+        self.trust = Trust.ALWAYS
+        #: Whether `trust` is less than that. Each hit reads this copy, also in C.
+        self.checks_saves = False
+        #: The C code that serves the hits of the cached function, if there is any.
+        self.native: compiled.CachedCall | None = None
+        follow_django()
+
+    def answers_head(self) -> bool:
+        """Whether the function is a route that is called for a HEAD request. Its result is then not stored."""
+        return self.gate is not None and self.gate.is_route and self.gate.only_reads()
+
+    def note_learning(self) -> None:
+        """Remember that the function inherits or adds tags, also for a later definition with the same keys.
+
+        A program may make closures without end. Beyond a limit, one that learns tags counts for all of its `def`.
+        """
+        learning = self.cache.learning
+        learning.add(self._learner() if len(learning) < _MOST_LEARNERS else self.rule.name)
+        if self.key_of is not None:
+            self.set_trust(Trust.NEVER)
+
+    def has_learned(self) -> bool:
+        """Whether a run of the function is known to have inherited or added tags."""
+        learning = self.cache.learning
+        return bool(learning) and (self.rule.name in learning or self._learner() in learning)
+
+    def _learner(self) -> str:
+        return self.rule.name if self.key_of is None else f"{self.rule.name} {self.key_of.shape}"
+
+    def note_return(self) -> None:
+        """Note that a run has returned, here or elsewhere. If it has learned tags, call `note_learning` first."""
+        if self.trust is Trust.UNTIL_ANY_INVALIDATION:
+            self.set_trust(Trust.ALWAYS)
+
+    def set_trust(self, trust: Trust) -> None:
+        """Change `trust`, unless another thread or definition of the function has learned tags."""
+        self.trust = trust
+        self.checks_saves = trust is not Trust.ALWAYS
+        if self.native is not None:
+            self.native.checks_saves = self.checks_saves
+        if trust is not Trust.NEVER and self.has_learned():
+            self.set_trust(Trust.NEVER)
+
+    def learn_from(self, key: Hashable) -> None:
+        """Note what the value of `key` shows about the function's tags, if a run in any process has stored it."""
+        was_loaded = self.cache.provenance.was_loaded(key)
+        if self.cache.provenance.was_loaded_with_learned_tags(key):
+            self.note_learning()
+        elif was_loaded:
+            self.note_return()
+
+    def rejects(self, key: Hashable) -> bool:
+        """Whether the cached value of `key` is a miss, because it was saved and is not trusted (`saved_values`)."""
+        if self.trust is Trust.ALWAYS:
+            return False
+        saved = self.cache.provenance.saved_entry(key)
+        if self.trust is Trust.NEVER:
+            return saved is not None
+        if saved is None:
+            self.learn_from(key)
+            return False
+        if running() or results_read(self.cache) is not None:
+            return True  # the result of the calling function, or the page, would outlive the unknown tags
+        return self.cache.provenance.may_predate_an_invalidation(saved)
+
+    def _must_await_trust(self, key: Hashable) -> bool:
+        """Whether `rejects` would block an event loop. A `Miss` then prefetches what it needs."""
+        if self.trust is not Trust.UNTIL_ANY_INVALIDATION or not self.cache.lacks(ANY):
+            return False
+        return event_loop() is not None and self.cache.provenance.saved_entry(key) is not None
+
+    def check_place(self) -> None:
+        """Raises `NeedsCaller` if the function has `background=False`, and is called inside a background refresh.
+
+        Even a hit is refused there, because its key may depend on the caller's thread.
+        """
+        if self.rule.background is False:
+            end_refresh(f"it calls {self.rule.name}, which has background=False")
+
+    def look_up(self, key: Hashable) -> tuple[Any, bool]:
+        """The value of `key` or MISSING, and whether that is a hit that needs nothing more. Counts and notes a hit."""
+        cache = self.cache
+        if (results := results_read(cache)) is None:
+            value = cache.mapping.get(key, MISSING)
+            return value, self.is_hit(key, value)
+        # Read the version first. If the value is replaced in between, the page is only not stored.
+        version = cache.version_here(key)
+        value = cache.mapping.get(key, MISSING)
+        if version is None or not self.is_hit(key, value):
+            return value, False
+        self._note(results, key, version)
+        return value, True
+
+    def note_loads(self, loads: Iterable[Load]) -> None:
+        """Note that the caller has read the values of `loads`, for a page that may show them."""
+        if (results := results_read(self.cache)) is not None:
+            for load in loads:
+                self._note(results, load.key, load.version)
+
+    def _note(self, results: ResultsRead, key: Hashable, version: tuple[int, int] | None) -> None:
+        if len(results) < MOST_RESULTS and results.setdefault((self, key), version) != version:
+            results[self, key] = None  # the request has read two different values
+
+    def is_hit(self, key: Hashable, value: object) -> bool:
+        """Whether `value`, which a lookup of `key` has just returned, is a hit that needs nothing more. Counts it."""
+        is_checked = self.checks_age or self.checks_saves
+        if value is MISSING or (is_checked and self.is_due(key)) or inside.get() or is_in_doubt(value):
+            return False
+        self.hits += 1
+        return True
+
+    def pace_of(self, produce: Callable[[], Any]) -> SourceStats:
+        """The durations of the function that `produce` calls."""
+        return self.pace.of(produce) if self.key_of is None else self.pace
+
+    def note_run(self, loads: list[Load], run: Run, pace: SourceStats) -> None:
+        """Record how long `run` took."""
+        load = loads[0]
+        seconds = now() - run.began_s
+        # A run that another one has overtaken was hung. If it counted, each deadlock would double the next one.
+        if load.flight is None or not (load.leads and load.flight.ended):
+            pace.note(seconds)
+            if run.has_returned:
+                pace.note_success(run.began_s, seconds)
+                self.results += len(loads)
+                self.run_s += seconds
+        self.cache.usage.note_load(load.key, seconds)
+
+    def is_due(self, key: Hashable) -> bool:
+        """Whether the value of `key`, which was just found, is no plain hit: it may be too old, or lack tags."""
+        if self.checks_saves and (self._must_await_trust(key) or self.rejects(key)):
+            return True
+        partition = self.cache.partition
+        if (limit_ms := self.rule.partition_ms) and (partition.rejects(key, limit_ms) or partition.must_reread(key)):
+            return True
+        return self.needs_refresh(key)
+
+    def needs_refresh(self, key: Hashable) -> bool:
+        """Whether the value of `key` is stale, or due for `refresh_ahead`."""
+        return self.refreshes and not self.is_fresh(key, self.rule.refresh_ahead or 1.0)
+
+    def is_fresh(self, key: Hashable, share: float = 1.0) -> bool:
+        """Whether the value of `key` is younger than `share` of its fresh time."""
+        rule = self.rule
+        # The results that a page shows may have moved its expiry, so that this no longer tells when it is stale.
+        ttl_ms = self.cache.converter.expiry(rule.ttl, None, 0) if rule.is_page and not callable(rule.ttl) else 0
+        return self.cache.freshness.is_fresh(key, rule.stale_ms, share, ttl_ms or inf)
+
+    def due_ms(self, entry: Entry) -> float:
+        """The Unix ms at which the result in `entry` expires, or is due for a refresh."""
+        rule = self.rule
+        return min(entry[EXPIRES] or inf, fresh_until_ms(entry, rule.stale_ms, rule.refresh_ahead or 1.0))
