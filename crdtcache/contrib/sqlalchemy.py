@@ -29,7 +29,8 @@ except ImportError as error:
     raise ImportError(f"crdtcache.contrib.sqlalchemy needs SQLAlchemy ({error}): pip install sqlalchemy") from error
 
 from crdtcache.context_variables import assigned
-from crdtcache.contrib._sqlalchemy.attaching import attached
+from crdtcache.contrib._sqlalchemy import events
+from crdtcache.contrib._sqlalchemy.attaching import attached, begins_with_rows
 from crdtcache.errors import ConfigError
 from crdtcache.loading.transactions import changed_copies
 from crdtcache.loading.transactions.tracking import Transaction, entered, finders, warn_of_sessions
@@ -45,6 +46,8 @@ _HAS_COMMITTED: Final = "_crdtcache_has_committed"  # whether the last transacti
 _TEST_CLIENTS: Final = (("starlette.testclient", "TestClient", "send"), ("werkzeug.test", "Client", "open"))
 _by_connection: Final[weakref.WeakKeyDictionary[Any, Transaction]] = weakref.WeakKeyDictionary()
 
+events.listen()
+
 
 class _OfSession(Transaction):
     """The outermost transaction of a session. It does not keep alive a session that was dropped without `close`."""
@@ -52,6 +55,7 @@ class _OfSession(Transaction):
     def __init__(self, session: Any) -> None:
         super().__init__(follows_commit=getattr(session, _HAS_COMMITTED, False))
         self._session = weakref.ref(session)
+        self._progress = events.rows_of(session).progress
         self.committed = False
         self.connections: list[Any] = []
 
@@ -61,6 +65,13 @@ class _OfSession(Transaction):
     def is_dirty(self) -> bool:
         session = self._session()
         return super().is_dirty() or (session is not None and bool(session.new or session.deleted or session.dirty))
+
+    def rejects(self, value: object) -> bool:
+        session = self._session()
+        if session is None:
+            return False
+        is_untouched = self._progress.only_reads and session._is_clean()  # noqa: SLF001 - `dirty` would slow each hit
+        return not is_untouched and begins_with_rows(value)
 
 
 def follow_sessions() -> None:
@@ -82,18 +93,21 @@ def follow_sessions() -> None:
         for mapper in registry.mappers:
             for attribute in mapper.class_manager.values() if mapper.configured else ():
                 _watch(attribute)
-    Session.delete = _entering(Session.delete)
+    Session.delete = _deleting(Session.delete)
     Session.connection = _ending_reload(Session.connection)
 
 
 def attach(session: Any, obj: T) -> T:
-    """Return the object of `session` for the row of `obj`, which has come from the cache. No query is made.
+    """Return the object of `session` for the row of `obj`, which has come from the cache.
 
         user = attach(session, load_user(session, user_id))
 
     If the session has the row, the result is the session's object, unchanged. Otherwise it is a new object in the
     session, with the cached values. The same holds for each related object that was cached with `obj`. A row whose
     delete the session has flushed gives None.
+
+    A transaction that only reads makes no query for these rows. They are read again after its first write, and after
+    each lock.
 
     `session` is a `Session`, an `AsyncSession` or a scoped session. The call is never awaited. `obj` may also be None,
     a `Row`, or a list, tuple, set or dict of objects. It stays as it is, so go on with the result.
@@ -109,18 +123,20 @@ def _watch(attribute: Any) -> None:
         event.listen(attribute, kind, functools.partial(_changed, attribute.key), raw=True)
 
 
-def _entering(method: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a method of `Session`, so that the calling thread or task counts as inside the session's transaction.
+def _deleting(method: Callable[..., None]) -> Callable[..., None]:
+    """Wrap `Session.delete`, so that it follows no cached collection, and its caller counts as inside the transaction.
 
     A wrapper is needed because SQLAlchemy fires no event for this method until the session is flushed.
     """
 
     @functools.wraps(method)
-    def entering(session: Any, *args: Any, **kwargs: Any) -> None:
-        method(session, *args, **kwargs)
+    def deleting(session: Any, instance: object) -> None:
+        if is_mapped(type(instance)):
+            events.rows_of(session).before_delete(sqlalchemy.inspect(instance))
+        method(session, instance)
         _enter(session)
 
-    return entering
+    return deleting
 
 
 def _ending_reload(method: Callable[..., object]) -> Callable[..., object]:

@@ -1,1 +1,1 @@
-"""The private parts of `attach`: `attaching` adds cached rows to a session, and `locks` keeps them out of its locks."""
+"""The private parts of `attach`: `attaching` adds cached rows to a session, and `attached_rows` has their rule."""

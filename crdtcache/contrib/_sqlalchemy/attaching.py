@@ -10,18 +10,22 @@ attached to two.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
+from itertools import islice
 from typing import Any, Final
 
 import sqlalchemy
 from sqlalchemy.engine import Row, result_tuple
 from sqlalchemy.orm import Session, attributes
 
-from crdtcache.contrib._sqlalchemy import locks
+from crdtcache.contrib._sqlalchemy import events
+from crdtcache.contrib._sqlalchemy.attached_rows import is_async
+from crdtcache.contrib._sqlalchemy.rereading import is_equal, set_loaded
 from crdtcache.errors import ArgumentTypeError, ConfigError
-from crdtcache.values.libraries import is_mapped
+from crdtcache.values.libraries import IS_ATTACHED, is_mapped
 from crdtcache.values.libraries.sqlalchemy_rows import has_changes, members_of, without_relationships
 
 _CONTAINERS: Final = (list, set, frozenset, tuple, dict, Row)
+_MOST_PARTS: Final = 32
 
 
 def attached(session: Any, given: Any) -> Any:
@@ -32,8 +36,19 @@ def attached(session: Any, given: Any) -> Any:
         )
     graph = _AttachedGraph(_plain_session(session))
     result = graph.replaced(given)
-    graph.finish()
-    return result
+    has_lost_rows = graph.finish()
+    return graph.replaced(given) if has_lost_rows else result
+
+
+def begins_with_rows(value: object) -> bool:
+    """Whether `value` or one of its first parts is a mapped object. `attach` deals with those that this overlooks."""
+    parts = [value]
+    for part in parts:
+        if is_mapped(type(part)):
+            return True
+        if isinstance(part, _CONTAINERS):
+            parts += islice(members_of(part), _MOST_PARTS - len(parts))
+    return False
 
 
 def _plain_session(given: Any) -> Any:
@@ -52,9 +67,12 @@ class _AttachedGraph:
         self._session = session
         #: By identity, the rows that are not in the session's identity map. None stands for a deleted row.
         self._rows = _deleted_rows(session) | _pending_rows(session)
-        #: The state of each given object whose row the session lacks, and the new object for that row.
-        self._new: list[tuple[Any, object]] = []
+        #: The state of each given object whose values are needed, and the new or incomplete object that gets them.
+        self._to_fill: list[tuple[Any, object]] = []
+        #: The objects of the session that this call has met, by their states.
+        self._present: dict[Any, object] = {}
         self._to_delete = session.deleted
+        self._attached = events.prepare_to_attach(session)
 
     def replaced(self, given: Any) -> Any:
         """`given` with the session's objects. A list, set or dict leaves out the rows that the session has deleted."""
@@ -78,31 +96,50 @@ class _AttachedGraph:
         """The session's object for the row of `given`, or a new one. None if the session has flushed its delete."""
         state = sqlalchemy.inspect(given)
         if given in self._session:
+            self._present[state] = given
             return given
         _check(state)
         if (present := self._session.identity_map.get(state.key)) is not None:
+            self._meet(state, present)
             return present
         if state.key not in self._rows:
             self._rows[state.key] = new = without_relationships(given)
-            self._new.append((state, new))
+            self._to_fill.append((state, new))
         return self._rows[state.key]
 
-    def finish(self) -> None:
-        """Add the new objects to the session, with those that they refer to."""
-        # `_related` appends to `_new`, so this loop reaches the related objects too.
+    def _meet(self, cached: Any, present: object) -> None:
+        """Note an object of the session. In an `AsyncSession`, it could not load what it lacks, as after a commit."""
+        own = sqlalchemy.inspect(present)
+        if own not in self._present:
+            self._present[own] = present
+            if is_async(self._session) and self._attached.progress.only_reads and _agree(cached, own):
+                self._to_fill.append((cached, present))
+
+    def finish(self) -> bool:
+        """Add the new objects to the session, with those that they refer to. Returns whether a row proves deleted."""
+        # `_related` appends to `_to_fill`, so this loop reaches the related objects too.
         links = [
-            (new, relationship.key, self._related(state, relationship))
-            for state, new in self._new
-            for relationship in state.mapper.relationships
-            if relationship.key in state.dict
+            (obj, relationship.key, self._related(cached, relationship))
+            for cached, obj in self._to_fill
+            for relationship in cached.mapper.relationships
+            if relationship.key in cached.dict and relationship.key not in vars(obj)
         ]
-        objects = [new for _, new in self._new]
         # The objects are added before they are linked. Otherwise `add` would cascade to the session's own.
-        self._session.add_all(objects)
+        for cached, obj in self._to_fill:
+            if obj in self._session:
+                _add_columns(cached, sqlalchemy.inspect(obj))
+            else:
+                self._session.add(obj)
         with self._session.no_autoflush:  # a collection may read an expired attribute of its members
-            for new, name, related in links:
-                attributes.set_committed_value(new, name, related)
-        locks.reload_when_locked(self._session, objects)
+            for obj, name, related in links:
+                attributes.set_committed_value(obj, name, related)
+        filled = [sqlalchemy.inspect(obj) for _, obj in self._to_fill]
+        gone = self._attached.add([*self._present, *filled], from_cache=filled)
+        for state in gone:
+            self._rows[state.key] = None
+            self._session.expire(state.object, state.mapper.attrs.keys())  # so that `expunge` does not cascade
+            self._session.expunge(state.object)
+        return bool(gone)
 
     def _related(self, state: Any, relationship: Any) -> Any:
         """What `relationship` of the given object holds, as objects of the session."""
@@ -129,6 +166,22 @@ def _check(state: Any) -> None:
             f"attach() got a {name} that was changed outside this session: write obj = attach(session, obj) first, "
             "and then change the result"
         )
+
+
+def _agree(cached: Any, own: Any) -> bool:
+    """Whether the session's object is unchanged, and has loaded no column that differs from the cached one."""
+    if own.modified or own.mapper is not cached.mapper:
+        return False
+    shared = own.dict.keys() & cached.dict.keys() & set(own.mapper.column_attrs.keys())
+    return all(is_equal(own.dict[name], cached.dict[name]) for name in shared)
+
+
+def _add_columns(cached: Any, own: Any) -> None:
+    """Give the session's object the cached columns that it has not loaded."""
+    if lacking := (cached.dict.keys() - own.dict.keys()) & set(own.mapper.column_attrs.keys()):
+        values = vars(without_relationships(cached.object))
+        set_loaded(own, {name: values[name] for name in lacking})
+        own.info[IS_ATTACHED] = True
 
 
 def _has_moved(relationship: Any, given: object, own: object) -> bool:

@@ -23,6 +23,7 @@ class User(Base):
     kind = sa.Column(sa.String)
     credits = sa.Column(sa.Integer)
     options = sa.Column(mutable.MutableDict.as_mutable(sa.JSON))
+    labels = sa.Column(sa.JSON, default=list)
     story = orm.deferred(sa.Column(sa.String))
     posts = orm.relationship("Post", back_populates="author", order_by="Post.id", cascade="all")
     by_title = orm.relationship(
@@ -192,9 +193,111 @@ LOCKS = {
 def test_a_later_lock_reads_the_database(session, post, statements, lock):
     own = attach(session, post)
     assert LOCKS[lock](session) is own.author
+    statements.clear()
     own.author.credits -= 1
-    assert (own.title, [fan.credits for fan in own.fans], len(statements)) == ("a", [20], 1)
+    assert (own.title, [fan.credits for fan in own.fans], statements) == ("a", [20], [])
     assert saved(session, "select credits from user where id = 1") == [(109,)]
+
+
+@pytest.mark.parametrize(
+    ("sql", "credits"),
+    [
+        ("select count(*), lower(title) from post", 10),
+        ("select hex(1)", 110),
+        ("begin immediate", 110),
+        ("delete from likes", 110),
+        ("update user set credits = credits + 5", 115),
+    ],
+)
+@pytest.mark.parametrize("attaches_first", [False, True])
+def test_only_a_plain_read_leaves_the_cached_values(session, post, sql, credits, attaches_first):  # noqa: A002
+    own = attach(session, post) if attaches_first else None
+    session.execute(sa.text(sql))
+    assert (own or attach(session, post)).author.credits == credits
+
+
+def test_only_the_first_flush_costs_a_query_and_a_commit_none(session, statements):
+    ada = copied(session.get(User, 1))
+    for end, queries in [(session.commit, 0), (session.flush, 1)]:
+        session.close()
+        statements.clear()
+        own = attach(session, ada)
+        for number in range(1 + 2 * queries):
+            own.credits = 10 * queries + number
+            end()
+        assert sum(each.startswith("SELECT") for each in statements) == queries
+
+
+def test_a_bulk_call_counts_as_a_write(session, post):
+    ada = attach(session, post).author
+    session.bulk_update_mappings(User, [{"id": 1, "credits": 7}])
+    assert ada.credits == 7
+
+
+def test_the_rollback_to_a_savepoint_takes_back_what_was_read_in_it(session, post):
+    ada = attach(session, post).author
+    savepoint = session.begin_nested()
+    session.execute(sa.text("update user set credits = 0"))
+    savepoint.rollback()
+    assert ada.credits == 110
+
+
+def test_a_lock_on_the_connection_from_before_the_session_counts(engine, post):
+    with engine.begin() as connection:
+        connection.execute(sa.select(User.id).with_for_update()).all()
+        with orm.Session(connection) as session:
+            assert attach(session, post).author.credits == 110
+
+
+def test_a_row_that_a_statement_has_deleted_is_not_attached(session, post):
+    session.execute(sa.text("delete from post where id = 1"))
+    assert attach(session, post) is None
+    assert [each.id for each in attach(session, post.author).posts] == [2]
+
+
+def test_a_lock_keeps_a_change_that_is_not_flagged_yet(session, post):
+    ada = attach(session, post).author
+    ada.labels.append("new")
+    LOCKS["get"](session)
+    orm.attributes.flag_modified(ada, "labels")
+    assert saved(session, "select labels from user where id = 1") == [('["new"]',)]
+
+
+def test_a_delete_spares_a_child_that_has_moved_since_it_was_cached(session, post):
+    needed("crdtcache.contrib.sqlalchemy").follow_sessions()
+    session.execute(sa.text("update post set author_id = 2 where id = 2"))
+    session.commit()
+    session.delete(attach(session, post.author))
+    assert saved(session, "select id, author_id from post") == [(2, 2)]
+
+
+def test_after_a_lock_only_results_with_rows_are_loaded_again(session, post):
+    needed("crdtcache.contrib.sqlalchemy").follow_sessions()
+    load = Node().cached(key="{name}")(lambda name: "loaded")
+    load.put({"posts": [post]}, "rows")
+    load.put({"posts": [1]}, "ids")
+    session.get(User, 2)
+    assert load("rows") != "loaded"
+    LOCKS["get"](session)
+    assert (load("rows"), load("ids")) == ("loaded", {"posts": [1]})
+
+
+def test_an_async_session_refuses_to_write_from_an_outdated_copy(engine, session, post):
+    needed("aiosqlite")
+    aio = needed("sqlalchemy.ext.asyncio")
+
+    async def charge():
+        database = aio.create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+        async with aio.AsyncSession(database) as charging:
+            await charging.execute(sa.select(User.id).with_for_update())
+            attach(charging, post).author.credits -= 1
+            for _ in range(2):
+                with pytest.raises(orm.exc.StaleDataError, match="got an outdated User after this transaction"):
+                    await charging.commit()
+        await database.dispose()
+
+    asyncio.run(charge())
+    assert saved(session, "select credits from user where id = 1") == [(110,)]
 
 
 def test_a_refresh_with_a_lock_reads_the_database(session, post):

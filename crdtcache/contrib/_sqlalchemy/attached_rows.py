@@ -1,0 +1,199 @@
+"""The rule of `attach`: cached values serve a transaction only until it locks or writes.
+
+- After the first statement that is no plain read, and after each lock, the attached rows are read again.
+- A row that is attached later in that transaction is read at once. An `AsyncSession` cannot do that in `attach`, so it
+  checks the row before its next write, and raises if the row was outdated.
+
+Decision: only a lock of its row gives an object a new `version_id_col`. The caller may have computed from the old
+values, and the old version then makes the flush fail, as it does without the cache.
+
+Decision: a flush does not read collections again, because that would undo a filter with which they were loaded.
+"""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from sqlalchemy.orm.exc import StaleDataError
+
+from crdtcache.contrib._sqlalchemy.rereading import Reread, related_states, remember_containers
+from crdtcache.contrib._sqlalchemy.statements import Effect, Lock
+
+
+def is_async(session: Any) -> bool:
+    """Whether `session` belongs to an `AsyncSession`."""
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")
+    return extension is not None and extension.async_session(session) is not None
+
+
+class Progress:
+    """What one transaction has done so far."""
+
+    def __init__(self, *, has_unseen_part: bool = False) -> None:
+        #: Whether it began before its statements could be seen.
+        self.has_unseen_part = has_unseen_part
+        self.only_reads = True
+        self.has_locked = False
+        self.is_flushing = False
+        self.is_committing = False
+        #: The states to read again as soon as the session can run a query, and the locks that are the reason.
+        self.due: set[Any] = set()
+        self.due_locks: list[Lock] = []
+        self.are_collections_due = False
+        #: The states that have got other values. The rollback to a savepoint may outdate those.
+        self.corrected: set[Any] = set()
+        #: The objects that an `AsyncSession` has attached after a lock or write, by their states.
+        self.unchecked: dict[Any, object] = {}
+        #: The class of such an object that has proved outdated, or "".
+        self.refused = ""
+
+    def takes_cached_rows(self) -> bool:
+        """Whether it has certainly neither locked nor written."""
+        return self.only_reads and not self.has_unseen_part
+
+
+class AttachedRows:
+    """The objects that `attach` has returned for one session, after a hit or a miss, and those that they refer to."""
+
+    def __init__(self, session: Any) -> None:
+        self._session: Callable[[], Any] = weakref.ref(session)
+        self.progress = Progress()
+        #: Whether the statements that run now are those of a `Reread`.
+        self.is_rereading = False
+        self._postponements = 0
+        self._states: weakref.WeakSet[Any] = weakref.WeakSet()
+        #: Those that were not read since they were attached.
+        self._unread: weakref.WeakSet[Any] = weakref.WeakSet()
+
+    def add(self, returned: Iterable[Any], from_cache: list[Any]) -> set[Any]:
+        """Note the states of one call of `attach`. Returns those whose rows have proved to be deleted."""
+        reached = self._follow(returned)
+        if self.progress.takes_cached_rows():
+            self._unread.update(reached)
+        elif is_async(self._session()):
+            self._unread.update(from_cache)
+            if not self.progress.only_reads:
+                self.progress.unchecked.update({state: state.object for state in from_cache})
+        else:
+            return self._reread(from_cache, with_collections=True, takes_version=lambda _: True).gone
+        return set()
+
+    def _follow(self, states: Iterable[Any]) -> set[Any]:
+        """Add `states` and all that they reach, and return those."""
+        reached = set()
+        waiting = list(states)
+        while waiting:
+            state = waiting.pop()
+            if state in reached:
+                continue
+            reached.add(state)
+            if state not in self._states:
+                self._states.add(state)
+                remember_containers(state)
+            for relationship in state.mapper.relationships:
+                waiting += related_states(state, relationship)
+        return reached
+
+    def before_statement(self, effect: Effect) -> None:
+        """Refuse a write that may have been computed from an outdated row."""
+        is_write = effect in (Effect.WRITE, Effect.UPDATE) and not self.progress.is_flushing
+        # A lock corrects the unchecked rows, which is too late if changes are waiting.
+        is_late_lock = effect is Effect.LOCK and self.progress.unchecked and self._session().dirty
+        if is_write or is_late_lock:
+            self.check()
+
+    def after_statement(self, effect: Effect, sql: str, context: Any) -> None:
+        """Note which rows must be read again because of a statement."""
+        progress = self.progress
+        if effect is Effect.READ:
+            return
+        if effect is Effect.UNDO:
+            progress.due |= progress.corrected
+            progress.are_collections_due = progress.has_locked
+            return
+        progress.only_reads = False
+        is_first_update = effect is Effect.UPDATE and not (progress.is_flushing or progress.has_locked)
+        if effect is Effect.LOCK or is_first_update:
+            progress.has_locked = True
+            progress.are_collections_due = True
+            progress.due.update(self._states)
+        elif not (progress.is_flushing and progress.is_committing):
+            progress.due.update(self._unread)
+        if effect is Effect.LOCK and progress.due:
+            progress.due_locks.append(Lock(sql, context))
+
+    def before_delete(self, state: Any) -> None:
+        """Read the collections again through which the delete of an attached object cascades."""
+        children = [each for each in state.mapper.relationships if each.direction.name != "MANYTOONE"]
+        if state in self._states and not self.progress.is_flushing and any(each.key in state.dict for each in children):
+            self.check()
+            self._reread(self._follow([state]), with_collections=True, takes_version=lambda _: False)
+
+    def check(self) -> None:
+        """Raise `StaleDataError` if a row was outdated that an `AsyncSession` has attached after a lock or write."""
+        progress = self.progress
+        if progress.unchecked:
+            reread = self._reread(list(progress.unchecked), with_collections=True, takes_version=lambda _: False)
+            progress.refused = min((state.class_.__name__ for state in reread.outdated), default=progress.refused)
+        if progress.refused:
+            raise StaleDataError(
+                f"attach() got an outdated {progress.refused} after this transaction had locked or written, and could "
+                "not read it again in an AsyncSession: attach it before that, or call follow_sessions() and get it "
+                "from a cached function after that"
+            )
+
+    @contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Read nothing again until the end of this block."""
+        self._postponements += 1
+        try:
+            yield
+        finally:
+            self._postponements -= 1
+        self.reread_due()
+
+    def can_reread(self) -> bool:
+        """Whether rows are due, and the session can run a query now."""
+        if not self.progress.due or self.progress.is_flushing or self._postponements or self.is_rereading:
+            return False
+        return bool(self._session().is_active)
+
+    def reread_due(self) -> None:
+        """Read the rows again that are due, if the session can."""
+        if not self.can_reread():
+            return
+        progress = self.progress
+        self._reread(
+            list(progress.due),
+            with_collections=progress.are_collections_due,
+            takes_version=lambda state: any(lock.may_cover(state) for lock in progress.due_locks),
+        )
+        progress.due.clear()
+        progress.due_locks.clear()
+        progress.are_collections_due = False
+
+    def _reread(
+        self, states: Collection[Any], *, with_collections: bool, takes_version: Callable[[Any], bool]
+    ) -> Reread:
+        progress = self.progress
+        reread = Reread(
+            self._session(),
+            with_collections=with_collections,
+            is_under_lock=progress.has_locked,
+            takes_version=takes_version,
+        )
+        self.is_rereading = True
+        try:
+            reread.run(states)
+        finally:
+            self.is_rereading = False
+        for state in states:
+            self._unread.discard(state)
+            progress.unchecked.pop(state, None)
+        progress.corrected |= reread.outdated
+        self._follow(reread.outdated)
+        return reread

@@ -1,0 +1,209 @@
+"""Reads the rows of a session's objects again, and corrects the attributes that differ from the database.
+
+Decision: columns are compared, and not expired. An `AsyncSession` cannot load an expired attribute, an expired version
+switches the check of `version_id_col` off, and the caller may hold a `MutableDict` that it changes later. An object
+that is current is not touched at all.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import sqlalchemy
+from sqlalchemy.orm import aliased, attributes, selectinload
+
+from crdtcache.values.libraries.sqlalchemy_rows import members_of
+
+_ROWS_PER_QUERY: Final = 500
+_AS_READ: Final = "crdtcache.as_read"  # the key in `InstanceState.info` for copies of the plain dicts and lists
+
+
+def remember_containers(state: Any) -> None:
+    """Copy the plain dicts and lists of an object. SQLAlchemy does not see a change in them until `flag_modified`."""
+    columns = state.mapper.column_attrs
+    containers = {name: value for name, value in state.dict.items() if type(value) in (dict, list) and name in columns}
+    state.info[_AS_READ] = copy.deepcopy(containers)
+
+
+def related_states(state: Any, relationship: Any) -> list[Any]:
+    """The states of the objects that `relationship` has loaded."""
+    value = state.dict.get(relationship.key)
+    if value is None:
+        return []
+    return [sqlalchemy.inspect(each) for each in (members_of(value) if relationship.uselist else [value])]
+
+
+class Reread:
+    """One reading. It costs a query for each class, and with `with_collections` one for each loaded collection of it.
+
+    `takes_version` says whether an object may get the database's `version_id_col`.
+    """
+
+    def __init__(
+        self, session: Any, *, with_collections: bool, is_under_lock: bool, takes_version: Callable[[Any], bool]
+    ) -> None:
+        self._session = session
+        self._with_collections = with_collections
+        self._is_under_lock = is_under_lock
+        self._takes_version = takes_version
+        #: The states of the objects that differed from the database.
+        self.outdated: set[Any] = set()
+        #: Those of them whose row no longer exists.
+        self.gone: set[Any] = set()
+
+    def run(self, states: Iterable[Any]) -> None:
+        """Correct the objects of `states`. Changes that are not flushed stay."""
+        groups: defaultdict[object, list[object]] = defaultdict(list)  # it keeps the objects alive
+        for state in states:
+            obj = state.object
+            if obj is not None and state.persistent and state.session is self._session:
+                groups[state.mapper, state.identity_token].append(obj)
+        with self._session.no_autoflush:
+            for objects in groups.values():
+                for start in range(0, len(objects), _ROWS_PER_QUERY):
+                    self._correct([sqlalchemy.inspect(obj) for obj in objects[start : start + _ROWS_PER_QUERY]])
+
+    def _correct(self, states: list[Any]) -> None:
+        """Correct objects of one class."""
+        rows = self._read_columns(states)
+        confirmed = {state: self._correct_columns(state, row) for state, row in rows.items()}
+        for relationship in states[0].mapper.relationships:
+            doubted = [state for state in rows if self._is_in_doubt(state, relationship, confirmed[state])]
+            if doubted:
+                self._correct_relationship(doubted, relationship)
+
+    def _execute(self, query: Any, state: Any) -> Any:
+        """Run `query` where the row of `state` is written, because a read replica may lag."""
+        where = {"mapper": state.mapper}
+        if state.identity_token is not None:
+            where["shard_id"] = state.identity_token
+        where["bind"] = self._session.get_bind(clause=state.mapper.tables[0].update(), **where)
+        if self._is_under_lock and where["bind"].dialect.name in ("mysql", "mariadb"):
+            query = query.with_for_update()  # a plain read would show the snapshot from before the lock
+        return self._session.execute(query, bind_arguments=where)
+
+    def _read_columns(self, states: list[Any]) -> dict[Any, dict[str, object]]:
+        """The database's values for the columns that `states` have loaded."""
+        mapper = states[0].mapper
+        loaded = {name for state in states for name in state.dict}
+        columns = {
+            each.key: each.columns[0].label(None)
+            for each in mapper.column_attrs
+            if each.key in loaded and ("query_expression", True) not in each.strategy_key
+        }
+        if not columns:
+            return {state: {} for state in states}
+        # The query names tables and no class, so that no `with_loader_criteria` hides a row.
+        key = mapper.primary_key
+        query = sqlalchemy.select(*key, *columns.values()).select_from(mapper.persist_selectable)
+        rows = {row[: len(key)]: row[len(key) :] for row in self._execute(query.where(_among(key, states)), states[0])}
+        self.gone.update(state for state in states if state.identity not in rows)
+        self.outdated |= self.gone
+        return {each: dict(zip(columns, rows[each.identity], strict=True)) for each in states if each not in self.gone}
+
+    def _correct_columns(self, state: Any, row: dict[str, object]) -> set[object]:
+        """Give an object the values of `row`. Returns the columns that were current."""
+        columns = state.mapper.column_attrs
+        loaded = [name for name in row if name in state.dict]
+        differing = [name for name in loaded if _differs(state, name, row[name])]
+        if differing:
+            self.outdated.add(state)
+        if replaced := [name for name in differing if self._may_replace(state, name)]:
+            set_loaded(state, {name: row[name] for name in replaced})
+        as_read = state.info[_AS_READ]
+        as_read.update({name: copy.deepcopy(row[name]) for name in loaded if type(state.dict[name]) in (dict, list)})
+        return {column for name in loaded if name not in differing for column in columns[name].columns}
+
+    def _may_replace(self, state: Any, name: str) -> bool:
+        if any(column is state.mapper.version_id_col for column in state.mapper.column_attrs[name].columns):
+            is_changed = state.modified or state.object in self._session.deleted
+            return not is_changed and self._takes_version(state)
+        return name not in state.committed_state
+
+    def _is_in_doubt(self, state: Any, relationship: Any, confirmed: set[object]) -> bool:
+        if relationship.key not in state.dict or relationship.lazy in ("noload", None):
+            return False
+        if relationship.direction.name == "MANYTOONE":
+            return not confirmed.issuperset(relationship.local_columns)
+        return self._with_collections
+
+    def _correct_relationship(self, states: list[Any], relationship: Any) -> None:
+        """Load `relationship` again for those of `states` that have other members in the database."""
+        members = self._read_members(states, relationship)
+        # The session may be moving or deleting these, which the database does not know yet.
+        changing = {sqlalchemy.inspect(obj).key[:2] for obj in (*self._session.dirty, *self._session.deleted)}
+        target = relationship.mapper.base_mapper.class_
+        differing = []
+        for state in states:
+            before = state.attrs[relationship.key].history.non_added()
+            own = [sqlalchemy.inspect(obj).identity for obj in before if obj is not None]
+            stored = [key for key in members[state.identity] if (target, key) not in changing or key in own]
+            is_ordered = _order_of(relationship) and isinstance(state.dict[relationship.key], list)
+            if set(own) != set(stored) or (is_ordered and not state.modified and own != stored):
+                differing.append(state)
+        self.outdated.update(differing)
+        if unchanged := [state for state in differing if relationship.key not in state.committed_state]:
+            self._load_relationship(unchanged, relationship)
+
+    def _read_members(self, states: list[Any], relationship: Any) -> dict[object, list[object]]:
+        """The primary keys of the related rows, by that of their parent."""
+        parent = aliased(states[0].mapper, flat=True)
+        key = _key_attributes(parent)
+        query = sqlalchemy.select(*key, *_key_attributes(relationship.entity.entity)).select_from(parent)
+        query = query.join(getattr(parent, relationship.key)).where(_among(key, states))
+        members: dict[object, list[object]] = defaultdict(list)
+        for row in self._execute(query.order_by(*_order_of(relationship)), states[0]):
+            members[row[: len(key)]].append(row[len(key) :])
+        return members
+
+    def _load_relationship(self, states: list[Any], relationship: Any) -> None:
+        """Load `relationship`. New members get the relationships that the former ones had loaded."""
+        model = states[0].class_
+        loaded = {name for state in states for member in related_states(state, relationship) for name in member.dict}
+        nested = [each.key for each in relationship.mapper.relationships if each.key in loaded]
+        loader = selectinload(getattr(model, relationship.key))
+        loaders = [loader, *(loader.selectinload(getattr(relationship.entity.entity, name)) for name in nested)]
+        for state in states:
+            self._session.expire(state.object, [relationship.key])
+        query = sqlalchemy.select(model).where(_among(_key_attributes(model), states))
+        self._execute(query.options(*loaders), states[0]).unique().all()
+
+
+def set_loaded(state: Any, values: dict[str, object]) -> None:
+    """Set columns of an object as a query does. The event sets up `Mutable` columns and composites."""
+    for name, value in values.items():
+        attributes.set_committed_value(state.object, name, value)
+    state.manager.dispatch.refresh(state, None, set(values))
+
+
+def is_equal(one: Any, other: Any) -> bool:
+    """Whether two values of a column are certainly equal. The comparison of arrays gives an array."""
+    return (one == other) is True
+
+
+def _differs(state: Any, name: str, stored: object) -> bool:
+    """Whether `stored` is another value than the one that the object has read or written."""
+    as_read = state.info[_AS_READ]
+    if name in as_read and is_equal(as_read[name], stored):
+        return False
+    return not all(is_equal(value, stored) for value in state.attrs[name].history.non_added())
+
+
+def _order_of(relationship: Any) -> list[Any]:
+    """The order of a collection. A join gives a secondary table another name, so its order is not compared."""
+    return list(relationship.order_by or ()) if relationship.secondary is None else []
+
+
+def _key_attributes(entity: Any) -> list[Any]:
+    mapper = sqlalchemy.inspect(entity).mapper
+    return [getattr(entity, mapper.get_property_by_column(column).key) for column in mapper.primary_key]
+
+
+def _among(key: Any, states: list[Any]) -> Any:
+    """The condition that the columns `key` have the primary key of one of `states`."""
+    if len(key) == 1:
+        return key[0].in_([state.identity[0] for state in states])
+    return sqlalchemy.tuple_(*key).in_([state.identity for state in states])

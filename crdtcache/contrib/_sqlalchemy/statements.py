@@ -1,0 +1,83 @@
+"""Tells plain reads from the statements that may lock or write. What is not recognized is no plain read."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import re
+import weakref
+from typing import Any, Final
+
+from sqlalchemy.sql import visitors
+
+from crdtcache.loading.transactions.sql import calls_function, first_word, may_write
+
+_LOCKING: Final = re.compile(
+    r"\bFOR\s+(?:UPDATE|SHARE|NO|KEY)\b|\b(?:UPD|X|HOLD|TAB)?LOCKX?\b"
+    r"|(?<![BC])LOCK\w*\s*\(|\bBEGIN\s+(?:IMMEDIATE|EXCLUSIVE)",
+    re.IGNORECASE,
+)
+_asks_for_lock: Final[weakref.WeakKeyDictionary[object, bool]] = weakref.WeakKeyDictionary()
+
+
+class Effect(enum.Enum):
+    """What a statement does to its transaction."""
+
+    READ = enum.auto()
+    LOCK = enum.auto()
+    #: A write that is also used as a lock.
+    UPDATE = enum.auto()
+    #: The rollback to a savepoint.
+    UNDO = enum.auto()
+    #: Any other write, and all that is not recognized.
+    WRITE = enum.auto()
+
+
+def effect_of(sql: str, context: Any) -> Effect:
+    """The effect of the statement that SQLAlchemy runs in the execution `context`."""
+    # These dialects leave `with_for_update` out of the SQL.
+    if context.dialect.name in ("sqlite", "mssql") and context.compiled is not None and _has_lock(context.compiled):
+        return Effect.LOCK
+    return _effect_of_text(sql)
+
+
+@functools.lru_cache(maxsize=256)
+def _effect_of_text(sql: str) -> Effect:
+    word = first_word(sql)
+    if _LOCKING.search(sql):
+        return Effect.LOCK
+    if word == "UPDATE":
+        return Effect.UPDATE
+    if word == "ROLLBACK":
+        return Effect.UNDO
+    return Effect.WRITE if may_write(sql) or calls_function(sql) else Effect.READ
+
+
+def _has_lock(compiled: Any) -> bool:
+    if compiled not in _asks_for_lock:
+        parts = visitors.iterate(compiled.statement)
+        _asks_for_lock[compiled] = any(getattr(part, "_for_update_arg", None) is not None for part in parts)
+    return _asks_for_lock[compiled]
+
+
+class Lock:
+    """A statement that has locked rows."""
+
+    def __init__(self, sql: str, context: Any) -> None:
+        # Quotes and the numbers of placeholders are dropped.
+        self._sql = re.sub(r'["`\[\]]|(?<=\$)\d+', "", sql).lower()
+        self._condition = self._sql.partition("where")[2]
+        self._values = set(re.findall(r"[\w-]+", self._condition))
+        for given in context.parameters if context.compiled is None else context.compiled_parameters:
+            self._values.update(str(value).lower() for value in (given.values() if isinstance(given, dict) else given))
+
+    def may_cover(self, state: Any) -> bool:
+        """Whether the statement names the table of an object, and does not select other rows by their primary key."""
+        tables = "|".join(re.escape(table.name.lower()) for table in state.mapper.tables)
+        if not re.search(rf"\b(?:{tables})\b", self._sql):
+            return False
+        for column, value in zip(state.mapper.primary_key, state.identity, strict=True):
+            by_key = rf"[\s(](?:(?:{tables})\.)?{re.escape(column.name.lower())}\s*(?:=|in\s*\()\s*[%?$:'\d]"
+            if re.search(by_key, self._condition) and str(value).lower() not in self._values:
+                return False
+        return True

@@ -1,0 +1,227 @@
+"""Seeded programs leave the same database and raise the same errors with `attach` as with plain SQLAlchemy.
+
+With a stale cache, a program locks each row before it computes from it. ATTACH_SEEDS sets the number of seeds.
+"""
+
+import asyncio
+import gc
+import os
+import random
+
+import pytest
+
+from crdtcache import Node
+from tests.extras import needed
+
+sa = needed("sqlalchemy")
+orm = needed("sqlalchemy.orm")
+aio = needed("sqlalchemy.ext.asyncio")
+contrib = needed("crdtcache.contrib.sqlalchemy")
+shop = needed("tests.system.transactions.shop")
+
+SEEDS = int(os.environ.get("ATTACH_SEEDS", "12"))
+COMPUTING = ["charge", "charge", "note", "annotate", "update", "undo"]
+OTHERS = ["get", "get", "lock", "lock", "flush", "drop", "commit", "rollback", "bonus", "race"]
+
+
+def plan(seed):
+    """Whether the cache is stale, the rows that it has, the options of the session, and the steps."""
+    draw = random.Random(seed)
+    is_stale = seed % 2 == 1
+    rows = draw.sample(shop.ROWS, 3)
+    steps = []
+    for _ in range(draw.randint(3, 9)):
+        row = draw.choice(rows)
+        names = [draw.choice(COMPUTING + OTHERS)]
+        if is_stale and names[0] in (*COMPUTING, "bonus", "race"):
+            before = draw.choice([["get", "lock"], ["lock"], ["get", "drop", "lock"], ["lock_between"]])
+            names = [*before, draw.choice([*COMPUTING, "bonus"])]
+        steps += [(name, row, draw.choice(sorted(shop.LOCKS))) for name in names]
+    options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.5}
+    return is_stale, [row for row in rows if draw.random() < 0.85], options, steps
+
+
+class Program:
+    """Runs steps in one session. Attributes are read outside of `call`, where an `AsyncSession` cannot load them."""
+
+    def __init__(self, engine, options, cache, *, is_stale):
+        self.is_async = isinstance(engine, aio.AsyncEngine)
+        self.session = (aio.AsyncSession if self.is_async else orm.Session)(engine, **options)
+        self.cache = cache
+        self.is_stale = is_stale
+        self.held = {}
+        self.receipts = 0
+        self.lock_form = None
+
+        async def load(model, number):
+            return await self.call(lambda session: session.execute(shop.query(model, number)).scalar_one())
+
+        self.load = load if cache is None else cache.cached(key=lambda model, number: f"{model}{number}")(load)
+
+    async def call(self, function, *arguments):
+        if self.is_async:
+            return await self.session.run_sync(function, *arguments)
+        return function(self.session, *arguments)
+
+    async def run(self, steps):
+        """The errors, each with the number of its step."""
+        errors = []
+        for number, (name, row, self.lock_form) in enumerate([*steps, ("commit", None, None)]):
+            try:
+                await getattr(self, name)(row)
+            except orm.exc.StaleDataError:
+                errors.append((number, "StaleDataError"))
+                await self.rollback(row)
+        return errors
+
+    def hold(self, row, loaded):
+        self.held[row] = loaded if self.cache is None else contrib.attach(self.session, loaded)
+        return self.held[row]
+
+    async def get(self, row):
+        return self.hold(row, await self.load(*row))
+
+    async def own(self, row):
+        return self.held.get(row) or await self.get(row)
+
+    async def lock(self, row):
+        if self.lock_form == "refresh":
+            await self.flush(row)  # or it would discard a change
+        await self.call(shop.LOCKS[self.lock_form], *row)
+
+    async def lock_between(self, row):
+        loaded = await self.load(*row)
+        if self.is_async:  # it refuses an outdated copy from before the lock, as test_attach.py shows
+            self.hold(row, loaded)
+        await self.lock(row)
+        self.hold(row, loaded)
+
+    async def charge(self, row):
+        (await self.own(row)).amount -= 1
+
+    async def note(self, row):
+        self.receipts += 1
+        self.session.add(shop.Receipt(id=self.receipts, text=str(shop.describe(await self.own(row)))))
+
+    async def annotate(self, row):
+        if isinstance(own := await self.own(row), shop.Account):
+            notes = own.notes
+            await self.lock(row)
+            notes[str(len(notes))] = own.amount
+
+    async def bonus(self, row):
+        """Change the row in a function that keeps no reference to it."""
+
+        def add(session):
+            session.get(*row).amount += 50
+            session.flush()
+
+        await self.call(add)
+
+    async def update(self, row):
+        model = shop.base_of(row[0])
+        if model is not shop.Order:  # plain SQLAlchemy would keep the old total
+            await self.flush(row)
+            await self.call(orm.Session.execute, sa.update(model).filter_by(id=row[1]).values(amount=model.amount + 5))
+
+    async def undo(self, row):
+        savepoint = await self.call(orm.Session.begin_nested)
+        await self.charge(row)
+        await self.flush(row)
+        await self.call(lambda _: savepoint.rollback())
+        await self.drop(row)
+
+    async def race(self, row):
+        """Compute from a wallet that another session changes meanwhile, and lock another row before the flush."""
+        await self.rollback(row)
+        wallet = await self.get((shop.Wallet, 1))
+        seen = wallet.amount
+        await self.call(run_apart, ["update shop_wallet set amount = amount + 9, version = version + 1 where id = 1"])
+        self.invalidate()
+        await self.lock((shop.Wallet, 2) if row[0] is shop.Wallet else row)
+        wallet.amount = seen - 1
+        await self.flush(row)
+
+    async def flush(self, _row):
+        await self.call(orm.Session.flush)
+
+    async def drop(self, _row):
+        self.held.clear()
+        gc.collect(0)
+
+    async def commit(self, _row):
+        await self.call(orm.Session.commit)
+        self.held.clear()
+        self.invalidate()
+
+    async def rollback(self, _row):
+        await self.call(orm.Session.rollback)
+        self.held.clear()
+
+    def invalidate(self):
+        if self.cache is not None and not self.is_stale:
+            self.cache.clear()
+
+
+def run_apart(session, statements):
+    with session.bind.begin() as connection:
+        for statement in statements:
+            connection.exec_driver_sql(statement)
+
+
+def dump(session):
+    return [session.execute(table.select().order_by(table.c.id)).all() for table in shop.Base.metadata.sorted_tables]
+
+
+async def outcome(engine, seed, cache):
+    is_stale, cached_rows, options, steps = plan(seed)
+    program = Program(engine, options, cache, is_stale=is_stale)
+    try:
+        await program.call(run_apart, shop.RESET)
+        for row in cached_rows if cache is not None else ():
+            await program.load(*row)
+            await program.call(orm.Session.close)
+            assert program.load.peek(*row) is not None
+        await program.call(run_apart, shop.OUTDATE if is_stale else [])
+        gc.disable()  # a collection takes rows out of the session, so only the plan may start one
+        return await program.run(steps), await program.call(dump)
+    except sa.exc.SQLAlchemyError as error:
+        if cache is None:
+            raise
+        return repr(error)
+    finally:
+        gc.enable()
+        await program.call(orm.Session.close)
+
+
+async def differences(url):
+    is_async = sa.engine.make_url(url).get_dialect().is_async
+    engine = aio.create_async_engine(url) if is_async else sa.create_engine(url)
+    if engine.name == "sqlite":
+        pool = engine.sync_engine.pool if is_async else engine.pool
+        sa.event.listen(pool, "connect", lambda connection, _: connection.cursor().execute("pragma synchronous = off"))
+    admin = Program(engine, {}, None, is_stale=False)
+    await admin.call(lambda session: shop.Base.metadata.create_all(session.bind))
+    found = {}
+    try:
+        for seed in range(SEEDS):
+            plain = await outcome(engine, seed, None)
+            cached = await outcome(engine, seed, Node())
+            if cached != plain:
+                found[seed] = f"{plan(seed)}\nplain:  {plain}\ncached: {cached}"
+    finally:
+        await admin.call(lambda session: session.bind.dispose())
+    return found
+
+
+@pytest.mark.parametrize("driver", ["pysqlite", "aiosqlite", "psycopg", "asyncpg"])
+def test_a_program_ends_as_it_does_without_the_cache(driver, request, tmp_path):
+    needed("sqlite3" if driver == "pysqlite" else driver)
+    contrib.follow_sessions()
+    if driver.endswith("sqlite"):
+        url = f"sqlite+{driver}:///{tmp_path}/shop.db"
+    else:
+        url = f"postgresql+{driver}://postgres@/postgres?host={request.getfixturevalue('postgres')}"
+    found = asyncio.run(differences(url))
+    if found:
+        pytest.fail(f"{len(found)} of {SEEDS} seeds differ: {list(found)}\n{min(found.values(), key=len)}")
