@@ -11,7 +11,7 @@ release replies to an unknown name with an error, and may hang up on a further a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar
 
@@ -195,10 +195,18 @@ def repair(peer: str | None) -> Request[Fields]:
 
 
 def join(
-    number: int, fingerprint: str, process: tuple[int, int], supervisor: tuple[int, int] | None, /
+    number: int,
+    fingerprint: str,
+    process: tuple[int, int],
+    supervisor: tuple[int, int] | None,
+    venv: Mapping[str, str],
+    /,
 ) -> Request[bool]:
-    """Register a worker, with a hash of its settings and the `ProcessId` of itself and of its supervisor."""
-    return Request("join", (number, fingerprint, process, supervisor))
+    """Register a worker, with a hash of its settings and the `ProcessId` of itself and of its supervisor.
+
+    `venv` is its `Installation`. Releases up to 0.10.0 neither send nor read that.
+    """
+    return Request("join", (number, fingerprint, process, supervisor, venv))
 
 
 def settings() -> Request[Fields | None]:
