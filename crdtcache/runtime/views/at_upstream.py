@@ -16,6 +16,7 @@ from crdtcache.cache.special_tag_versions import is_shared, list_key, listed_in
 from crdtcache.config.times_and_sizes import MISSING, Missing
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import AS_OF, DEAD, LIVE, STAMP, STATE, Entry, Key, Value, Version
+from crdtcache.core.map.load_order import beginning
 from crdtcache.core.table.table import Table
 from crdtcache.core.wire.replica_calls import Reply, Request
 from crdtcache.followers.connection import Connection
@@ -197,6 +198,21 @@ class AtUpstream(UpstreamLookups):
         """Let the follower add to the sum in shared memory."""
         with self._lock:
             return self._follower.add_uncached(key, delta, expires_at, reading)
+
+    def is_vacant(self, key: Key, since: int) -> bool:
+        """Whether the follower finds a `vacancy` that is no newer than `since`."""
+        old = self._follower.vacancy(key, self._wall_ms())
+        return old is not None and old[AS_OF] <= since
+
+    def begin_fill(self, key: Key, reading: Reading) -> int:
+        """Order a load after the follower's `vacancy`."""
+        follower = self._follower
+        old = follower.vacancy(key, reading.wall_ms)
+        return 0 if old is None else beginning(follower.clock, follower.tuning, old[AS_OF], reading, writes=False)
+
+    def fill(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
+        """Let the follower write the result."""
+        return self._follower.fill(key, value, expires_at, as_of, reading)
 
     def ask(self, key: Key, *, full_wait: bool = False) -> Entry | None:
         """Ask the upstream, unless the key is cached."""
