@@ -16,41 +16,56 @@ from crdtcache.process.platforms import now
 
 _PENALTY: Final = 8  # so many writes make up for one timer that has fired
 _MOST_DEBT: Final = 3 * _PENALTY
+_AT_ONCE_S: Final = 1e-6  # 0 would stop the timer
 
 
 class HeldWrites:
     """The time by which a worker's unsent writes must leave. Callers hold the node's lock."""
 
-    __slots__ = ("_debt", "timer", "until_s")
+    __slots__ = ("_debt", "_timer", "until_s")
 
     def __init__(self) -> None:
-        #: The timer in the epoll of the connection thread. Without one, no write is held.
-        self.timer: FileIO | None = None
+        self._timer: FileIO | None = None
         #: 0 while no write is held.
         self.until_s = 0.0
         self._debt = 0
 
+    def open_timer(self) -> FileIO:
+        """Make the timer, for the epoll of the connection thread. Without one, as under gevent, no write is held."""
+        self._timer = FileIO(compiled.new_timer())
+        self.postpone(_AT_ONCE_S)
+        return self._timer
+
+    def close_timer(self) -> None:
+        """Close the timer. Writes that are held now leave as soon as the next one is open."""
+        timer = self._timer
+        self._timer = None
+        if timer is not None:
+            timer.close()
+
     def hold(self, seconds: float) -> bool:
         """Have the unsent writes sent within `seconds`. False if the caller must send them itself."""
-        self._debt -= self._debt > 0
+        self._debt = max(0, self._debt - 1)
         at_s = now()
-        if self.timer is None or self._debt >= _MOST_DEBT or 0 < self.until_s <= at_s:
+        is_overdue = 0 < self.until_s <= at_s
+        if self._timer is None or self._debt >= _MOST_DEBT or is_overdue:
             return False
-        if not 0 < self.until_s <= at_s + seconds:
-            compiled.set_timer(self.timer, seconds)
+        if not self.until_s or at_s + seconds < self.until_s:
+            compiled.set_timer(self._timer, seconds)
             self.until_s = at_s + seconds
         return True
 
-    def extend(self, seconds: float) -> None:
-        """The request has ended, and its event loop will send the writes in its next iteration."""
-        if self.until_s and self.timer is not None:
-            compiled.set_timer(self.timer, seconds)
+    def postpone(self, seconds: float) -> None:
+        """Let the writes that are held, if any, leave in `seconds` from now."""
+        if self.until_s and self._timer is not None:
+            compiled.set_timer(self._timer, seconds)
             self.until_s = now() + seconds
 
     def end(self, *, by_loop: bool) -> None:
         """The writes are being sent, perhaps by the connection thread."""
-        until_s, self.until_s = self.until_s, 0.0
-        if until_s > now() and self.timer is not None:
-            compiled.set_timer(self.timer, 0)
+        is_early = self.until_s > now()
+        self.until_s = 0.0
+        if is_early and self._timer is not None:
+            compiled.set_timer(self._timer, 0)
         elif by_loop:
             self._debt += _PENALTY
