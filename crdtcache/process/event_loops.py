@@ -12,10 +12,13 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from math import inf
-from types import BuiltinFunctionType, FrameType
-from typing import Any, TypeVar, cast
+from types import BuiltinFunctionType, FrameType, MethodType
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from crdtcache.errors import WouldBlock
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 T = TypeVar("T")
 
@@ -35,12 +38,14 @@ def event_loop() -> str | None:
     return "asyncio" if running is not None and running() is not None else None
 
 
-def loop_in_real_time() -> Any:
+def loop_in_real_time() -> AbstractEventLoop | None:
     """The caller's loop of asyncio or uvloop, unless a test has replaced its clock. Otherwise None."""
     if event_loop() != "asyncio" or type(time.monotonic) is not BuiltinFunctionType:
         return None
-    loop = sys.modules["asyncio"].get_running_loop()
-    return loop if getattr(loop.time, "__module__", "") in ("asyncio.base_events", "uvloop.loop") else None
+    loop: AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
+    clock = loop.time
+    is_plain = isinstance(clock, MethodType) and clock.__module__ in ("asyncio.base_events", "uvloop.loop")
+    return loop if is_plain else None
 
 
 def current_task() -> object | None:

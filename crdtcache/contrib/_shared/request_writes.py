@@ -12,20 +12,18 @@ have left its write to a task that another request has started, as to a queue th
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, Final, Self, TypeAlias
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Reach
 from crdtcache.cache.state.node_state import NodeState
+from crdtcache.contrib._shared import shared_waits
 from crdtcache.contrib._shared.internals import Internals, is_on_slow_host, last_writes
 from crdtcache.contrib._shared.outages import USUAL
 from crdtcache.process import request_scope
-from crdtcache.process.event_loops import event_loop
 from crdtcache.process.own_writes import OwnWrites
 from crdtcache.process.steps import await_
-from crdtcache.timeouts import TIMEOUTS
 
 Nodes: TypeAlias = Callable[[], list[Node[Any, Any]]]
 """Returns the nodes that a middleware looks after. A request may add one, by the first use of an adapter."""
@@ -131,20 +129,17 @@ class Writes:
     def wait(self) -> None:
         """Wait until the region has the writes that `are_new`."""
         for node in self._take_writers():
-            Internals(node).waiting.wait_region(self._wait_s, self._to)
+            node.waiting.wait_region(self._wait_s, self._to)
 
     async def await_(self) -> None:
         """As `wait`, in an event loop."""
         for node in self._take_writers():
-            if event_loop() == "asyncio":
-                await _await_together(node, self._wait_s, self._to)
-            else:
-                await Internals(node).waiting.await_region(self._wait_s, self._to)
+            await shared_waits.await_region(node, self._wait_s, self._to)
 
-    def _take_writers(self) -> list[Node[Any, Any]]:
+    def _take_writers(self) -> list[Internals]:
         owing = self._owing
         self._owing = []
-        return [node for node in self._nodes() if Internals(node).waiting.state in owing]
+        return [node for node in map(Internals, self._nodes()) if node.waiting.state in owing]
 
     def stream(self, body: Iterable[bytes]) -> Iterator[bytes]:
         """The parts of `body`, whose producer may write too. It waits before the first part, and before the end."""
@@ -174,35 +169,6 @@ class Writes:
             yield part
         if self.are_new():
             await self.await_()
-
-
-# The futures of the requests that have joined a wait which has yet to begin, by its loop, node, timeout and reach.
-_joined: dict[tuple[object, ...], list[Any]] = {}
-
-
-async def _await_together(node: Node[Any, Any], wait_s: float, to: Reach) -> None:
-    """Let all requests that end in one iteration of the loop share one wait, which begins after their writes."""
-    asyncio, internals = sys.modules["asyncio"], Internals(node)
-    loop = asyncio.get_running_loop()
-    group = loop, id(node), wait_s, to
-    internals.hold_writes(TIMEOUTS.shared_frame_s)
-    while (others := _joined.get(group)) is not None:
-        others.append(outcome := loop.create_future())
-        if await outcome:
-            return
-    others = _joined[group] = []
-    has_waited = False  # if this request is cancelled, one of the others takes its place
-    try:
-        try:
-            await asyncio.sleep(0)
-        finally:
-            del _joined[group]
-        await internals.waiting.await_region(wait_s, to)
-        has_waited = True
-    finally:
-        for outcome in others:
-            if not outcome.done():
-                outcome.set_result(has_waited)
 
 
 def _of_request() -> Writes | None:

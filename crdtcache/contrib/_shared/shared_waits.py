@@ -1,0 +1,45 @@
+"""Lets the requests that end in one iteration of an asyncio loop share one wait for the region, and so its frames."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from crdtcache.cache.interfaces.cluster_view import Reach
+from crdtcache.contrib._shared.internals import Internals
+from crdtcache.process.event_loops import event_loop
+from crdtcache.timeouts import TIMEOUTS
+
+if TYPE_CHECKING:
+    from asyncio import Future
+
+# The requests that have joined a wait which has yet to begin, by its loop, node, timeout and reach.
+_joined: Final[dict[tuple[object, object, float, Reach], list[Future[bool]]]] = {}
+
+
+async def await_region(node: Internals, wait_s: float, to: Reach) -> None:
+    """Wait until the region has the writes of `node`. A request joins only a wait that begins after its writes."""
+    if event_loop() != "asyncio":
+        await node.waiting.await_region(wait_s, to)
+        return
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    group = loop, node.waiting, wait_s, to
+    node.hold_writes(TIMEOUTS.shared_frame_s)
+    while (others := _joined.get(group)) is not None:
+        others.append(outcome := loop.create_future())
+        if await outcome:
+            return
+    others = _joined[group] = []
+    has_waited = False  # if this request is cancelled, one of the others takes its place
+    try:
+        try:
+            await asyncio.sleep(0)
+        finally:
+            del _joined[group]
+        await node.waiting.await_region(wait_s, to)
+        has_waited = True
+    finally:
+        for outcome in others:
+            if not (outcome.done() or loop.is_closed()):
+                outcome.set_result(has_waited)
