@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import io
+from wsgiref.util import FileWrapper
 
 import pytest
 from flask import Flask
@@ -31,6 +33,17 @@ def test_wsgi_middleware(cluster, streams):
     app.wsgi_app = ReadYourWritesWSGI(app.wsgi_app, timeout=20)
     assert app.test_client().get("/").text
     assert cluster[1].get("k") == "new"
+
+
+@pytest.mark.parametrize("wrapper", [FileWrapper, lambda file, _size: file], ids=["a class", "as in uWSGI"])
+def test_the_server_gets_the_very_file_that_it_has_wrapped(wrapper):
+    bodies = []
+
+    def app(environ, _):
+        bodies.append(environ["wsgi.file_wrapper"](io.BytesIO(b"a line\n"), 8_192))
+        return bodies[0]
+
+    assert ReadYourWritesWSGI(ReadYourWritesWSGI(app))({"wsgi.file_wrapper": wrapper}, None) is bodies[0]
 
 
 def test_asgi_middleware_waits_before_the_headers_and_only_after_a_write(cluster):

@@ -22,7 +22,7 @@ def ask(web, method, path, headers=SITE):
     return web.request(method, path, headers=headers)
 
 
-def check_two_users_on_two_hosts(service, **options):
+def check_two_users_on_two_hosts(service, views=("name",), **options):
     with Simulation(service, 2, **options) as sim:
         one, other = sim.hosts
         for host in sim.hosts:
@@ -32,9 +32,9 @@ def check_two_users_on_two_hosts(service, **options):
             probe = sim.call(ask, "GET", "/readyz", {"Host": "10.0.0.1"}, at=host)
             assert (probe.status_code, probe.text) == (200, "ready\n")
         sim.fault("delay", other, 60, by=0.01)
-        for turn in range(3):
+        for turn, view in enumerate(3 * views):
             for user, writer, reader in ("ada", one, other), ("bob", other, one):
-                sim.call(ask, "PUT", f"/name/{user}/{user}{turn}", at=writer)
+                sim.call(ask, "PUT", f"/{view}/{user}/{user}{turn}", at=writer)
                 assert sim.call(ask, "GET", f"/name/{user}", at=reader).text == f"{user}{turn}"
         began = sim.now
         sim.call(ask, "GET", "/name/ada", at=one)
@@ -61,7 +61,17 @@ def run(program):
 def test_the_same_holds_for_django(app):
     run(
         "from tests.system.contrib.test_one_line import check_two_users_on_two_hosts as check\n"
-        f"check('line_django:{app}', modules=['line_django', 'line_django_views'])"
+        f"check('line_django:{app}', ('name', 'stream'), modules=['line_django', 'line_django_views'])"
+    )
+
+
+def test_django_leaves_a_file_to_the_server():
+    run(
+        "import io, line_django\n"
+        "from django.http import FileResponse, HttpRequest\n"
+        "from crdtcache.contrib.django import CrdtCacheMiddleware\n"
+        "file = io.BytesIO(b'a line')\n"
+        "assert CrdtCacheMiddleware(lambda _: FileResponse(file))(HttpRequest()).file_to_stream is file"
     )
 
 
