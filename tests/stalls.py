@@ -12,9 +12,9 @@ def stall(node, during) -> None:
     driver, begun = node._lifecycle.driver, threading.Event()
 
     def hold():
-        with driver._given_pump.turning:
+        with driver.mover._given_pump.turning:
             begun.set()
             during()
 
-    driver.soon(hold)
+    driver.mover.soon(hold)
     assert begun.wait(LIMIT_S)

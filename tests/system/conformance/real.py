@@ -121,6 +121,8 @@ class RealNode(SimNode):
             threading.Lock(),
             self,
             partial(self._deliver, self.process),
+            tick=lambda: None,
+            take_follower=lambda _: None,
             listen=address_of(self.index),
             peers=[address_of(i) for i in self.machine.seeds] or None,
         )
@@ -140,8 +142,8 @@ class RealNode(SimNode):
     def _after(self, replica, *, wake: bool = True) -> None:
         """A local operation was done: what `crdtcache.cache.reading` does after one."""
         self._deliver(self.process, replica.take_events())
-        if self._driver is not None and self._driver.asleep:
-            self._driver.wake()
+        if self._driver is not None and self._driver.mover.asleep:
+            self._driver.mover.wake()
 
     def _deliver(self, process: int, events) -> None:
         for event in events if process == self.process else ():

@@ -16,6 +16,7 @@ import trio
 from crdtcache.core.entry import COUNT, EXPIRES, STATE, Entry
 from crdtcache.core.link_lifecycle import Links
 from crdtcache.network.driver import Driver
+from crdtcache.network.frame_mover import FrameMover
 from sim import bugs
 from sim.checks.base import Check, Violation
 from sim.checks.ending import ENDING
@@ -187,7 +188,7 @@ class TestABrokenRuntimeIsNoticed:
         assert differences(simulated(PLAIN), really(PLAIN)) == ["the verdicts are '' and 'I1'"]
 
     def test_writes_wait_for_other_traffic(self, monkeypatch):
-        monkeypatch.setattr(Driver, "wake", lambda self: None)
+        monkeypatch.setattr(FrameMover, "wake", lambda self: None)
         assert reads_apart(MIXED, simulated(MIXED), really(MIXED)) != []
 
     def test_a_lost_link_is_not_reported(self, monkeypatch):

@@ -55,13 +55,13 @@ async def test_a_long_merge_leaves_others_their_turn():
     async with running(first.driver):
         second = Party("b", peers=[first.driver.address])
         merged = [0]
-        end_turn = second.driver._end_turn
+        end_turn = second.driver.mover._end_turn
 
         def note_turn():
             merged.append(len(second.events))
             end_turn()
 
-        second.driver._end_turn = note_turn
+        second.driver.mover._end_turn = note_turn
         async with running(second.driver):
             await aeventually(lambda: merged[-1] >= 30_000, 60)
     # After each turn the pump serves the other links and the workers. When another thread runs is up to the system.
@@ -396,7 +396,7 @@ async def test_a_reader_that_stalls_costs_the_sender_a_cursor_and_no_memory():
                 first.set(f"key{number}", f"{round_}" * 2_000)
             await trio.sleep(0.01)
             made.append(first.stats()["frames_sent"])
-        wire = next(iter(first.driver._connections.values()))
+        wire = next(iter(first.driver.mover.connections.values()))
         # 16 MB were written; what was made of it stopped growing when the kernel was full.
         assert made[-1] == made[-10]
         assert sum(map(len, wire.made)) == 0

@@ -568,7 +568,7 @@ def test_a_second_signal_while_it_closes_takes_no_write_along():
         signal.signal(signal.SIGALRM, lambda *_: (signalled.set(), sys.exit()))
         with Node([sys.argv[1]], listen="127.0.0.1:0") as node:
             assert node.wait_ready()
-            node._lifecycle.driver.soon(lambda: (held.set(), signalled.wait(30), time.sleep(0.15)))
+            node._lifecycle.driver.mover.soon(lambda: (held.set(), signalled.wait(30), time.sleep(0.15)))
             assert held.wait(30)
             node.set_many({number: "x" * 1_000 for number in range(100)})
             signal.setitimer(signal.ITIMER_REAL, 0.05)

@@ -118,7 +118,7 @@ def test_a_close_that_interrupts_a_change_does_not_wait_for_it():
 def test_a_finalizer_in_the_thread_of_a_node_may_close_it():
     """It raised `WouldBlock` there, which Python prints and drops, and the node ran on until the process ended."""
     node = Node(listen="127.0.0.1:0").start()
-    node._lifecycle.driver.soon(node.close)  # as a finalizer that the garbage collector runs there
+    node._lifecycle.driver.mover.soon(node.close)  # as a finalizer that the garbage collector runs there
     end = time.monotonic() + 10
     while node.status()["state"] != "closed":
         assert time.monotonic() < end
@@ -128,13 +128,13 @@ def test_a_finalizer_in_the_thread_of_a_node_may_close_it():
 def test_an_interrupted_wake_of_the_network_is_no_failure_of_the_network(monkeypatch):
     with Node(listen="127.0.0.1:0") as node:
         driver = node._lifecycle.driver
-        token = driver._token
+        token = driver.mover._token
 
         class Token:
             def run_sync_soon(self, call):
                 raise Limit
 
-        driver._token = Token()
+        driver.mover._token = Token()
         with pytest.raises(Limit):
-            driver.soon(print)
-        driver._token = token
+            driver.mover.soon(print)
+        driver.mover._token = token

@@ -181,7 +181,7 @@ async def test_a_write_leaves_without_waiting_for_any_timer(in_memory):
         second = Party("b", peers=[first.driver.address], tuning=SLOW)
         async with running(second.driver):
             await aeventually(lambda: first.links() == second.links() == 1)
-            await aeventually(lambda: first.driver.asleep)
+            await aeventually(lambda: first.driver.mover.asleep)
             for number in range(50):
                 first.set("x", number)
                 await trio.testing.wait_all_tasks_blocked()
@@ -575,8 +575,8 @@ async def test_a_call_that_is_wanted_while_the_listener_closes_is_a_failed_call(
 
 def test_waking_a_driver_that_does_not_run_does_nothing():
     party = Party("a")
-    assert not party.driver.asleep
-    party.driver.wake()
+    assert not party.driver.mover.asleep
+    party.driver.mover.wake()
     party.set("x", 1)
 
 
