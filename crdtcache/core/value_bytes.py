@@ -18,6 +18,7 @@ import msgpack
 import xxhash
 
 from crdtcache.core.entry import Key, Packed, Value
+from crdtcache.native import compiled, extension
 
 _PACKED, _BYTES, _TEXT, _OTHER = range(4)
 ANNOUNCED: Final = frozenset((Packed, bytes, str))
@@ -77,7 +78,7 @@ def value_of(kind: int, content: bytes, proof: int) -> Value:
     return value
 
 
-def wire_size(value: Value | Key) -> int:
+def _wire_size(value: Value | Key) -> int:
     """An upper estimate of the bytes that a key or value takes in a frame, without its header.
 
     >>> wire_size("abc")
@@ -89,8 +90,11 @@ def wire_size(value: Value | Key) -> int:
     if kind is bytes or kind is Packed:
         return len(value)  # type: ignore[arg-type]
     if kind is tuple:
-        return 4 + sum(2 + wire_size(part) for part in value)  # type: ignore[union-attr,misc]
+        return 4 + sum(2 + _wire_size(part) for part in value)  # type: ignore[union-attr,misc]
     return 9
+
+
+wire_size: Final = _wire_size if extension is None else compiled.wire_size  # a saved write is measured seven times
 
 
 def _hash(data: bytes, kind: int) -> int:

@@ -145,6 +145,11 @@ void scans_end(Table *table);
 PyObject *index_slots(PyObject *module, PyObject *arguments);
 PyObject *read_records(PyObject *module, PyObject *arguments);
 
+/* value_log_writes.c */
+PyObject *new_records(PyObject *module, PyObject *arguments);
+PyObject *index_records(PyObject *module, PyObject *arguments);
+PyObject *outdating(PyObject *module, PyObject *arguments);
+
 /* views.c: an object that shows one part of a table. */
 typedef struct {
     PyObject_HEAD

@@ -5,11 +5,27 @@
 
 #include "shared_memory_file.h"
 
+#include <pthread.h>
+
+#define RUN_BYTES 65536
+
+/* Copies that follow each other in the ring, and wait to be written by one system call. No slot names them yet. */
+typedef struct {
+    uint64_t position, size;
+    int count;
+    struct { Word *bucket; uint64_t slot; } copies[RUN_BYTES / sizeof(Copy)];
+    char bytes[RUN_BYTES];
+} Run;
+
+static pid_t this_process; /* `getpid` is a system call, and each change of the table would make two */
+
+static void note_process(void) { this_process = getpid(); }
+
 /* NULL in a forked child, whose table is not the one that the followers follow. */
 static SharedMemory *writer_of(const Table *table)
 {
     SharedMemory *shared = (SharedMemory *)table->shared_memory;
-    return shared != NULL && Py_IS_TYPE(shared, &SharedMemoryWriterType) && shared->process == getpid() ? shared : NULL;
+    return shared != NULL && Py_IS_TYPE(shared, &SharedMemoryWriterType) && shared->process == this_process ? shared : NULL;
 }
 
 static void raise_floor(SharedMemory *shared, uint64_t floor)
@@ -78,10 +94,10 @@ static int describe(PyObject *value, struct iovec *content, uint64_t *number, Py
     return PyLong_CheckExact(value) && !overflow ? INTEGER : -1;
 }
 
-/* Write the parts of a copy. Returns its position, or 0. The ring takes no more memory than `window`. */
-static uint64_t append(SharedMemory *shared, const struct iovec parts[3], uint64_t window)
+/* Make room for a copy. Returns its position, or 0. The ring takes no more memory than `window`. */
+static uint64_t reserve(SharedMemory *shared, uint64_t size, uint64_t window)
 {
-    uint64_t size = parts[0].iov_len + parts[1].iov_len + parts[2].iov_len, position = shared->head;
+    uint64_t position = shared->head;
     if (position % shared->capacity + size > shared->capacity)
         position += shared->capacity - position % shared->capacity;
     if (position % shared->capacity == 0)
@@ -91,18 +107,67 @@ static uint64_t append(SharedMemory *shared, const struct iovec parts[3], uint64
     shared->head = (position + size + 7) / 8 * 8;
     raise_floor(shared, shared->head > window ? shared->head - window : 0);
     free_chunks(shared, CHUNKS_FREED + size / CHUNK);
-    /* Not through a mapping: without memory this call fails, where a store would raise SIGBUS. */
-    ssize_t written = pwritev(shared->descriptor, parts, 3, ring_offset(shared->buckets) + position % shared->capacity);
-    return written == (ssize_t)size ? position : 0;
+    return position;
 }
 
-/* Publish `entry` in the slot of the oldest copy. Returns whether it could. */
-static bool publish(SharedMemory *shared, Table *table, Address *address, Entry entry)
+/* Not through a mapping: without memory this call fails, where a store would raise SIGBUS. */
+static bool write_at(SharedMemory *shared, uint64_t position, const struct iovec *parts, int count, uint64_t size)
 {
-    Word *chosen = address->bucket;
-    for (Word *slot = address->bucket; slot < address->bucket + WAYS; slot++)
+    off_t offset = ring_offset(shared->buckets) + position % shared->capacity;
+    return pwritev(shared->descriptor, parts, count, offset) == (ssize_t)size;
+}
+
+/* Let readers find a copy that is written, in the slot of the oldest one. */
+static void fill_slot(Word *bucket, uint64_t content)
+{
+    Word *chosen = bucket;
+    for (Word *slot = bucket; slot < bucket + WAYS; slot++)
         if (position_of(*slot) < position_of(*chosen))
             chosen = slot;
+    atomic_store(chosen, content);
+}
+
+static void end_run(SharedMemory *shared, Run *run)
+{
+    if (run->count && write_at(shared, run->position, &(struct iovec){run->bytes, run->size}, 1, run->size))
+        for (int i = 0; i < run->count; i++)
+            fill_slot(run->copies[i].bucket, run->copies[i].slot);
+    run->size = run->count = 0;
+}
+
+/* Write the parts of a copy, or leave them to `run` if there is one. Returns whether it could. */
+static bool append(SharedMemory *shared, const Address *address, const struct iovec parts[3], uint64_t window, Run *run)
+{
+    uint64_t size = parts[0].iov_len + parts[1].iov_len + parts[2].iov_len;
+    uint64_t position = reserve(shared, size, window);
+    uint64_t slot = address->tag | position / 8;
+    if (position == 0)
+        return false;
+    if (run != NULL && (position != run->position + run->size || run->size + size > RUN_BYTES)) {
+        end_run(shared, run);
+        run->position = position;
+    }
+    if (run == NULL || size > RUN_BYTES) {
+        bool is_written = write_at(shared, position, parts, 3, size);
+        if (is_written)
+            fill_slot(address->bucket, slot);
+        return is_written;
+    }
+    for (int i = 0; i < 3 && parts[i].iov_len; i++) { /* only the value can be empty */
+        memcpy(run->bytes + run->size, parts[i].iov_base, parts[i].iov_len);
+        run->size += parts[i].iov_len;
+    }
+    while (run->size % 8)
+        run->bytes[run->size++] = 0;
+    PREFETCH(address->bucket);
+    run->copies[run->count].bucket = address->bucket;
+    run->copies[run->count++].slot = slot;
+    return true;
+}
+
+/* Publish a copy of `entry`, at once or at the end of `run`. Returns whether it could. */
+static bool publish(SharedMemory *shared, Table *table, Address *address, Entry entry, Run *run)
+{
     uint64_t number, window = window_of(shared, budget_value_bytes(table));
     PyObject *owner = NULL;
     struct iovec value = {NULL, 0};
@@ -114,11 +179,9 @@ static bool publish(SharedMemory *shared, Table *table, Address *address, Entry 
         copy.key_size = 0;
     }
     struct iovec parts[] = {{&copy, sizeof copy}, {address->bytes, address->size}, value};
-    uint64_t position = kind >= 0 ? append(shared, parts, window) : 0;
+    bool is_published = kind >= 0 && append(shared, address, parts, window, run);
     Py_XDECREF(owner);
-    if (position != 0)
-        atomic_store(chosen, address->tag | position / 8);
-    return position != 0;
+    return is_published;
 }
 
 static void withdraw(SharedMemory *shared, PyObject *key)
@@ -148,11 +211,11 @@ void shared_memory_put(Table *table, Record *record)
     Entry entry;
     record_read(record, &entry);
     shared->asked_bytes += sizeof(Copy) + address.size + weight(entry.value);
-    if (publish(shared, table, &address, entry))
+    if (publish(shared, table, &address, entry, NULL))
         record->is_shared = true;
 }
 
-void shared_memory_put_change(Table *table, Record *record, int64_t now_ms)
+static void put_change(Table *table, Record *record, int64_t now_ms, Run *run)
 {
     Entry entry;
     record_read(record, &entry);
@@ -167,8 +230,32 @@ void shared_memory_put_change(Table *table, Record *record, int64_t now_ms)
     bool is_wanted = record->is_shared || (is_small && changed_ms > now_ms - RECENT_MS);
     SharedMemory *shared = is_wanted ? writer_of(table) : NULL;
     Address address;
-    if (shared != NULL && locate(shared, record->key, &address) && publish(shared, table, &address, entry))
+    if (shared != NULL && locate(shared, record->key, &address) && publish(shared, table, &address, entry, run))
         record->is_shared = true;
+}
+
+void shared_memory_put_change(Table *table, Record *record, int64_t now_ms) { put_change(table, record, now_ms, NULL); }
+
+int shared_memory_put_changes(Table *table, PyObject *keys, int64_t now_ms)
+{
+    SharedMemory *shared = writer_of(table);
+    if (shared == NULL)
+        return 0;
+    Run *run = PyList_GET_SIZE(keys) > 1 ? PyMem_Malloc(sizeof *run) : NULL;
+    if (run != NULL)
+        run->position = run->size = run->count = 0;
+    int status = 0;
+    for (Py_ssize_t i = 0; status == 0 && i < PyList_GET_SIZE(keys); i++) {
+        Record *record = NULL;
+        if (is_key(PyList_GET_ITEM(keys, i))) /* so no Python code runs, which could change an entry of the run */
+            status = table_find(table, PyList_GET_ITEM(keys, i), &record);
+        if (record != NULL)
+            put_change(table, record, now_ms, run);
+    }
+    if (run != NULL)
+        end_run(shared, run);
+    PyMem_Free(run);
+    return status;
 }
 
 static void raise_traceless(SharedMemory *shared, uint64_t as_of)
@@ -216,7 +303,7 @@ static PyObject *writer_note_clear(SharedMemory *shared, PyObject *argument)
     uint64_t stamp = PyLong_AsUnsignedLongLong(argument);
     if (PyErr_Occurred())
         return NULL;
-    if (shared->process == getpid()) {
+    if (shared->process == this_process) {
         raise_traceless(shared, stamp);
         atomic_store(&shared->header->tombstone_floor, shared->head);
     }
@@ -253,7 +340,7 @@ static PyObject *writer_put(PyObject *self, PyObject *arguments)
     if (shared != NULL && is_key(key) && locate(shared, key, &address)) {
         withdraw(shared, key);
         if (given != Py_None)
-            publish(shared, table, &address, entry);
+            publish(shared, table, &address, entry, NULL);
     }
     Py_RETURN_NONE;
 }
@@ -283,6 +370,9 @@ static PyObject *writer_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     if (!PyArg_ParseTuple(arguments, "iKKKO!K:SharedMemoryWriter", &descriptor, &values, &bytes, &seed, &TableType,
                           &table, &traceless))
         return NULL;
+    if (this_process == 0 && pthread_atfork(NULL, NULL, note_process) != 0)
+        return PyErr_NoMemory();
+    note_process();
     uint64_t buckets = 1 + Py_MIN(values, 1u << 26) * 2 / WAYS;
     uint64_t capacity = LEAST_WINDOW + Py_MIN(bytes, sizeof(size_t) < 8 ? 1u << 28 : (uint64_t)1 << 36) / CHUNK * CHUNK;
     capacity += filter_size(buckets);
@@ -296,7 +386,7 @@ static PyObject *writer_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     }
     if (shared == NULL)
         return NULL;
-    shared->process = getpid();
+    shared->process = this_process;
     shared->header->magic = MAGIC;
     shared->header->seed = shared->seed = seed;
     shared->header->buckets = shared->buckets = buckets;
@@ -317,7 +407,7 @@ static PyObject *writer_shrink(SharedMemory *shared, PyObject *argument)
     uint64_t window = window_of(shared, PyLong_AsUnsignedLongLong(argument));
     if (PyErr_Occurred())
         return NULL;
-    if (shared->process != getpid())
+    if (shared->process != this_process)
         Py_RETURN_FALSE;
     raise_floor(shared, shared->head > window ? shared->head - window : 0);
     free_chunks(shared, CHUNKS_FREED);
@@ -327,7 +417,7 @@ static PyObject *writer_shrink(SharedMemory *shared, PyObject *argument)
 /* Shared memory that nobody keeps up to date must show nothing. */
 static void writer_free(SharedMemory *shared)
 {
-    if (shared->process == getpid()) {
+    if (shared->process == this_process) {
         raise_traceless(shared, UINT64_MAX);
         raise_floor(shared, UINT64_MAX);
     }

@@ -4,36 +4,12 @@
  * Nothing in a file is trusted. A record that is damaged or unusual is left to the Python code, which looks into the
  * case. Both loops run without the GIL, on memory that no other thread can change.
  */
-#include "parts.h"
+#include "value_log.h"
 
 #include <fcntl.h>
 #include <unistd.h>
 
-/* A slot is an id, an offset and a size. An item of the index is a slot, the number of its segment, and four more bytes. */
-enum { ID_BYTES = 16, OFFSET_AT = 16, SIZE_AT = 20, SLOT_BYTES = 24, SEGMENT_AT = 24, ITEM_BYTES = 32 };
-
-/* The fields of a record, which begins with its checksum. */
-enum { VERSION_AT = 8, VERSION_BYTES = 16, KIND_AT = 24, KEY_SIZE_AT = 25, KEY_AT = 29 };
-
-enum { PACKED_KIND, BYTES_KIND, ASCII_KIND, MSGPACK_KIND }; /* as in `crdtcache.core.value_bytes` */
-
-#define KEY_ROOM 4096 /* a heavier key is left to Python */
 #define STATE_FIELD 6
-#define PREFETCHED_LINES 4 /* of a bucket, which has about seven items */
-
-static uint64_t get_number(const unsigned char *bytes, int size)
-{
-    uint64_t number = 0;
-    while (size--)
-        number = number << 8 | *bytes++;
-    return number;
-}
-
-static void put_number(unsigned char *bytes, uint64_t number, int size)
-{
-    while (size--)
-        *bytes++ = (unsigned char)(number >> 8 * size);
-}
 
 /* ---- the index ---------------------------------------------------------------------------------------------------- */
 
@@ -168,35 +144,6 @@ typedef struct {
     size_t requested_bytes;
 } Batch;
 
-/* Write the MessagePack of `key` into KEY_ROOM bytes. Returns its size, or 0 if the key is left to Python. */
-static size_t pack_key(PyObject *key, unsigned char *room)
-{
-    unsigned char *end = is_key(key) && weight(key) <= KEY_ROOM ? digest_write_key(room, key) : room;
-    if (end == NULL)
-        PyErr_Clear();
-    return end != NULL ? (size_t)(end - room) : 0;
-}
-
-/* Borrowed. */
-static PyObject *bucket_of(PyObject *buckets, const unsigned char *id)
-{
-    Py_ssize_t count = PyList_GET_SIZE(buckets);
-    return count ? PyList_GET_ITEM(buckets, get_number(id, 4) % (uint64_t)count) : Py_None;
-}
-
-/* `ValueIndex.find`. The item is valid until Python code runs. */
-static const unsigned char *find_item(PyObject *buckets, const unsigned char *id)
-{
-    PyObject *bucket = bucket_of(buckets, id);
-    if (!PyBytes_Check(bucket))
-        return NULL;
-    const unsigned char *items = (const unsigned char *)PyBytes_AS_STRING(bucket);
-    for (Py_ssize_t at = PyBytes_GET_SIZE(bucket) - ITEM_BYTES; at >= 0; at -= ITEM_BYTES)
-        if (memcmp(items + at, id, ID_BYTES) == 0)
-            return items + at;
-    return NULL;
-}
-
 /* The descriptor of a segment, or -1 if it is not open. */
 static int descriptor_of(PyObject *descriptors, uint64_t segment)
 {
@@ -206,18 +153,6 @@ static int descriptor_of(PyObject *descriptors, uint64_t segment)
     Py_XDECREF(number);
     PyErr_Clear();
     return descriptor <= INT_MAX ? (int)Py_MAX(descriptor, -1) : -1;
-}
-
-/* Begin the request for the value of a ghost. False if its key is left to Python. */
-static bool identify(PyObject *key, const Entry *ghost, Request *request)
-{
-    unsigned char packed[KEY_ROOM];
-    size_t size = pack_key(key, packed);
-    put_number(request->version, ghost->stamp, 8);
-    put_number(request->version + 8, ghost->origin, 8);
-    put_number(request->id, digest_hash(packed, size, 0), 8);
-    put_number(request->id + 8, digest_hash(request->version, VERSION_BYTES, 0), 8);
-    return size > 0;
 }
 
 /* Begin a request for each ghost. The index is too large for the caches of the CPU, so its buckets are prefetched.
@@ -232,12 +167,12 @@ static bool identify_all(Batch *batch)
             continue;
         if (entry_parse(given, &entry) < 0)
             return false;
-        if (entry.state != GHOST || !identify(PyTuple_GET_ITEM(batch->keys, place), &entry, request))
+        if (entry.state != GHOST || !identify(PyTuple_GET_ITEM(batch->keys, place), &entry, request->id))
             continue;
+        put_version(request->version, &entry);
         request->place = place;
         batch->request_count++;
-        for (int line = 0; line < PREFETCHED_LINES; line++)
-            PREFETCH((void *)((uintptr_t)bucket_of(batch->buckets, request->id) + 64 * line));
+        prefetch_bucket(batch->buckets, request->id);
     }
     return true;
 }

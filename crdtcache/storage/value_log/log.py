@@ -19,6 +19,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from crdtcache import native
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.process.files import RandomAccessFile, sync_folder
 from crdtcache.storage.value_log.segment_file import (
@@ -218,11 +219,14 @@ class ValueLog:
             return True
 
     def _new_records(self, values: Iterable[tuple[Key, Entry]]) -> list[tuple[bytes, bytes]]:
-        return [
-            (record_id, encode_record(key, entry[:2], entry[VALUE]))
-            for key, entry in values
-            if (record_id := id_of(key, entry)) not in self.index
-        ]
+        if native.extension is None:
+            return [record for key, entry in values if (record := self._new_record(key, entry))]
+        return native.compiled.new_records(self.index.buckets, tuple(values), self._new_record)
+
+    def _new_record(self, key: Key, entry: Entry) -> tuple[bytes, bytes] | None:
+        """The id and the record of a value; None if it is here already."""
+        record_id = id_of(key, entry)
+        return None if record_id in self.index else (record_id, encode_record(key, entry[:2], entry[VALUE]))
 
     def append(self, records: Sequence[tuple[bytes, bytes]], *, older: bool = False) -> None:
         """Append records, each given with its id. Callers hold `lock`."""

@@ -87,7 +87,7 @@ class Cleaner:
         values = self._values
         entries = self._replica.table.entries
         with values.lock:
-            for key, entry in saved.items() if values.index.count else ():
+            for key, entry in values.index.outdating(saved.items()):
                 needed = _record_id(key, entry)
                 for position in values.index.versions(key_id(key), but=needed):
                     current = entries.get(key)

@@ -13,7 +13,8 @@ from operator import add
 from typing import Final, NamedTuple
 
 from crdtcache import native
-from crdtcache.storage.value_log.segment_file import Slots
+from crdtcache.storage.change_log.disk_format import Change, batches
+from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, Slots
 
 _ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
 _PLACE: Final = struct.Struct(">II")
@@ -70,6 +71,11 @@ class ValueIndex:
                 found.append(Position(*_ITEM.unpack_from(bucket, at)))
         return found
 
+    def outdating(self, changes: Iterable[Change]) -> Iterator[Change]:
+        """`changes`, perhaps without those whose key has no record but that of its new entry."""
+        for some in batches(changes, PAGE_SLOTS) if self.count else ():
+            yield from some if native.extension is None else native.compiled.outdating(self.buckets, tuple(some))
+
     def load(self, segments: Iterable[SegmentSlots]) -> list[tuple[int, bool]]:
         """Fill the empty index with the slots whose records are in their files.
 
@@ -101,8 +107,11 @@ class ValueIndex:
 
     def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
         """Add records of `segment`, each given by its id, offset and size."""
-        for record_id, offset, size in slots:
-            self.buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
+        if native.extension is None:
+            for record_id, offset, size in slots:
+                self.buckets[self._bucket_of(record_id)] += _ITEM.pack(record_id, offset, size, segment, 0)
+        else:
+            native.compiled.index_records(self.buckets, tuple(slots), segment)
         self.count += len(slots)
 
     def remove(self, record_id: bytes, offset: int, size: int, segment: int) -> bool:
