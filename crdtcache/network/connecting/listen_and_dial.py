@@ -461,19 +461,19 @@ class Listener:
             with self._lock:
                 self._replica.links.directory.book.note_lookup(began_ns, complete=complete)
 
-    async def _resolve_seeds(self) -> tuple[list[str], list[str]]:
-        """The addresses of the seeds, and the names that have given none although they were not declared gone."""
+    async def _resolve_seeds(self) -> tuple[list[str], dict[str, str]]:
+        """The addresses of the seeds, and the reason for each name without any, unless it was declared gone."""
         addresses, reasons = await self._seeds.resolve(self._limiter)
         with self._lock:
             book = self._replica.links.directory.book
             book.note_names(self._seeds.names, list(reasons))
-            failures = book.awaited_names()
+            failures = {name: reasons[name] for name in book.awaited_names()}
             is_empty_answer = not (addresses or reasons)
             self._replica.joining.set_blocker("names", holds=bool(failures) or is_empty_answer)
         self.conditions.end_others("seed ", reasons, "has addresses now")
         self.conditions.end_others("seed ", failures, "was declared gone")
-        for seed in failures:
-            self.conditions.begin(f"seed {seed}", f"no address for {seed}: {reasons[seed]}; asking again")
+        for seed, why in failures.items():
+            self.conditions.begin(f"seed {seed}", f"no address for {seed}: {why}; asking again")
         return addresses, failures
 
     @trio.lowlevel.enable_ki_protection
