@@ -66,12 +66,13 @@ class OverflowStore(EvictedValues):
         lock: AbstractContextManager[object],
         clock: TimeSource,
         changed: Callable[[], object],
+        read_earlier: Callable[[Key, Entry], Entry | Silence | None],
     ) -> None:
         super().__init__(replica, lock, clock, changed)
         assert settings.overflow is not None
         self.conditions = Conditions()
         #: Reads a value that the folder of `path=` had before there was a store.
-        self.read_earlier: Callable[[Key, Entry], Entry | Silence | None] | None = None
+        self._read_earlier = read_earlier
         self._url, self._title = settings.overflow, f"the overflow store {shown_url(settings.overflow)}"
         self._records = Records(settings.cluster, settings.region, settings.secret)
         #: The versions whose records may need a renewal or a removal, each with its key. None: remove it in any case.
@@ -187,7 +188,7 @@ class OverflowStore(EvictedValues):
         client.close()
 
     def _read(self, client: OverflowClient, ghosts: Sequence[tuple[Key, Entry]]) -> list[Entry | Silence | None]:
-        earlier = [self.read_earlier and self.read_earlier(key, ghost) for key, ghost in ghosts]
+        earlier = [self._read_earlier(key, ghost) for key, ghost in ghosts]
         # The store never has a regional value, so its silence says nothing about one.
         asks = [
             not isinstance(old, tuple) and key_region(key) is None

@@ -50,6 +50,7 @@ class DiskValues(EvictedValues):
     """The evicted values of `replica`, in at most `most_bytes` of `folder`. `lock` is that of the node.
 
     `changed` is called without the lock after a change of the replica. `conditions` are those of the disk.
+    `save_soon` asks for an early save, because many evicted values wait.
     """
 
     def __init__(
@@ -61,14 +62,17 @@ class DiskValues(EvictedValues):
         conditions: Conditions,
         most_bytes: int,
         changed: Callable[[], object],
+        *,
+        save_soon: Callable[[], object],
+        has_overflow_store: bool,
     ) -> None:
         super().__init__(replica, lock, clock, changed)
         self.fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self.folder = folder
         self.most_bytes = most_bytes
         #: False also beside an overflow store. That gets the evictions, and calls `read` for the earlier ones.
-        self.keeps_evicted = most_bytes > 0
-        self.save_soon: Callable[[], object] = lambda: None
+        self.keeps_evicted = most_bytes > 0 and not has_overflow_store
+        self._save_soon = save_soon
         self.has_refused = False  # an evicted value has found the queue full
         self.old: OldValues | None = None
         self._values: ValueLog | None = None
@@ -197,7 +201,7 @@ class DiskValues(EvictedValues):
         kept = self._evicted.add(key, entry)
         self.has_refused |= not kept
         if self._evicted.many and not had_many:
-            self.save_soon()
+            self._save_soon()
         return kept
 
     @property

@@ -40,7 +40,7 @@ import pytest
 from crdtcache.storage.saving import thread as saver
 from tests.unit.storage.support import Process
 first = Process(Path(sys.argv[1]))
-first.saver.start()
+first.saver.start(lambda: None)
 first.put(x=1)
 first.saver.wait()
 if os.fork():

@@ -27,10 +27,10 @@ class Process:
             rng=random.Random(1),
             reading=reading,
         )
-        self.saver = Saver(folder, self.replica, self.lock, self.clock)
+        self.saver = Saver(folder, self.replica, self.lock, self.clock, 0, lambda: None, on_saved=lambda: None)
 
     def __enter__(self) -> Process:
-        self.saver.start()
+        self.saver.start(lambda: None)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -83,7 +83,7 @@ def test_a_start_waits_for_the_thread_that_a_slow_disk_keeps(tmp_path, monkeypat
         process.put(x=2)
         process.saver.close(0.05)
         threading.Timer(0.1, answers.set).start()
-        process.saver.start()
+        process.saver.start(lambda: None)
         process.put(x=3)
         process.saver.wait()
 
