@@ -29,7 +29,7 @@ class StartProgress:
         #: Whether the task has lasted long enough to be reported.
         self.is_long = False
         #: Gets `text` about once a second, in the thread of the task, and "" at its end.
-        self.on_report: Callable[[str], object] = lambda _: None
+        self.on_report: Callable[[str], object] | None = None
         #: False while another process logs what `on_report` passes to it.
         self.logs = True
         self._began_s = self._reported_s = self._logged_s = 0.0
@@ -44,7 +44,7 @@ class StartProgress:
         if at_s - self._reported_s >= TIMEOUTS.progress_report_s:
             self._reported_s = at_s
             self.is_long = True
-            self.on_report(text)
+            self._report(text)
         if self.logs and at_s - self._logged_s >= TIMEOUTS.progress_log_s:
             self._logged_s = at_s
             _log.info("%s", text)
@@ -56,7 +56,11 @@ class StartProgress:
         if was_long and self.logs:
             _log.info("%s after %.0f s", text, now() - self._began_s)
         if was_long:
-            self.on_report("")
+            self._report("")
+
+    def _report(self, text: str) -> None:
+        if self.on_report is not None:
+            self.on_report(text)
 
     def abandon(self) -> None:
         """Forget the task without a word, as in a forked child."""

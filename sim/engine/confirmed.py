@@ -60,7 +60,9 @@ class ConfirmedCalls:
             if kind == "sync":
                 wait = self._acks(replica, value)
             elif proposal := propose_value(replica.operations, key, value, 0, node.reading(), pin=True):
-                wait = adds.Election(replica, proposal, lambda: self._acks(replica, "region"), self._change)
+                wait = adds.Election(
+                    replica, proposal, lambda: self._acks(replica, "region"), self._change, lambda: True
+                )
             else:
                 self._returned(call._replace(end_ms=call.begin_ms, value=False))
                 return

@@ -115,7 +115,16 @@ class NodeState:
         "young",
     )
 
-    def __init__(self, backend: Backend, clock: TimeSource, unpack: Callable[[Packed, Key | None], object]) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        clock: TimeSource,
+        unpack: Callable[[Packed, Key | None], object],
+        *,
+        can_wait: Callable[[], bool],
+        is_heard: Callable[[], bool],
+        saved: Callable[[], None] | None,
+    ) -> None:
         self.backend = backend
         #: The replica behind the backend. It is None in a follower.
         self.replica: Replica | None = None
@@ -135,7 +144,7 @@ class NodeState:
         self.use_after_close: Final = UseAfterClose()
         self.missing_start = MissingStart(seeks_peers=False)
         #: With `durability="safe"`: waits until all changes are on disk. Call it without the lock.
-        self.saved: Callable[[], None] | None = None
+        self.saved: Final = saved
         # The threads whose waits for the disk are put off (`without_saving`), and whether each has skipped one.
         self._unsaved: dict[int, bool] = {}
         #: With `path=`: the evicted values on disk.
@@ -149,8 +158,7 @@ class NodeState:
         #: The callers that wait for an answer of another process or of the disk.
         self.waiters: Final = Waiters()
         #: Tells whether this thread may block for a reply, which it may not if it runs the network itself.
-        #: `Lifecycle` sets it.
-        self.can_wait: Callable[[], bool] = lambda: False
+        self.can_wait: Final = can_wait
         self.window: Final = WriteWindow(self.waiters, self._running_cluster, lambda: self.can_wait())  # noqa: PLW0108
         self.unconfirmed: Final = UnconfirmedWaits()
         self.lost: Final = LostValues()
@@ -164,7 +172,7 @@ class NodeState:
         self.until_sample = NEVER_SAMPLED
         self.countdown: Countdown = self
         #: Tells whether a follower of this replica has subscribed to changes, so that they must become events.
-        self.is_heard: Callable[[], bool] = lambda: False
+        self.is_heard: Final = is_heard
         self.use_table(backend.table)
 
     def _running_cluster(self) -> ClusterView | None:

@@ -14,7 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.runs import NamedWait, NeedsCaller, Steps
@@ -34,6 +34,13 @@ class RefreshedSource(Protocol):
     needs_caller: str
 
 
+class _Task(NamedTuple):
+    """The task of a refresh, in trio or asyncio."""
+
+    cancel: Callable[[], object]
+    is_lost: Callable[[], bool]
+
+
 class Refresh:
     """One run of the function `source` in the background, for `keys`. `ended` is called once, however it ends."""
 
@@ -41,11 +48,18 @@ class Refresh:
         self.source = source
         self.keys = frozenset(keys)
         self.ended = ended
-        #: Cancels the refresh's task, and may be called from any thread. It does nothing for a refresh that runs in a
-        #: thread, which cannot be stopped.
-        self.cancel: Callable[[], object] = lambda: None
-        #: Tells whether the refresh's event loop has stopped, so that its task will not finish.
-        self.is_lost: Callable[[], bool] = lambda: False
+        #: None until it has begun, and for a refresh in a thread.
+        self.task: _Task | None = None
+
+    def cancel(self) -> None:
+        """Cancel the task, from any thread. A refresh in a thread cannot be stopped."""
+        if self.task is not None:
+            with suppress(RuntimeError):  # its event loop has already ended
+                self.task.cancel()
+
+    def is_lost(self) -> bool:
+        """Whether the event loop has stopped, so that the task will not finish."""
+        return self.task is not None and self.task.is_lost()
 
 
 class Background:
@@ -71,9 +85,7 @@ class Background:
         with self._lock:
             self.is_open = False
             for refresh in self._running.copy():
-                # Cancelling raises RuntimeError if the refresh's event loop has already ended.
-                with suppress(RuntimeError):
-                    refresh.cancel()
+                refresh.cancel()
         if not self.is_idle():
             yield NamedWait("close", self._waiters, self.is_idle, most_s)
 
@@ -87,9 +99,7 @@ class Background:
         with self._lock:
             lost = [each for each in self._running.copy() if each.is_lost()]
             for refresh in lost:
-                # Cancelling raises RuntimeError if the refresh's event loop is already closed.
-                with suppress(RuntimeError):
-                    refresh.cancel()
+                refresh.cancel()
                 self._end(refresh)
         return [key for refresh in lost for key in refresh.keys]
 
@@ -116,7 +126,8 @@ class Background:
                     run, arguments = caller_state.variables().run, (_in_thread, refresh, steps, state, end)
                     threading.Thread(target=run, args=arguments, name="crdtcache renewal", daemon=True).start()
                 else:
-                    (_in_trio if event_loop() == "trio" else _in_asyncio)(refresh, _in_task(refresh, steps, state), end)
+                    spawn = _in_trio if event_loop() == "trio" else _in_asyncio
+                    refresh.task = spawn(_in_task(refresh, steps, state), end)
             except RuntimeError:  # the process ends, or has no room for a thread
                 self._running.discard(refresh)
                 return False
@@ -182,16 +193,16 @@ def _in_task(
     return work
 
 
-def _in_asyncio(refresh: Refresh, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _Task:
     import asyncio
 
     loop = asyncio.get_running_loop()
     task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
     task.add_done_callback(end)
-    refresh.cancel, refresh.is_lost = lambda: loop.call_soon_threadsafe(task.cancel), lambda: not loop.is_running()
+    return _Task(lambda: loop.call_soon_threadsafe(task.cancel), is_lost=lambda: not loop.is_running())
 
 
-def _in_trio(refresh: Refresh, work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> None:
+def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _Task:
     import trio
 
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
@@ -204,4 +215,4 @@ def _in_trio(refresh: Refresh, work: Callable[[], Coroutine[Any, Any, None]], en
             end()
 
     trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=caller_state.variables())
-    refresh.cancel = lambda: token.run_sync_soon(scope.cancel)
+    return _Task(lambda: token.run_sync_soon(scope.cancel), is_lost=lambda: False)  # trio ends its tasks with its run

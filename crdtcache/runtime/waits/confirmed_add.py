@@ -99,7 +99,7 @@ class Election:
         proposal: Proposal,
         acks: Callable[[], AckWait],
         change: Callable[[Callable[[Reading], bool], bool], bool],
-        is_current: Callable[[], bool] = lambda: True,
+        is_current: Callable[[], bool],
         *,
         reserves: bool = False,
     ) -> None:
