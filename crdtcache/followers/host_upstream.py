@@ -8,7 +8,6 @@ This file has the interface, and the socket of the host.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -54,8 +53,6 @@ class UpstreamFinder:
         #: The two reasons to become a replica (`RoleMachine.review_follower`): this process has got the host lock, or
         #: its upstream is leaving and no other was found.
         self.has_host_lock = self.orphaned = False
-        #: Makes the loop call `poll` soon. Any thread may call it.
-        self.wake: Callable[[], None] = lambda: None
         self._connection = connection
 
     @property

@@ -27,7 +27,15 @@ class Process:
         self.up, self.down = deque(), deque()
         self.refusals = []
         correction = Correction(world.tuning.max_drift_ms, self._plain())
-        self.follower = Follower(new_table(maxsize, None), queue_bytes, correction, random.Random(number), world.tuning)
+        self.follower = Follower(
+            new_table(maxsize, None),
+            queue_bytes,
+            correction,
+            random.Random(number),
+            world.tuning,
+            undeclared=lambda _: None,
+            current_caller=None,
+        )
         self.upstream_link = UpstreamLink(self.follower, Identity(number, f"f{number}", "default", "", 0))
 
     def _plain(self):

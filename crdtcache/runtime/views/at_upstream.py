@@ -29,6 +29,19 @@ _NEARBY_S = 0.02  # enough for the disk of the upstream, or for a neighbour of i
 log = logging.getLogger("crdtcache")
 
 
+class UndeclaredKeys:
+    """Reports the bug that a decision has read a key without declaring it, so that it was not fetched first."""
+
+    def __init__(self) -> None:
+        self._is_logged = False
+
+    def report(self, key: Key) -> None:
+        """Log it, once. The test suite replaces this method with one that fails the test."""
+        if not self._is_logged:
+            self._is_logged = True
+            log.error("a bug in crdtcache: a call used a key without fetching it first (logged once)", stack_info=True)
+
+
 class AtUpstream(UpstreamLookups):
     """The entries of a follower's upstream. `interrupts`: whether this thread is in the middle of a change."""
 
@@ -37,15 +50,6 @@ class AtUpstream(UpstreamLookups):
     def __init__(self, connection: Connection, wall_ms: Callable[[], int], interrupts: Callable[[], bool]) -> None:
         self._connection, self._follower, self._lock = connection, connection.follower, connection.lock
         self._wall_ms, self._interrupts = wall_ms, interrupts
-        self._follower.undeclared = self.undeclared
-
-    def undeclared(self, key: Key) -> None:
-        """Log, once, the bug that a decision has read `key` without declaring it, so that it was not fetched first.
-
-        The test suite replaces this method with one that fails the test.
-        """
-        self._follower.undeclared = lambda _: None
-        log.error("a bug in crdtcache: a call used a key without fetching it first (logged once)", stack_info=True)
 
     def hold(
         self, held: set[Key], keys: Iterable[Key], tagged: Key | None, wall_ms: int, *, lists: bool = True

@@ -81,7 +81,15 @@ class Process:
         correction = Correction(node.tuning.max_drift_ms, plain)
         table = node.new_table(machine.near_size, None if slot else machine.max_bytes)
         self.written_bytes = 0  # an upper bound for all that it has ever queued
-        self.follower = Follower(table, machine.queue_bytes, correction, self._rng, node.tuning)
+        self.follower = Follower(
+            table,
+            machine.queue_bytes,
+            correction,
+            self._rng,
+            node.tuning,
+            undeclared=lambda _: None,
+            current_caller=None,
+        )
         self.follower.listening = machine.listening and slot % 2 == 0
         self.upstream_link = UpstreamLink(
             self.follower,

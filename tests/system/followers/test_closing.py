@@ -12,7 +12,7 @@ def test_the_entries_stay_even_if_the_loop_runs_while_the_caller_closes(monkeypa
         driver, close = follower._state.driver, Connection.close
 
         def close_after_the_loop(connection):
-            driver._wake_loop()
+            driver._loop_sleep.wake()
             driver._ended.wait(0.3)
             return close(connection)
 
