@@ -20,8 +20,9 @@ from typing import Any
 
 from sqlalchemy.orm.exc import StaleDataError
 
+from crdtcache.contrib._sqlalchemy.locks import Lock
 from crdtcache.contrib._sqlalchemy.rereading import Reread, related_states, remember_containers
-from crdtcache.contrib._sqlalchemy.statements import Effect, Lock
+from crdtcache.contrib._sqlalchemy.statements import Effect
 
 
 def is_async(session: Any) -> bool:
@@ -106,7 +107,7 @@ class AttachedRows:
         if is_write or is_late_lock:
             self.check()
 
-    def after_statement(self, effect: Effect, sql: str, context: Any) -> None:
+    def after_statement(self, effect: Effect) -> None:
         """Note which rows must be read again because of a statement."""
         progress = self.progress
         if effect is Effect.READ:
@@ -123,8 +124,6 @@ class AttachedRows:
             progress.due.update(self._states)
         elif not (progress.is_flushing and progress.is_committing):
             progress.due.update(self._unread)
-        if effect is Effect.LOCK and progress.due:
-            progress.due_locks.append(Lock(sql, context))
 
     def before_delete(self, state: Any) -> None:
         """Read the collections again through which the delete of an attached object cascades."""

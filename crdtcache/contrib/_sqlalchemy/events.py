@@ -14,7 +14,8 @@ from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 from sqlalchemy.orm import Session
 
 from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, Progress
-from crdtcache.contrib._sqlalchemy.statements import effect_of
+from crdtcache.contrib._sqlalchemy.locks import Lock
+from crdtcache.contrib._sqlalchemy.statements import Effect, effect_of
 
 _of_session: Final[weakref.WeakKeyDictionary[Any, AttachedRows]] = weakref.WeakKeyDictionary()
 _of_connection: Final[weakref.WeakKeyDictionary[Any, weakref.WeakSet[AttachedRows]]] = weakref.WeakKeyDictionary()
@@ -110,22 +111,28 @@ def _before_statement(connection: Any, _cursor: object, sql: str, _values: objec
         rows.before_statement(effect_of(sql, context))
 
 
-def _after_statement(connection: Any, cursor: Any, sql: str, _values: object, context: Any, _many: bool) -> None:
+def _after_statement(connection: Any, cursor: Any, sql: str, values: object, context: Any, _many: bool) -> None:
     """Read the rows again before SQLAlchemy compares their versions with those in the result of a lock."""
     for rows in _watchers(connection):
-        rows.after_statement(effect_of(sql, context), sql, context)
+        effect = effect_of(sql, context)
+        rows.after_statement(effect)
         # SQLAlchemy still needs the cursor of a write or a sequence, so those are left to `_after_result`.
-        if rows.can_reread() and _is_query(context):
-            _fetch_all(cursor, context)
+        rereads_now = rows.can_reread() and _is_query(context)
+        result = _fetch_all(cursor, context) if rereads_now else None
+        if effect is Effect.LOCK and rows.progress.due:
+            rows.progress.due_locks.append(Lock(sql, values, result))
+        if rereads_now:
             rows.reread_due()
 
 
-def _fetch_all(cursor: Any, context: Any) -> None:
+def _fetch_all(cursor: Any, context: Any) -> list[Any] | None:
     """Buffer the result. A streamed query locks a row only when it is fetched, and may block its connection."""
     has_rows = cursor.description is not None or context._is_server_side  # noqa: SLF001
-    if has_rows and not isinstance(context.cursor_fetch_strategy, FullyBufferedCursorFetchStrategy):
-        rows = cursor.fetchall()
-        context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, rows)
+    if not has_rows or isinstance(context.cursor_fetch_strategy, FullyBufferedCursorFetchStrategy):
+        return None
+    result = list(cursor.fetchall())
+    context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, result)
+    return result
 
 
 def _after_result(connection: Any, *_: object) -> None:

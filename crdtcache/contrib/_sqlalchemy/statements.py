@@ -36,7 +36,8 @@ class Effect(enum.Enum):
 def effect_of(sql: str, context: Any) -> Effect:
     """The effect of the statement that SQLAlchemy runs in the execution `context`."""
     # These dialects leave `with_for_update` out of the SQL.
-    if context.dialect.name in ("sqlite", "mssql") and context.compiled is not None and _has_lock(context.compiled):
+    omits_lock = context is not None and context.dialect.name in ("sqlite", "mssql")
+    if omits_lock and context.compiled is not None and _has_lock(context.compiled):
         return Effect.LOCK
     return _effect_of_text(sql)
 
@@ -58,26 +59,3 @@ def _has_lock(compiled: Any) -> bool:
         parts = visitors.iterate(compiled.statement)
         _asks_for_lock[compiled] = any(getattr(part, "_for_update_arg", None) is not None for part in parts)
     return _asks_for_lock[compiled]
-
-
-class Lock:
-    """A statement that has locked rows."""
-
-    def __init__(self, sql: str, context: Any) -> None:
-        # Quotes and the numbers of placeholders are dropped.
-        self._sql = re.sub(r'["`\[\]]|(?<=\$)\d+', "", sql).lower()
-        self._condition = self._sql.partition("where")[2]
-        self._values = set(re.findall(r"[\w-]+", self._condition))
-        for given in context.parameters if context.compiled is None else context.compiled_parameters:
-            self._values.update(str(value).lower() for value in (given.values() if isinstance(given, dict) else given))
-
-    def may_cover(self, state: Any) -> bool:
-        """Whether the statement names the table of an object, and does not select other rows by their primary key."""
-        tables = "|".join(re.escape(table.name.lower()) for table in state.mapper.tables)
-        if not re.search(rf"\b(?:{tables})\b", self._sql):
-            return False
-        for column, value in zip(state.mapper.primary_key, state.identity, strict=True):
-            by_key = rf"[\s(](?:(?:{tables})\.)?{re.escape(column.name.lower())}\s*(?:=|in\s*\()\s*[%?$:'\d]"
-            if re.search(by_key, self._condition) and str(value).lower() not in self._values:
-                return False
-        return True

@@ -123,6 +123,7 @@ LOCKS = {
     "column": _running(lambda model, number: _locking(model, number, model.id)),
     "load_only": _running(lambda model, number: _locking(model, number).options(orm.load_only(model.id))),
     "stream": _running(lambda *row: _locking(*row).execution_options(stream_results=True)),
+    "condition": _running(lambda model, number: sa.select(model).where(model.id + 0 == number).with_for_update()),
     "join": _running(_join),
     "subquery": _running(lambda model, number: sa.select(_locking(model, number, model.id).subquery())),
     "cte": _running(lambda model, number: sa.select(_locking(model, number, model.id).cte())),
