@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import product
+from itertools import cycle, product
 from math import inf
 from random import Random
 
@@ -83,6 +83,16 @@ class Clients:
         if self.random.random() < 0.6:
             yield read
         yield write._replace(then=(read,))
+
+    def in_one_region(self, at: float, key: str, calls: Sequence[tuple]) -> Request:
+        """One user's `calls`. Each goes to the next worker of one region, the moment that the former returns."""
+        region = self.random.choice(self.set_up.regions)
+        workers = [worker for worker in self._workers if region_of(worker[0]) == region]
+        self.random.shuffle(workers)
+        then = ()
+        for (name, *args), worker in zip(reversed(calls), cycle(workers)):
+            then = (Request(at, *worker, entry_point_of(key), name, (key, *args), then=then),)
+        return then[0]
 
     def at_the_end(self, name: str, key: str, *args: object) -> Iterator[Request]:
         """The same request to each host."""

@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import bad_link, false_evidence, filling, scenes, slow_host
+from tests.swarm import bad_link, events, false_evidence, filling, next_requests, scenes, slow_host, tours
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
-from tests.swarm.workloads import WORKLOADS, permissions, sessions
+from tests.swarm.workloads import WORKLOADS, permissions, sessions, times
 
 # The share of the plans that may have each kind.
 _KINDS = {
@@ -33,14 +33,26 @@ _KINDS = {
 }
 _LENGTHS = [1, 3, 5, 6, 8]
 _AMOUNTS = {"delay": [0.05, 0.15, 0.4], "flap": [0.1, 0.5, 2], "skew": [-90, -3, -0.3, 0.3, 3, 90]}
-_LONG_TIMEOUTS = {"join_timeout": 86_400, "close_timeout": 25}  # as in docs/production.md
 _MAXSIZE = {"maxsize": 200}
 _KEY_GC = {"max_bytes": 160_000}
 
+# These take fixed turns, so that any 16 seeds in a row have them all.
+_ROUND = 16
+_TURNS = {2: events.bulk_job, 4: events.full_disk, 10: events.join_from_a_copy}
+_TOURS = (0, 1, 7, 8, 13)
+
 
 def draw(seed: int) -> Plan:
+    rounds, place = divmod(seed, _ROUND)
+    if place in _TOURS:
+        return tours.plan(seed, rounds * len(_TOURS) + _TOURS.index(place))
+    return _TURNS.get(place, _under_random_faults)(seed)
+
+
+def _under_random_faults(seed: int) -> Plan:
     random = Random(seed)
     set_up = _with_options(random, _production(random) if seed % 3 == 0 else _any_set_up(random))
+    set_up = replace(set_up, middleware=set_up.preset or Random(f"{seed} middleware").random() < 0.5)
     faults = list(_faults(Random(f"{seed} faults"), set_up))
     slowness = Random(f"{seed} slow host")
     requests = []
@@ -69,7 +81,7 @@ def draw(seed: int) -> Plan:
         aims = 0
     if set_up.fills:
         chosen += [sessions, filling]
-    for source in dict.fromkeys(chosen):
+    for source in dict.fromkeys([*chosen, times]):
         requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
     steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]
     if not (has_slow_host or has_firewall) and random.random() < _share_with_a_finale(set_up, faults):
@@ -78,7 +90,8 @@ def draw(seed: int) -> Plan:
         faults.append(finale)
     steps += scenes.requests(Clients(Random(f"{seed} scenes"), set_up, faults), faults)
     steps += scenes.beside_a_far_reader(Clients(Random(f"{seed} far reader"), set_up, faults))
-    return Plan(seed, set_up, tuple(sorted(steps, key=lambda step: step.at)))
+    steps += next_requests.requests(Clients(Random(f"{seed} next requests"), set_up, faults))
+    return Plan.of(seed, set_up, steps)
 
 
 # ---- set-ups: most are small, because the CPU of a run grows with its processes -----------------------------------
@@ -87,7 +100,7 @@ def draw(seed: int) -> Plan:
 def _production(random: Random) -> SetUp:
     [n] = random.choices([2, 3, 4], [5, 4, 1])
     limit = random.choice([_MAXSIZE, _MAXSIZE, _KEY_GC])
-    return SetUp(n, ("eu", "us"), workers=2, one_copy_per_host="process", disk=True, **_LONG_TIMEOUTS, **limit)
+    return SetUp(n, ("eu", "us"), workers=2, one_copy_per_host="process", disk=True, preset=True, **limit)
 
 
 def _any_set_up(random: Random) -> SetUp:

@@ -1,4 +1,7 @@
-"""The traffic that fills a cache. `crawl` writes pages, and `browse` reads them. Neither is judged."""
+"""The traffic that fills a cache. `crawl` writes pages, and `browse` reads them. Neither is judged.
+
+Meanwhile, a few favourite values stay in use. They give the rate of needless misses enough keys to count.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,19 @@ def requests(clients: Clients) -> Iterator[Request]:
         reads = 1 if clients.set_up.disk else 3  # without a disk, what they evict is gone
         [traffic] = clients.random.choices([_bursts, _steady_writes, _steady_reads], [3, 1, reads])
         yield from traffic(clients)
+    if clients.set_up.fills:
+        yield from _favourites(clients)
+
+
+def _favourites(clients: Clients) -> Iterator[Request]:
+    """One worker keeps reading each. At the end, every host asks for it."""
+    for number in range(5):
+        key = f"node-favourite-{number}"
+        yield clients.request(0, "put", key, "v0", None, "one")
+        read = clients.request(0, "get", key, "one")
+        for second in range(0, clients.set_up.busy_s + 1, 2):
+            yield read._replace(at=second + 0.6)
+        yield from clients.at_the_end("get", key, "one")
 
 
 def _bursts(clients: Clients) -> Iterator[Request]:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from tests.swarm.plan import OF_LINKS, is_in
 
 _REMOVALS = ("delete", "clear", "change", "revoke", "log_out")
+WAITING = (*_REMOVALS, "log_in", "save")  # an adapter waits for these as far as its option says
 
 
 @dataclass(frozen=True, eq=False)
@@ -25,6 +26,7 @@ class Call:
     ok: bool = True
     result: Any = None
     error: BaseException | None = None
+    is_confirmed: bool = False  # by the middleware
 
     @property
     def key(self) -> str:
@@ -49,7 +51,8 @@ class Call:
         """Whose acks it has awaited: those of its "region", or of "all"."""
         if self.skips_nobody:
             return self.args[3]
-        return "region" if self.ok and self.name in (*_REMOVALS, "log_in", "save", "redeem") else None
+        waits = self.name in (*WAITING, "redeem") or (self.is_confirmed and self.name in ("put", "incr"))
+        return "region" if self.ok and waits else None
 
     def __str__(self) -> str:
         outcome = _brief(self.error or self.result) if self.ok or self.error else "no answer"
@@ -97,6 +100,7 @@ class Check(NamedTuple):
     rule: str
     holds: bool
     evidence: tuple
+    is_rated: bool = False  # a failure is only a needless miss, and counts towards a rate
 
     def __str__(self) -> str:
         return "\n".join([self.rule, *(f"  {each}" for each in self.evidence)])

@@ -9,24 +9,30 @@ import queue
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from math import inf
 
 from crdtcache.testing import Simulation, sleep
 from crdtcache.testing.virtual.scheduler import current
-from tests.swarm import outside
+from tests.swarm import full_disks, outside, web
 from tests.swarm.clients import AT_THE_END
 from tests.swarm.entry_points import ENTRY_POINTS
-from tests.swarm.history import Call, Trouble
-from tests.swarm.plan import KILLS, PARTITION_TTL, Fault, Plan, Request
+from tests.swarm.history import Call, Check, Trouble
+from tests.swarm.plan import KILLS, PARTITION_TTL, Fault, Plan, Request, Tour
 from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises
+from tests.swarm.tours import TOURS
+from tests.swarm.tours.guide import Guide
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
 
-_TIMEOUT_S = 120  # for faults and requests to end
+_TIMEOUT_S = 240  # for faults, requests and tours to end
 _START_S = 10  # for a killed host to get ready, once all others have recovered
 _COLD_START_S = 40  # if no host is left that was ready, they may search for one for 30 s (docs/lifecycle.md)
 _POLL_S = 0.25
 _INSTANT_S = 1e-6
 _AIM_S = 0.1  # for a host to have its turns
+
+_READS = ("get", "visit", "load", "authorize", "count")
+_OUTSIDE_REQUESTS = ("store_rows", "drop_rows", "audit", "announce", "watch", "crawl", "browse")
 
 
 class Operator:
@@ -38,6 +44,8 @@ class Operator:
         self._readings = itertools.count()
         self._requests = []  # pairs of an `_Attempt` and the simulation's record
         self._faults = []  # pairs of a `Trouble` without an end and the simulation's record
+        self._tours = []  # pairs of a `Guide` and the future of its end
+        self._full_disks: list[Trouble] = []
         self._waiting_deploys: list[Fault] = []
 
     def now(self) -> float:
@@ -46,6 +54,14 @@ class Operator:
 
     def carry_out(self) -> None:
         self._due = queue.Queue()  # made here, so that it waits in virtual time
+        current().scheduler.after_step = lambda _: None  # it would record values for a picture
+        with full_disks.enforced(self._full_disks):
+            self._make_timed_steps()
+            self._make_last_requests()
+            for drill in self._last_steps(Tour):
+                self._make_all([drill])
+
+    def _make_timed_steps(self) -> None:
         start = self._simulation.now
         for step in self._plan.steps:
             if step.at != AT_THE_END:
@@ -56,14 +72,19 @@ class Operator:
         if recovered < inf:
             self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
         self._wait_for_workers()
-        last_steps = [step for step in self._plan.steps if step.at == AT_THE_END]
+
+    def _make_last_requests(self) -> None:
+        last_steps = self._last_steps(Request)
         self._make_all(last_steps)
         # Whatever has happened, the cache must now keep results again.
         if loads := [step for step in last_steps if step.name in ("load", "authorize")]:
             self._wait_until(self._simulation.now + PARTITION_TTL + SPREAD_S)
             self._make_all(loads)
 
-    def _make_all(self, steps: list[Request]) -> None:
+    def _last_steps(self, kind: type) -> list:
+        return [step for step in self._plan.steps if step.at == AT_THE_END and isinstance(step, kind)]
+
+    def _make_all(self, steps: list[Request | Tour]) -> None:
         for step in steps:
             self._make(step)
         self._wait_for_all()
@@ -78,11 +99,23 @@ class Operator:
         return calls
 
     def troubles(self) -> list[Trouble]:
-        return [trouble._replace(ended=made.ended or inf) for trouble, made in self._faults]
+        return [trouble._replace(ended=made.ended or inf) for trouble, made in self._faults] + self._full_disks
 
-    def _make(self, step: Request | Fault) -> None:
+    def checks_of_tours(self) -> list[Check]:
+        unfinished = [Check("a tour ends", False, (guide.name,)) for guide, end in self._tours if not end.done()]
+        return [check for guide, _ in self._tours for check in guide.checks] + unfinished
+
+    def _make(self, step: Request | Fault | Tour) -> None:
         if isinstance(step, Request):
             self._request(step)
+        elif isinstance(step, Tour):
+            guide = Guide(step.name, self._simulation, self._plan.set_up, self._strike)
+            self._tours.append((guide, guide.meanwhile(guide.lead, TOURS[step.name])))
+        elif step.kind == "full":
+            self._full_disks.append(Trouble(step.kind, step.place, self.now(), self.now() + step.lasts))
+        elif (step.kind, step.place) == ("deploy", "all"):
+            for host in self._simulation.hosts:
+                self._strike(step._replace(place=host))
         elif step.kind == "deploy":
             self._waiting_deploys.append(step)
         else:
@@ -91,7 +124,7 @@ class Operator:
     def _request(self, step: Request) -> None:
         if step.name in NEED_A_COOKIE and step.key not in outside.current.cookies:
             return
-        attempt = _Attempt(step, self.now, self._due)
+        attempt = _Attempt(step, self._method_of(step), self.now, self._due)
         made = self._simulation.request(attempt.handler, at=step.host, worker=step.worker)
         if made.ended is None or step.at == AT_THE_END:  # else its worker is down
             self._requests.append((attempt, made))
@@ -99,6 +132,13 @@ class Operator:
             [host] = self._simulation._hosts_at(step.host)
             current().await_turns(host.machine, step.turns, _AIM_S)
             self._make(step.inside)
+
+    def _method_of(self, step: Request) -> str | None:
+        """None for a handler that runs outside a request, or that asks for a page itself."""
+        is_a_page = step.name == "load" and step.args[1].startswith("page")
+        if not self._plan.set_up.middleware or is_a_page or step.name in _OUTSIDE_REQUESTS:
+            return None
+        return "GET" if step.name in _READS else "POST"
 
     def _strike(self, step: Fault) -> None:
         options = {name: getattr(step, name) for name in Fault._field_defaults}
@@ -134,7 +174,7 @@ class Operator:
             sleep(_POLL_S)
 
     def _is_busy(self) -> bool:
-        if self._waiting_deploys or not self._due.empty():
+        if self._waiting_deploys or not self._due.empty() or not all(end.done() for _, end in self._tours):
             return True
         return any(made.ended is None for _, made in self._faults + self._requests)
 
@@ -142,26 +182,50 @@ class Operator:
 class _Attempt:
     """Serves one request in its worker, notes the outcome in `call`, and puts the steps that follow it into `due`."""
 
-    def __init__(self, step: Request, now: Callable[[], float], due: queue.Queue) -> None:
+    def __init__(self, step: Request, method: str | None, now: Callable[[], float], due: queue.Queue) -> None:
         self._step = step
+        self._method = method
         self._now = now
         self._due = due
         self._operator = current()
         self._function = getattr(ENTRY_POINTS[step.entry_point], step.name)
         self.handler = self._aserve if inspect.iscoroutinefunction(self._function) else self._serve
-        self.call = Call(step.host, step.worker, step.entry_point, step.name, step.args, now(), inf, ok=False)
+        self.call = Call(
+            step.host,
+            step.worker,
+            step.entry_point,
+            step.name,
+            step.args,
+            now(),
+            inf,
+            ok=False,
+            is_confirmed=method == "POST",
+        )
 
     def _serve(self, service: object) -> None:
         self.call = replace(self.call, began=self._now())
-        self._note(lambda: self._function(service, *self._step.args))
+        work = partial(self._function, service, *self._step.args)
+        if self._method:
+            work = partial(web.serve, service.apps.of(self._step.entry_point), self._method, work)
+        self._note(work)
 
     async def _aserve(self, service: object) -> None:
         self.call = replace(self.call, began=self._now())
-        task = asyncio.create_task(self._function(service, *self._step.args))
-        await asyncio.wait([task], timeout=self._step.cancelled_after)
-        if task.cancel():
-            await asyncio.wait([task])
+        work = partial(self._until_cancelled, service)
+        if self._method:
+            work = partial(web.aserve, service.apps.of(self._step.entry_point), self._method, work)
+        task = asyncio.create_task(work())
+        await asyncio.wait([task])
         self._note(task.result)
+
+    async def _until_cancelled(self, service: object) -> object:
+        work = self._function(service, *self._step.args)
+        if self._step.cancelled_after is None:
+            return await work
+        task = asyncio.create_task(work)
+        await asyncio.wait([task], timeout=self._step.cancelled_after)
+        task.cancel()
+        return await task
 
     def _note(self, outcome: Callable[[], object]) -> None:
         try:

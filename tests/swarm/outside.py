@@ -15,6 +15,7 @@ class Outside:
     now: Callable[[], float]
     revisions: Counter[str] = field(default_factory=Counter)  # the database: how often each row has changed
     cookies: dict[str, str] = field(default_factory=dict)  # the session token in the browser of each user
+    at_next_start: list[Callable] = field(default_factory=list)  # for the next new worker, before it is ready
 
     def read(self, key: str) -> tuple[int, float]:
         """The revision of a row, and the time of this query."""

@@ -1,20 +1,38 @@
-"""Tries the swarm on faults that are given as patches of the package. Each is applied to a copy of its own."""
+"""Tries the swarm on another package: that of another checkout, or a copy to which a patch has added a fault."""
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+_COMMAND = (sys.executable, "-m", "tests.swarm")
 
 
-def swarm(*arguments: str, root: Path = ROOT) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.swarm", *arguments]
-    return subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+def swarm(*arguments: str, root: Path = ROOT, variables: Mapping[str, str] = {}) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, **variables}
+    return subprocess.run(
+        [*_COMMAND, *arguments], cwd=root, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+def try_tree(tree: Path, arguments: list[str]) -> int:
+    """Run this swarm on the package of the checkout `tree`, and return its exit code."""
+    with tempfile.TemporaryDirectory() as folder:
+        _put_together(Path(folder), tree)
+        return subprocess.run([*_COMMAND, *arguments], cwd=folder, check=False).returncode
+
+
+def _put_together(copy: Path, tree: Path) -> None:
+    shutil.copytree(tree / "crdtcache", copy / "crdtcache")
+    shutil.copytree(ROOT / "tests/swarm", copy / "tests/swarm")
+    (copy / "tests/__init__.py").touch()
 
 
 def try_all(patches: list[Path], seeds: range, jobs: int) -> int:
@@ -31,9 +49,7 @@ def try_all(patches: list[Path], seeds: range, jobs: int) -> int:
 
 
 def _patched(copy: Path, patch: Path) -> Path:
-    for part in ("crdtcache", "tests/swarm"):
-        shutil.copytree(ROOT / part, copy / part)
-    (copy / "tests/__init__.py").touch()
+    _put_together(copy, ROOT)
     done = subprocess.run(["git", "apply", patch.resolve()], cwd=copy, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.exit(f"{patch} does not apply: {done.stderr}")
@@ -44,7 +60,7 @@ def _search(copy: Path, seeds: range, jobs: int) -> str | None:
     """The first seed that fails in `copy` and passes without the patch, with the rule that it breaks."""
     while seeds:
         done = swarm(f"--seed={seeds.start}", f"--seeds={len(seeds)}", f"--jobs={jobs}", "--stop", root=copy)
-        if not done.returncode:
+        if re.search(r"^0 of \d+ seeds", done.stdout, re.MULTILINE):
             break
         failure = re.search(r"--seed (\d+) breaks: .*", done.stdout)
         if failure is None:

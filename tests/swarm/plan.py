@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -18,14 +19,16 @@ class SetUp:
     regions: tuple[str, ...] = ("eu",)
     workers: int = 1
     one_copy_per_host: bool | str = False
+    preset: bool = False  # the URL has `preset=production`, which chooses "process"
+    middleware: bool = False  # without it, handlers run outside a request, as the tasks of Celery do
     shared_memory: bool = False
     disk: bool = False
     durable: bool = False  # durability="safe"
     maxsize: int | None = None
     max_bytes: int | None = None  # so few that the keys fill them, and key GC runs
+    job_bytes: int | None = None  # a `max_bytes` that only a bulk job fills
     follower_max_bytes: int | None = None
     join_timeout: float | None = None
-    close_timeout: float | None = None
     session_ttl: float = 1800
     django: bool = False  # the node is that of Django's cache
     session_alias: bool = False  # Django's sessions have an alias with a NAMESPACE
@@ -66,7 +69,7 @@ class Request(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """The arguments of `Simulation.fault`."""
+    """The arguments of `Simulation.fault`. The kind "full" fills disks, and a deploy of "all" stops all at once."""
 
     at: float
     kind: str
@@ -78,11 +81,22 @@ class Fault(NamedTuple):
     loses_disk: bool = False
 
 
+class Tour(NamedTuple):
+    """A script of `tours`. Those at the end of a run take turns, because they bring faults of their own."""
+
+    at: float
+    name: str
+
+
 @dataclass(frozen=True)
 class Plan:
     seed: int
     set_up: SetUp
-    steps: tuple[Request | Fault, ...]
+    steps: tuple[Request | Fault | Tour, ...]
+
+    @classmethod
+    def of(cls, seed: int, set_up: SetUp, steps: Iterable[Request | Fault | Tour]) -> Plan:
+        return cls(seed, set_up, tuple(sorted(steps, key=lambda step: step.at)))
 
 
 def is_in(host: str, place: str) -> bool:

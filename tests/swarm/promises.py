@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 from math import ceil, inf
 
-from tests.swarm.history import Call, Trouble
+from tests.swarm.history import WAITING, Call, Trouble
 from tests.swarm.plan import KILLS, OF_LINKS, RESTARTS, SetUp, region_of
 
 # The manual gives no figure for the first three, so these are what the swarm demands.
@@ -21,6 +21,7 @@ _CATCH_UP_S = 4.0  # and waits so long for one that does not answer
 _HICCUP_S = 0.75  # a call waits a second for its region
 _RESEND_S = 0.4  # until TCP repeats what a cut has held up
 _STAMP_S = 0.005  # writes within this time may be ordered either way
+_RETRY_S = 5 + SAVED_S  # until a disk that has room again is up to date
 _TICK_S = 0.25
 _RESENT = ("put", "delete", "change", "revoke", "clear", "log_out")
 
@@ -30,6 +31,7 @@ class Promises:
 
     - A *hiccup* is alone, and too brief for any timeout. It makes a write late, and exempts nothing else.
     - The fault of a worker beside a replica process exempts only the calls of that worker.
+    - A full disk justifies a miss after a restart, and never an old value.
     - Any other fault separates hosts, until they have recovered.
     """
 
@@ -37,7 +39,9 @@ class Promises:
         self.set_up = set_up
         self.hosts = set_up.hosts
         self._skews = [each for each in troubles if each.kind == "skew"]
-        rest = [each for each in troubles if each.kind != "skew"]
+        self._full_disks = [each for each in troubles if each.kind == "full"]
+        self.has_a_full_disk = bool(self._full_disks)
+        rest = [each for each in troubles if each.kind not in ("skew", "full")]
         self._hiccups = [each for each in rest if _is_hiccup(each, rest)]
         lasting = [each for each in rest if each not in self._hiccups]
         self._troubles = [_with_catching_up(each, lasting, set_up) for each in lasting]
@@ -67,6 +71,20 @@ class Promises:
 
     def is_calm(self, begin: float, end: float) -> bool:
         return not (self.troubles(begin, end) or self.lag(begin, end)) and self.clock_error(end) == _STAMP_S
+
+    def is_healthy(self, call: Call) -> bool:
+        """Whether the host of `call` has run at full speed. It may be cut off, and other hosts may be dead."""
+        troubles = self._hiccups + self.troubles(0, call.ended)
+        is_slowed = any(each.kind not in ("cut", *RESTARTS) for each in troubles if each.began <= call.ended)
+        return not (is_slowed or self.of_process(call, call.began, call.ended))
+
+    def may_have_dropped_a_folder(self, read: Call) -> bool:
+        """Whether all hosts have had full disks, and restarted with folders that lack writes."""
+        restarts = [each for each in self.of_hosts(0, read.ended) if each.kind in RESTARTS]
+        return any(
+            full.place == "all" and full.began <= restart.began <= full.ended + _RETRY_S
+            for full, restart in product(self._full_disks, restarts)
+        )
 
     def connected(self, one: str, other: str, begin: float, end: float, despite: Trouble | None = None) -> bool:
         """Whether both hosts ran and reached each other throughout."""
@@ -154,7 +172,7 @@ class Promises:
         if write.waits_for is None or self.of_process(write, *span):
             return []
         reach = write.waits_for
-        if write.entry_point not in ("node", "async") and write.name != "redeem":
+        if write.entry_point not in ("node", "async") and write.name in WAITING:
             reach = self.set_up.wait_for
         awaited = [host for host in self.hosts if reach == "all" or region_of(host) == region_of(write.host)]
         reaches = self._has_a_way if write.skips_nobody else self.connected

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
 from math import inf
+
+import pytest
 
 from crdtcache import NoAnswer, native
 from crdtcache.storage.saving import snapshots
@@ -17,11 +19,14 @@ from tests.swarm import outside
 from tests.swarm.entry_points import django_cache
 from tests.swarm.history import Call, Check, Trouble
 from tests.swarm.operating import Operator
-from tests.swarm.plan import RESTARTS, Fault, Plan, Request
+from tests.swarm.plan import RESTARTS, Fault, Plan, Request, Tour
 from tests.swarm.promises import Promises
-from tests.swarm.workloads import WORKLOADS
+from tests.swarm.tally import Tally
+from tests.swarm.workloads import JUDGES
 
 _SERVICE = "tests.swarm.service"
+_FULL_DISK_ERRORS = ("disk I/O error", "File too large")
+_URL = "crdtcache://:only-for-the-swarm-0123456789abcdef@simulation.invalid/shop?preset=production"
 
 
 @dataclass(frozen=True)
@@ -30,21 +35,39 @@ class Outcome:
     calls: list[Call]
     troubles: list[Trouble]
     log: list
+    checks_of_tours: list[Check]
+    ends: list[float | None]  # of all steps, including those of tours
 
     @cached_property
     def checks(self) -> list[Check]:
         promises = Promises(self.plan.set_up, self.troubles)
-        return [*_mishaps(self.calls, promises, self.log), *_checks(self.calls, promises)]
+        return [*_mishaps(self.calls, promises, self.log), *_checks(self.calls, promises), *self.checks_of_tours]
+
+    @property
+    def violations(self) -> list[Check]:
+        """The first broken check of each rule, apart from needless misses."""
+        by_rule = {}
+        for check in self.checks:
+            if not (check.holds or check.is_rated):
+                by_rule.setdefault(check.rule, check)
+        return list(by_rule.values())
 
     @property
     def violation(self) -> Check | None:
-        return next((check for check in self.checks if not check.holds), None)
+        return next(iter(self.violations), None)
 
-    def tally(self) -> tuple[Counter[str], Counter[str]]:
-        """By rule: the checks of these calls in a cache without faults and with room for all, and the exempted ones."""
+    @property
+    def misses(self) -> list[Check]:
+        return [check for check in self.checks if check.is_rated and not check.holds]
+
+    def tally(self) -> Tally:
         ideal = Promises(replace(self.plan.set_up, maxsize=None, max_bytes=None), [])
-        possible = Counter(check.rule for check in _checks(self.calls, ideal))
-        return possible, possible - Counter(check.rule for check in self.checks)
+        return Tally.of(self.checks, _checks(self.calls, ideal))
+
+    def fingerprint(self) -> str:
+        """Equal for two runs whose requests have had the same times and results."""
+        seen = self.ends, [call.result for call in self.calls]
+        return hashlib.sha256(repr(seen).encode()).hexdigest()[:16]
 
     def story(self) -> str:
         lines = [(each.began, str(each)) for each in (*self.calls, *self.troubles)]
@@ -56,9 +79,11 @@ def run(plan: Plan) -> Outcome:
     simulation = _simulation(plan)
     operator = Operator(simulation, plan)
     outside.current = outside.Outside(plan.set_up, operator.now)
-    with django_cache.configured(plan.set_up), _small_folders_copied(plan), simulation:
+    with _surroundings(plan), simulation:
         operator.carry_out()
-        return Outcome(plan, operator.calls(), operator.troubles(), list(simulation.log))
+        ends = [step.ended for step in simulation.steps]
+        log = list(simulation.log)
+        return Outcome(plan, operator.calls(), operator.troubles(), log, operator.checks_of_tours(), ends)
 
 
 def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
@@ -78,7 +103,9 @@ def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
 
     keys = {each.key for each in outcome.violation.evidence if isinstance(each, Call)}
 
-    def is_related(step: Request | Fault) -> bool:
+    def is_related(step: Request | Fault | Tour) -> bool:
+        if isinstance(step, Tour):
+            return step.name.replace("_", " ") == outcome.violation.rule
         if isinstance(step, Fault) or step.inside or any(map(is_related, step.then)):
             return True
         return step.key in keys or step.name in ("clear", "crawl", "browse")
@@ -89,24 +116,25 @@ def shrunk(outcome: Outcome, most_runs: int = 80) -> Outcome:
 
 
 @contextmanager
-def _small_folders_copied(plan: Plan) -> Iterator[None]:
-    """In three of four seeds, a host that has lost its disk copies a neighbour's folder, as it would a large one."""
-    usual = snapshots._LEAST_BYTES
-    snapshots._LEAST_BYTES = usual if plan.seed % 4 == 1 else 0
-    try:
+def _surroundings(plan: Plan) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch, django_cache.configured(plan.set_up):
+        if plan.set_up.preset:
+            patch.setenv("CRDTCACHE_URL", _URL)
+        if plan.seed % 4 != 1:  # a host that has lost its disk copies a neighbour's folder, as it would a large one
+            patch.setattr(snapshots, "_LEAST_BYTES", 0)
         yield
-    finally:
-        snapshots._LEAST_BYTES = usual
 
 
 def _simulation(plan: Plan) -> Simulation:
     set_up = plan.set_up
-    settings = {"one_copy_per_host": set_up.one_copy_per_host}
+    settings = {} if set_up.preset else {"one_copy_per_host": set_up.one_copy_per_host}
+    if set_up.job_bytes:
+        settings["max_bytes"] = set_up.job_bytes
     if set_up.disk:
         settings["path"] = "/cache"
     if set_up.durable:
         settings["durability"] = "safe"
-    for limit in ("maxsize", "max_bytes", "follower_max_bytes", "join_timeout", "close_timeout"):
+    for limit in ("maxsize", "max_bytes", "follower_max_bytes", "join_timeout"):
         if getattr(set_up, limit):
             settings[limit] = getattr(set_up, limit)
     return Simulation(
@@ -122,13 +150,14 @@ def _simulation(plan: Plan) -> Simulation:
 
 
 def _checks(calls: list[Call], promises: Promises) -> Iterator[Check]:
-    for workload in WORKLOADS:
+    for workload in JUDGES:
         yield from workload.checks(calls, promises)
 
 
 def _mishaps(calls: list[Call], promises: Promises, log: list) -> Iterator[Check]:
     for record in log:
-        if "Traceback" in record.text:
+        is_of_a_full_disk = promises.has_a_full_disk and record.text.endswith(_FULL_DISK_ERRORS)
+        if "Traceback" in record.text and not is_of_a_full_disk:
             yield Check("the product logs no exception", False, (record.process, record.text))
     for trouble in promises.troubles(inf, inf):
         yield Check("a restarted host gets ready", False, (trouble,))

@@ -4,26 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import sys
 import time
 
 from django.core.cache import cache
 from dogpile.cache import make_region
 
-import crdtcache.contrib.dogpile  # noqa: F401 - it registers the backend, which is faster than the search for plugins
-from crdtcache import Node
+import crdtcache.contrib.dogpile  # it registers the backend, which is faster than the search for plugins
 from crdtcache.contrib.sessions import Sessions
 from tests.swarm import outside
+from tests.swarm.apps import Apps
 from tests.swarm.entry_points.flask_cache import cache_of
 from tests.swarm.plan import PARTITION_TTL
 
 world = outside.current
-node = cache.node if world.set_up.django else Node.from_env()
-node.start().wait_ready(60)
+node = cache.node.start() if world.set_up.django else crdtcache.connect()
 
+apps = Apps(sys.modules[__name__])
+made_by_tours = {}
 sessions = Sessions(node, ttl=world.set_up.session_ttl)
 prices = node.namespace("prices", ttl="1h")
 rights = node.namespace("rights", ttl="1h", partition_ttl=PARTITION_TTL)
-flask_cache = functools.cache(functools.partial(cache_of, node, world.set_up.wait_for))
+flask_cache = functools.cache(lambda: cache_of(apps.flask, node, world.set_up.wait_for))
 
 
 def _region(**arguments):
@@ -58,6 +60,8 @@ tagged_price = node.cached(ttl="1h", key="tagged:{key}", tags=["table:{key}", "r
 role = node.cached(ttl="1h", key="role:{key}", partition_ttl=PARTITION_TTL)(query)
 stock = node.cached_many(ttl="1h", key="stock:{}", ignore=["takes"])(query_many)
 tagged_stock = node.cached_many(ttl="1h", key="tagged-stock:{}", ignore=["takes"], tags=["row:{}"])(query_many)
+rate = node.cached(ttl="1h", key="rate:{key}", stale_ttl="1h", source_lag=0.1)(query)
+profile = node.cached(ttl="1h", key="profile:{key}", regional=True)(query)
 aprice = node.cached(ttl="1h", key="aprice:{key}")(aquery)
 atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "table:{key}"])(aquery)
 arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)
@@ -79,3 +83,19 @@ def report(key, takes):
     node.add_tags(f"row:{key}")
     node.add_tags(f"table:{key}")
     return row
+
+
+@node.invalidates("rate:{key}")
+def change_rate(key):
+    return world.update(key)
+
+
+@node.writes("price:{key}")
+def change_price(key):
+    world.update(key)
+    return world.read(key)
+
+
+while world.at_next_start:
+    world.at_next_start.pop()(sys.modules[__name__])
+node.wait_ready(60)

@@ -11,7 +11,7 @@ from tests.swarm.entry_points.holding import Held
 from tests.swarm.history import Call, Trouble
 from tests.swarm.plan import SetUp
 from tests.swarm.promises import Promises
-from tests.swarm.workloads import WORKLOADS
+from tests.swarm.workloads import JUDGES
 
 
 def call(at, host, name, *args, result=None, takes=0.01):
@@ -24,9 +24,7 @@ def hold(at, host, *, takes=1, owned=True, token=None):
 
 def broken(calls, *troubles, **set_up):
     promises = Promises(SetUp(**set_up), list(troubles))
-    return sorted(
-        {check.rule for workload in WORKLOADS for check in workload.checks(calls, promises) if not check.holds}
-    )
+    return sorted({check.rule for workload in JUDGES for check in workload.checks(calls, promises) if not check.holds})
 
 
 PUT = call(1, 1, "put", "old", None)
@@ -152,45 +150,6 @@ def test_a_full_cache_does_not_justify_the_loss_of_an_idle_session(troubles, lim
     assert broken([LOG_IN, *crawls, call(600, 2, "visit")], *troubles, **limit) == ["a user stays logged in"]
 
 
-@pytest.mark.parametrize(
-    ("idle_pages", "limit", "sharing", "is_exempt"),
-    [
-        (81, {"max_bytes": 160_000}, "process", True),
-        (80, {"max_bytes": 160_000}, "process", False),
-        (81, {"max_bytes": 160_000}, False, False),
-        (81, {"maxsize": 200}, "process", False),
-    ],
-)
-def test_a_hit_counts_unless_key_gc_may_have_outrun_a_followers_report(idle_pages, limit, sharing, is_exempt):
-    hit = call(5, 1, "get", "one", result="old")
-    calls = [PUT, call(2, 1, "crawl", idle_pages), hit, call(8, 1, "crawl", 30), call(20, 2, "get", "one")]
-    assert broken(calls, one_copy_per_host=sharing, **limit) == ([] if is_exempt else ["a value in use stays"])
-
-
-@pytest.mark.parametrize(("evicted_at", "is_exempt"), [(6, True), (6.5, False)])
-def test_key_gc_may_not_forget_a_value_once_a_follower_has_reported_its_hit(evicted_at, is_exempt):
-    hit = call(5, 2, "get", "one", result="old")
-    calls = [PUT, hit, call(evicted_at, 1, "crawl", 100), call(20, 3, "get", "one")]
-    assert bool(broken(calls, max_bytes=160_000, one_copy_per_host="process")) != is_exempt
-
-
-@pytest.mark.parametrize(
-    ("hits_at", "crawled_at", "shared_memory", "is_exempt"),
-    [
-        ([5], 6, True, True),
-        ([5], 6, False, False),
-        ([5], 6.5, True, False),
-        ([3, 5], 6, True, False),
-        ([5, 8], 6, True, False),
-    ],
-)
-def test_a_hit_in_shared_memory_counts_unless_pages_outrun_its_report(hits_at, crawled_at, shared_memory, is_exempt):
-    hits = [call(at, 2, "get", "one", result="old") for at in hits_at]
-    calls = [PUT, *hits, call(crawled_at, 1, "crawl", 200), call(20, 1, "get", "one")]
-    rules = broken(calls, maxsize=200, one_copy_per_host="process", shared_memory=shared_memory)
-    assert rules == ([] if is_exempt else ["a value in use stays"])
-
-
 @pytest.mark.parametrize(("user", "used_at", "is_exempt"), [(1, 3, True), (1, 9, False), (2, 3, False)])
 def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(user, used_at, is_exempt):
     hit = call(used_at, user, "get", "one", result="old")
@@ -198,46 +157,11 @@ def test_the_heaviest_writer_may_lose_only_what_it_alone_used_before_its_writes(
     assert broken(calls, max_bytes=160_000) == ([] if is_exempt else ["a value in use stays"])
 
 
-@pytest.mark.parametrize(
-    ("pages_before", "pages_beyond", "healed_at", "limit", "is_exempt"),
-    [
-        (21, 381, 12, {"max_bytes": 160_000}, True),
-        (20, 381, 12, {"max_bytes": 160_000}, False),
-        (81, 381, 12, {"max_bytes": 160_000}, False),
-        (21, 380, 12, {"max_bytes": 160_000}, False),
-        (21, 381, 30, {"max_bytes": 160_000}, False),
-        (21, 381, 12, {"maxsize": 200}, False),
-    ],
-)
-def test_the_keys_of_a_heal_may_evict_a_value_by_its_previous_use(
-    pages_before, pages_beyond, healed_at, limit, is_exempt
-):
-    crawls = [call(4, 1, "crawl", pages_before), call(4, 2, "crawl", pages_beyond), call(8, 1, "crawl", 60)]
-    calls = [PUT, *crawls, call(6, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
-    cut = Trouble("cut", "eu-2", 3, healed_at)
-    assert broken(calls, cut, **limit) == ([] if is_exempt else ["a value in use stays"])
-
-
 @pytest.mark.parametrize("loses_disk", [False, True])
 def test_an_evicted_value_outlives_all_hosts_on_their_disks(loses_disk):
     calls = [PUT, call(2, 1, "crawl", 200), call(20, 2, "get", "one")]
     crash = Trouble("power", "all", 9, 10, loses_disk=loses_disk)
     assert bool(broken(calls, crash, maxsize=200, disk=True)) != loses_disk
-
-
-@pytest.mark.parametrize(
-    ("pages", "kind", "limit", "is_exempt"),
-    [
-        (81, "power", {"max_bytes": 160_000}, True),
-        (80, "power", {"max_bytes": 160_000}, False),
-        (81, "deploy", {"max_bytes": 160_000}, False),
-        (81, "power", {"maxsize": 200}, False),
-    ],
-)
-def test_after_a_kill_key_gc_may_forget_an_old_value_although_it_was_read_lately(pages, kind, limit, is_exempt):
-    crawls = [call(2, 1, "crawl", pages), call(2, 2, "crawl", 200)]
-    calls = [PUT, *crawls, call(5, 1, "get", "one", result="old"), call(20, 1, "get", "one")]
-    assert bool(broken(calls, Trouble(kind, "all", 9, 10), disk=True, **limit)) != is_exempt
 
 
 def test_a_cancelled_delete_takes_effect():
@@ -282,34 +206,6 @@ def test_nor_does_a_full_one_that_has_recovered():
     assert not broken(loads, Trouble("crash", "eu-1", 10.5, 11), maxsize=100)
 
 
-def reloads(*, entry_point="django", loader="get_or_set", first=1, pages=400, at=10, is_hit=False, limit="max_bytes"):
-    """The rules that are broken by a load, a flood of pages, and two more loads."""
-    queries = {first: first, at: at, at + 4: at + 4}
-    if is_hit:
-        queries[at + 2] = at
-    loads = [call(began, 1, "load", loader, result=(0, queried)) for began, queried in sorted(queries.items())]
-    loads = [replace(load, entry_point=entry_point) for load in loads]
-    return broken([call(2, 1, "crawl", pages), *loads], **{limit: 160_000})
-
-
-@pytest.mark.parametrize(
-    "other",
-    [
-        {"entry_point": "node"},
-        {"loader": "function"},
-        {"first": 10},
-        {"pages": 300},
-        {"at": 62},
-        {"is_hit": True},
-        {"limit": "maxsize"},
-    ],
-    ids=str,
-)
-def test_only_djangos_get_or_set_may_repeat_the_query_of_a_key_that_was_just_forgotten(other):
-    assert not reloads()
-    assert reloads(**other) == ["a result is reused"]
-
-
 def test_the_stall_of_a_worker_neither_delays_nor_saves_a_write_that_its_replica_has_acknowledged():
     calls = [LOG_IN, call(2, 1, "save", 1, result=True), call(4, 2, "visit", result=0), call(30, 2, "visit", result=0)]
     stall = Trouble("stall", "eu-1", 2.02, 6, process=0)
@@ -340,3 +236,43 @@ def test_only_a_clear_that_a_winner_has_not_seen_may_free_its_code(clear_at, is_
     tries = [call(6, 1, "redeem", result=False), call(6, 2, "redeem", result=True), call(30, 1, "redeem", result=True)]
     found = broken([call(clear_at, 1, "clear", result=1), *tries], Trouble("cut", "eu-1", 3, 10))
     assert found == ([] if is_exempt else ["a code is redeemed once"])
+
+
+@pytest.mark.parametrize(("host", "rules"), [("eu-2", ["the later write wins"]), ("us-1", [])])
+def test_the_middleware_confirms_a_plain_write_only_in_its_region(host, rules):
+    put = replace(call(2, 1, "put", "new", None), is_confirmed=True)
+    read = replace(call(2.02, 1, "get", "one", result="old"), host=host)
+    assert broken([PUT, put, read], regions=("eu", "us")) == rules
+
+
+def test_a_process_may_not_go_back_to_an_older_value_even_in_a_cut():
+    reads = [call(at, 2, "get", "one", result=result) for at, result in [(2.1, "new"), (4, "old")]]
+    found = broken([PUT, call(2, 1, "put", "new", None), *reads], Trouble("cut", "eu-2", 2.05, 9))
+    assert found == ["a process reads no older value than before"]
+
+
+@pytest.mark.parametrize(("place", "freed_at", "may_miss"), [("all", 21, True), ("all", 9, False), ("eu-1", 21, False)])
+def test_full_disks_may_end_a_session_but_undo_no_log_out(place, freed_at, may_miss):
+    troubles = Trouble("full", place, 3, freed_at), Trouble("crash", "all", 20, 22)
+    assert bool(broken([LOG_IN, call(40, 2, "visit")], *troubles, disk=True)) != may_miss
+    revived = [LOG_IN, call(5, 1, "log_out", False), call(40, 2, "visit", result=0)]
+    assert broken(revived, *troubles, disk=True) == ["a log-out is final"]
+
+
+@pytest.mark.parametrize(("editions", "is_lost"), [({2: 9}, False), ({2: 8, 1: 1}, True), ({2: 8, None: 1}, True)])
+def test_a_bulk_job_may_leave_neither_an_old_row_nor_a_gap(editions, is_lost):
+    calls = [call(1, 1, "store_rows", 60, 2), call(9, 2, "audit", 60, result=editions)]
+    assert broken(calls) == ["a bulk job loses no write"] * is_lost
+
+
+@pytest.mark.parametrize(("seen_at", "is_late"), [(1.02, False), (1.1, True), (None, True)])
+def test_a_write_must_reach_its_region_within_milliseconds(seen_at, is_late):
+    calls = [call(1, 1, "announce", "new"), call(1, 2, "watch", "new", result=seen_at)]
+    assert broken(calls) == ["a write arrives one network delay later"] * is_late
+
+
+def test_only_a_fault_justifies_a_wait_and_none_a_longer_one_than_its_timeout():
+    cut = Trouble("cut", "eu-2", 0, 9)
+    assert broken([call(1, 1, "delete", takes=1)]) == ["a change waits only for its region"]
+    assert not broken([call(1, 1, "delete", takes=1)], cut)
+    assert broken([call(1, 1, "delete", takes=2)], cut) == ["a wait ends at its timeout"]

@@ -13,23 +13,25 @@ import pytest
 from tests.swarm.bugs import BUGS
 from tests.swarm.drawing import draw
 from tests.swarm.patching import ROOT, swarm
+from tests.swarm.plan import Tour
+from tests.swarm.tours import TOURS
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(300, 3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(298, 3, marks=pytest.mark.slow)])
 def test_the_guarantees_hold(first, seeds):
     done = swarm(f"--seed={first}", f"--seeds={seeds}")
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"0 of {seeds} seeds" in done.stdout
-    assert re.search(r"[1-9]\d+ +\d\d?%  in all", done.stdout)
+    assert re.search(r"[1-9]\d+ +[\d.]+%  in all", done.stdout)
 
 
-def test_a_third_of_the_plans_have_the_production_set_up():
-    for seed in range(0, 30, 3):
-        set_up = draw(seed).set_up
-        assert (set_up.one_copy_per_host, set_up.disk, set_up.fills) == ("process", True, True)
-        assert len(set_up.regions) == set_up.workers == 2
+@pytest.mark.parametrize("first", [0, 123_456_789])
+def test_any_hundred_seeds_have_each_tour_and_mostly_the_set_up_of_the_manual(first):
+    plans = [draw(seed) for seed in range(first, first + 100)]
+    assert {step.name for plan in plans for step in plan.steps if isinstance(step, Tour)} == set(TOURS)
+    assert sum(plan.set_up.preset and plan.set_up.middleware for plan in plans) > 60
 
 
 #: Where the search for a bug begins, if the suited seeds before that do not find it. A wrong hint only costs time.
@@ -50,20 +52,14 @@ def seed_that_finds(bug):
     done = swarm(f"--bug={bug}", "--suited", f"--seed={HINTS.get(bug, 0)}", "--seeds=40")
     found = re.search(r"--seed (\d+) breaks: (.*)", done.stdout)
     assert found, done.stdout + done.stderr
-    return found.groups()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_is_found(bug):
-    _, rule = seed_that_finds(bug)
-    assert rule in BUGS[bug].rules
+    return found[1], [found[2], *re.findall(r"^and: (.*)", done.stdout, re.MULTILINE)]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
-def test_that_seed_passes_without_the_bug(bug):
-    seed, _ = seed_that_finds(bug)
+def test_a_planted_bug_is_found_by_a_seed_that_passes_without_it(bug):
+    seed, rules = seed_that_finds(bug)
+    assert not set(rules).isdisjoint(BUGS[bug].rules)
     without = swarm(f"--seed={seed}", "--seeds=1")
     assert without.returncode == 0, without.stdout + without.stderr
 

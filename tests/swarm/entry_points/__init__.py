@@ -1,6 +1,6 @@
 """The same request handlers, written for each way into the cache. The workloads say what a handler must do.
 
-Each takes the `service` module of its process. A handler that removes something returns when its region has that.
+Each takes the `service` module of its process. Without the middleware, one that removes something waits for its region.
 `WRITES`, `READS` and `LOADERS` list the ways in which an entry point can serve `put`, `get` and `load`.
 """
 

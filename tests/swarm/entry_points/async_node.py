@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import suppress
 from functools import partial
 
 from crdtcache import LockError, LockNotOwnedError
 from crdtcache.contrib.sessions import SessionEnded
+from tests.swarm import web
 from tests.swarm.entry_points.holding import Held
 
 WRITES = ("one", "region", "all")
 READS = ("one",)
-LOADERS = ("function", "tag", "namespace")
+LOADERS = ("function", "tag", "namespace", "page", "page-tag")
 
 
 async def _confirm(service):
-    await service.node.areplicated(to="region", timeout=1, skip_stalled=True)
+    if not service.world.set_up.middleware:
+        await service.node.areplicated(to="region", timeout=1, skip_stalled=True)
 
 
 async def put(service, key, value, ttl, how):
@@ -64,6 +67,9 @@ async def log_out(service, user, everywhere):
 
 
 async def load(service, key, loader, takes):
+    if loader.startswith("page"):
+        page = await web.afetch(service.apps.fastapi, f"/{loader}/{key}?takes={takes}")
+        return tuple(json.loads(page.text))
     if loader == "namespace":
         return await service.prices.aget_or_set(key, partial(service.aquery, key, takes))
     return await (service.atagged_price if loader == "tag" else service.aprice)(key, takes)
@@ -73,7 +79,7 @@ async def change(service, key, loader):
     revision = service.world.update(key)
     if loader == "namespace":
         await service.prices.aclear()
-    elif loader == "tag":
+    elif loader.endswith("tag"):
         await service.node.ainvalidate_tags(f"row:{key}")
     else:
         await service.node.adelete(service.aprice.key(key, 0))

@@ -12,6 +12,7 @@ from django.core.cache import cache, caches
 from django.test import override_settings
 
 from crdtcache import LockError, LockNotOwnedError
+from tests.swarm.entry_points import tables
 from tests.swarm.entry_points.holding import Held
 from tests.swarm.plan import PARTITION_TTL
 
@@ -32,7 +33,7 @@ def configured(set_up):
     if set_up.session_alias:
         aliases["sessions"] = alias(NAMESPACE="sessions", SLIDING=True)
     return override_settings(
-        CACHES=aliases,
+        CACHES=aliases if set_up.django else {},
         SESSION_ENGINE="django.contrib.sessions.backends.cache",
         SESSION_CACHE_ALIAS="sessions" if set_up.session_alias else "default",
     )
@@ -60,6 +61,18 @@ def delete(service, key, how):
         cache.delete_many(["other", key])
     else:
         cache.delete(key)
+
+
+def store_rows(service, table, *args):
+    tables.store(cache, table, *args)
+
+
+def drop_rows(service, table, rows, edition):
+    cache.delete_many(tables.keys(table, rows))
+
+
+def audit(service, table, rows):
+    return tables.editions(cache.get, table, rows)
 
 
 def log_in(service, user):

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from flask import Flask
 from flask_caching import Cache
 
 WRITES = READS = ("one", "many")
 
 
-def cache_of(node, wait_for):
+def cache_of(app, node, wait_for):
     config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": node, "WAIT_FOR": wait_for}}
-    return Cache(Flask(__name__), with_jinja2_ext=False, config=config)
+    return Cache(app, with_jinja2_ext=False, config=config)
 
 
 def put(service, key, value, ttl, how):

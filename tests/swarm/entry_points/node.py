@@ -2,16 +2,33 @@
 
 from __future__ import annotations
 
+import json
 import time
 from contextlib import suppress
 
 from crdtcache import LockError, LockNotOwnedError
 from crdtcache.contrib.sessions import SessionEnded
+from tests.swarm import web
+from tests.swarm.entry_points import tables
 from tests.swarm.entry_points.holding import Held
 
 WRITES = ("one", "many", "region", "all")
 READS = ("one", "one", "plain", "plain-many")
-LOADERS = ("function", "tag", "inherited-tag", "added-tag", "given-tag", "batch-tag", "batch", "namespace")
+LOADERS = (
+    "function",
+    "tag",
+    "inherited-tag",
+    "added-tag",
+    "given-tag",
+    "batch-tag",
+    "batch",
+    "namespace",
+    "page",
+    "page-tag",
+    "stale",
+    "written",
+    "regional",
+)
 _OTHER_ROW = "other"
 
 
@@ -22,7 +39,8 @@ def _linger(service):
 
 def _confirm(service):
     _linger(service)
-    service.node.wait_replicated(to="region", timeout=1, skip_stalled=True)
+    if not service.world.set_up.middleware:
+        service.node.wait_replicated(to="region", timeout=1, skip_stalled=True)
 
 
 def put(service, key, value, ttl, how):
@@ -65,6 +83,34 @@ def browse(service, prefix, pages):
         service.node.fetch(f"{prefix}:{number}")
 
 
+def store_rows(service, table, *args):
+    tables.store(service.node, table, *args)
+
+
+def drop_rows(service, table, rows, edition):
+    service.node.delete_many(tables.keys(table, rows))
+
+
+def audit(service, table, rows):
+    return tables.editions(service.node.fetch, table, rows)
+
+
+def announce(service, key, news):
+    if news is None:
+        service.node.delete(key)
+    else:
+        service.node.set(key, news)
+
+
+def watch(service, key, news, seconds):
+    deadline = service.world.now() + seconds
+    while service.world.now() < deadline:
+        if service.node.get(key) == news:
+            return service.world.now()
+        time.sleep(0.005)
+    return None
+
+
 def log_in(service, user):
     service.world.cookies[user] = service.sessions.log_in(user, {"cart": 0})
 
@@ -92,6 +138,8 @@ def log_out(service, user, everywhere):
 
 
 def load(service, key, loader, takes):
+    if loader.startswith("page"):
+        return tuple(json.loads(web.fetch(service.apps.flask, f"/{loader}/{key}?takes={takes}").text))
     if loader == "namespace":
         return service.prices.get_or_set(key, lambda: service.query(key, takes))
     if loader == "given-tag":
@@ -104,22 +152,36 @@ def load(service, key, loader, takes):
         "tag": service.tagged_price,
         "inherited-tag": service.offer,
         "added-tag": service.report,
+        "stale": service.rate,
+        "written": service.price,
+        "regional": service.profile,
     }
     return functions[loader](key, takes)
 
 
 def change(service, key, loader):
-    revision = service.world.update(key)
+    if loader == "stale":
+        revision = service.change_rate(key)
+    elif loader == "written":
+        revision, _ = service.change_price(key)
+    else:
+        revision = service.world.update(key)
+        _invalidate(service, key, loader)
+    _confirm(service)
+    return revision
+
+
+def _invalidate(service, key, loader):
     if loader == "namespace":
         service.prices.clear()
     elif loader.endswith("tag"):
         service.node.invalidate_tags("unused", f"row:{key}")
     elif loader == "batch":
         service.stock.invalidate(0, [_OTHER_ROW, key])
+    elif loader == "regional":
+        service.profile.invalidate(key, 0)
     else:
         service.price.invalidate(key, 0)
-    _confirm(service)
-    return revision
 
 
 def authorize(service, key, loader):

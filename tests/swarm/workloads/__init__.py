@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
-from tests.swarm.workloads import codes, counters, loads, locks, permissions, sessions, values
+from tests.swarm.workloads import codes, counters, jobs, loads, locks, permissions, sessions, times, values
 
 WORKLOADS = (values, sessions, loads, permissions, locks, codes, counters)
+"""Those of which a plan draws some."""
+
+JUDGES = (*WORKLOADS, jobs, times)

@@ -9,11 +9,8 @@ from __future__ import annotations
 from tests.swarm.clients import entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Check, answered, named
-from tests.swarm.keeping import Keeping
-from tests.swarm.plan import KILLS, PARTITION_TTL
+from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
 from tests.swarm.promises import SPREAD_S
-
-_DATED_BACK_S = 60
 
 
 def requests(clients):
@@ -60,6 +57,8 @@ def reuses(read, calls, promises):
     earlier = [call for call in calls if call.began <= read.ended and call is not read]
     loads = named(earlier, read.name, key=read.key)
     alike = [load for load in answered(loads, read.name) if load.args[1:2] == read.args[1:2]]
+    if "regional" in read.args:
+        alike = [load for load in alike if region_of(load.host) == region_of(read.host)]
     changes = [call for call in named(earlier, "change", "revoke") if call.key == read.key or "namespace" in call.args]
     changed = max((change.ended + SPREAD_S for change in (*changes, *named(earlier, "clear"))), default=0)
     for last in reversed(alike):
@@ -67,28 +66,8 @@ def reuses(read, calls, promises):
         since = min(load.began for load in loads if load.ended >= last.began)
         is_undisturbed = changed < since and _is_healthy(since, read, promises)
         if is_undisturbed and promises.must_see(read, last) and _has_room(last, read, earlier, promises):
-            if not _may_be_refused(last, earlier, promises):
-                yield Check("a result is reused", read.result[1] < read.began, (last, read))
+            yield Check("a result is reused", read.result[1] < read.began, (last, read), is_rated=True)
             return
-
-
-def _may_be_refused(last, earlier, promises):
-    """Django's `get_or_set` may not keep a key that was written and forgotten in the minute before (docs/django.md)."""
-    is_get_or_set = last.name == "authorize" or "get_or_set" in last.args
-    if "django" not in last.entry_point or not is_get_or_set:
-        return False
-    loads = [load for load in named(earlier, last.name, key=last.key) if _may_have_queried(load)]
-    stores = [load for load in loads if load.result == last.result]
-    if not any(last.began <= store.ended + SPREAD_S for store in stores):
-        return False  # `last` was a hit on a value that has lasted
-    writes = [*loads, *named(earlier, "change", "revoke", key=last.key)]
-    recent = [write for write in writes if last.began - _DATED_BACK_S < write.ended < last.began]
-    keeping = Keeping(earlier, promises)
-    return any(keeping.may_forget(write, last) for write in recent)
-
-
-def _may_have_queried(load):
-    return not load.ok or load.began <= load.result[1]
 
 
 def _is_healthy(since, read, promises):

@@ -8,6 +8,7 @@ from tests.swarm.clients import entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Check, answered, named
 from tests.swarm.keeping import Keeping
+from tests.swarm.plan import RESTARTS
 from tests.swarm.promises import SPREAD_S
 
 
@@ -53,11 +54,11 @@ def checks(calls, promises):
             yield from _beside_other_hits(read, own, promises)
         puts = named(own, "put")
         seen = [put for put in puts if promises.must_see(read, put)]
-        if not seen:
+        if not seen or promises.may_have_dropped_a_folder(read):
             continue
         winners = [put for put in puts if not any(promises.is_later(other, put) for other in seen)]
         if all(_must_be_there(put, read, own, promises, keeping) for put in winners):
-            yield Check("a value in use stays", read.result is not None, (*winners, read))
+            yield Check("a value in use stays", read.result is not None, (*winners, read), keeping.is_full(read))
 
 
 def _of_a_hit(read, own, promises):
@@ -82,8 +83,18 @@ def _beside_other_hits(read, own, promises):
     for other in answered(own, "get"):
         if other is read or other.result not in puts:
             continue
+        if _follows_in_its_process(read, other, promises):
+            is_older = promises.is_later(puts[other.result], puts[read.result])
+            yield Check("a process reads no older value than before", not is_older, (other, read))
         if promises.must_see(read, puts[other.result]) and promises.must_see(other, puts[read.result]):
             yield Check("nodes converge", read.result == other.result, (other, read))
+
+
+def _follows_in_its_process(read, other, promises):
+    if (read.host, read.worker) != (other.host, other.worker) or read.began < other.ended:
+        return False
+    stops = promises.of_process(read, other.began, read.ended)
+    return not any(each.kind in RESTARTS and each.ended >= other.began for each in stops)
 
 
 def _may_miss(write, put, promises):

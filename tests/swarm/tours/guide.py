@@ -1,0 +1,206 @@
+"""What a tour works with: workers on several hosts, a database, and `expect`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
+from random import Random
+from typing import Any
+
+from crdtcache.testing import Simulation
+from tests.swarm import outside, web
+from tests.swarm.history import Check
+from tests.swarm.plan import Fault, SetUp
+
+Handler = Callable[[Any], Any]
+"""It takes the `service` module of a worker. In an async tour, it may return an awaitable."""
+
+SPREAD_S = 0.2  # by then, all regions have a write
+
+
+class Remote:
+    """Stands for an object that each worker has. Calling it gives the handler that makes this call there."""
+
+    def __init__(self, find: Handler) -> None:
+        self.of = find
+
+    def __getattr__(self, name: str) -> Remote:
+        return Remote(lambda service: getattr(self.of(service), name))
+
+    def __call__(self, *args: Any, **options: Any) -> Handler:
+        return lambda service: self.of(service)(*args, **options)
+
+
+def in_each_worker(make: Handler) -> Remote:
+    """The result of `make`, which each worker calls at its first use."""
+
+    def find(service: Any) -> Any:
+        if make not in service.made_by_tours:
+            service.made_by_tours[make] = make(service)
+        return service.made_by_tours[make]
+
+    return Remote(find)
+
+
+node = Remote(lambda service: service.node)
+sessions = Remote(lambda service: service.sessions)
+
+
+class Database:
+    """It has one `row`, which a query raises if it is an exception."""
+
+    def __init__(self) -> None:
+        self.row: object = "old"
+        self.takes = 0.0
+        self.queries = 0
+
+    def query(self, item: object = None) -> object:
+        row = self._read()
+        time.sleep(self.takes)
+        return row
+
+    async def aquery(self, item: object = None) -> object:
+        row = self._read()
+        await asyncio.sleep(self.takes)
+        return row
+
+    def _read(self) -> object:
+        self.queries += 1
+        if isinstance(self.row, Exception):
+            raise self.row
+        return self.row
+
+
+class Worker:
+    """Each method runs a handler in one process, and returns its result."""
+
+    def __init__(self, simulation: Simulation, host: str, index: int, entry_point: str) -> None:
+        self.host = host
+        self.index = index
+        self._simulation = simulation
+        self._entry_point = entry_point
+
+    def get(self, handler: Handler) -> Any:
+        return self.request("GET", handler)
+
+    def post(self, handler: Handler) -> Any:
+        return self.request("POST", handler)
+
+    def request(self, method: str, handler: Handler, url: str = "/work") -> Any:
+        def serve(service: Any) -> Any:
+            app = service.apps.of(self._entry_point)
+            if self._entry_point in ("async", "adjango"):
+                return web.aserve(app, method, partial(_awaited, handler, service), url)
+            return web.serve(app, method, partial(handler, service), url)
+
+        return self.task(serve)
+
+    def task(self, handler: Handler) -> Any:
+        """Outside a request, in a thread."""
+        return self._simulation.call(handler, at=self.host, worker=self.index)
+
+
+async def _awaited(handler: Handler, service: Any) -> Any:
+    result = handler(service)
+    return await result if inspect.isawaitable(result) else result
+
+
+class Guide:
+    """Leads the tour `name`. `here` and `there` are workers on two hosts of one region."""
+
+    def __init__(self, name: str, simulation: Simulation, set_up: SetUp, strike: Callable[[Fault], None]) -> None:
+        self.name = name
+        self._simulation = simulation
+        self._strike = strike
+        self.set_up = set_up
+        self.random = Random(f"{simulation.seed} {name}")
+        self._entry_point = self.random.choice(["django", "adjango"] if set_up.django else ["node", "async"])
+        self.is_async = self._entry_point in ("async", "adjango")
+        self.key = f"tour-{self.random.getrandbits(32):08x}"
+        self.database = Database()
+        self.here, self.there = map(self.worker_on, self.random.sample(["eu-1", "eu-2"], 2))
+        self.checks: list[Check] = []
+
+    def lead(self, script: Callable[[Guide], None]) -> None:
+        try:
+            script(self)
+        except Exception:  # noqa: BLE001 - it is judged
+            self._note(False, traceback.format_exc())
+
+    # ---- acting ---------------------------------------------------------------------------------------------------
+
+    def worker_on(self, host: str) -> Worker:
+        return Worker(self._simulation, host, self.random.randrange(self.set_up.workers), self._entry_point)
+
+    def cached(self, **options: Any) -> Remote:
+        """A cached function that takes an `item`, and queries the database."""
+        options = {"ttl": "1h", "key": f"{self.key}:{{item}}", **options}
+        query = self.database.aquery if self.is_async else self.database.query
+        return in_each_worker(lambda service: service.node.cached(**options)(query))
+
+    def namespace(self, **options: Any) -> Remote:
+        return in_each_worker(lambda service: service.node.namespace(self.key, **options))
+
+    def fault(self, kind: str, place: str, lasts: float, **options: Any) -> None:
+        self._strike(Fault(0, kind, place, lasts, **options))
+
+    def at_next_start(self, handler: Handler) -> Future:
+        """Let the next new worker run `handler`, whether it is ready or not."""
+        future = Future()
+        outside.current.at_next_start.append(lambda service: future.set_result(handler(service)))
+        return future
+
+    def meanwhile(self, work: Callable[..., Any], *args: Any) -> Future:
+        """Begin `work` as another client."""
+        future = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(work(*args))
+            except Exception as error:  # noqa: BLE001 - `result` raises it
+                future.set_exception(error)
+
+        threading.Thread(target=run).start()
+        return future
+
+    def at_once(self, handler: Handler, count: int = 4) -> list:
+        """The results of simultaneous requests, of which each host gets half."""
+        workers = [self.worker_on(f"eu-{number % 2 + 1}") for number in range(count)]
+        futures = [self.meanwhile(worker.get, handler) for worker in workers]
+        return [future.result() for future in futures]
+
+    # ---- judging --------------------------------------------------------------------------------------------------
+
+    def expect(self, found: object, right: object = True) -> None:
+        self._note(found == right, f"{found!r} should be {right!r}")
+
+    @contextmanager
+    def takes(self, *, least: float = 0, most: float) -> Iterator[None]:
+        began = self._simulation.now
+        yield
+        took = self._simulation.now - began
+        self._note(least <= took <= most, f"it took {took:.4f} s, and should take {least} to {most} s")
+
+    @contextmanager
+    def raises(self, kind: type[Exception]) -> Iterator[None]:
+        try:
+            yield
+        except kind:
+            self._note(True, "")
+        else:
+            self._note(False, f"it should raise {kind.__name__}")
+
+    def _note(self, holds: bool, text: str) -> None:
+        evidence = ()
+        if not holds:
+            frames = [each for each in traceback.extract_stack() if "tours" in each.filename]
+            places = [f"{each.filename}:{each.lineno}: {each.line}" for each in frames if each.filename != __file__]
+            evidence = (*places, f"at {self._simulation.now:.3f}, through {self._entry_point}: {text}")
+        self.checks.append(Check(self.name.replace("_", " "), holds, evidence))
