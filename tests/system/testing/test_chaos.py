@@ -204,6 +204,28 @@ def test_a_seed_repeats_in_another_process_with_another_hash_seed_and_the_other_
     assert other.stdout.splitlines() == transcripts(1).splitlines()
 
 
+def survivors_of_hits_in_shared_memory():
+    keys = [f"item:{number}" for number in range(16)]
+    with Simulation(
+        lambda node: node, 1, workers=2, one_copy_per_host="process", maxsize=16, shared_memory=True
+    ) as sim:
+        sim.call("set_many", dict.fromkeys(keys, 1), worker=0)
+        for _ in range(3):
+            sim.call(lambda node: list(map(node.get, keys)), worker=1)
+            sleep(1.5)
+        sim.call("set_many", dict.fromkeys(range(8), 1), worker=0)
+        sleep(1.5)
+        return sorted(sim.call("get_many", keys, worker=1))
+
+
+def test_the_hash_seed_does_not_choose_what_a_full_cache_evicts():
+    code = f"import {__name__} as tests; print(tests.survivors_of_hits_in_shared_memory())"
+    variables = {**os.environ, "PYTHONHASHSEED": "77"}
+    root = Path(__file__).parents[3]
+    other = subprocess.check_output([sys.executable, "-c", code], cwd=root, env=variables, text=True, timeout=300)
+    assert other == f"{survivors_of_hits_in_shared_memory()}\n"
+
+
 def test_a_node_imports_nothing_of_it():
     code = "import sys, crdtcache; crdtcache.Node(); sys.exit('crdtcache.testing' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
