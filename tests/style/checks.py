@@ -112,6 +112,14 @@ class _SetFinder(ast.NodeVisitor):
             self.names.append(name)
         self.generic_visit(node)
 
+    def visit_ClassDef(self, node: ast.ClassDef) -> None:
+        fields = _SetFinder()
+        for statement in node.body:
+            if isinstance(statement, ast.Assign | ast.AnnAssign):
+                fields.visit(statement)
+        self.names.extend(f".{name}" for name in fields.names)
+        self.generic_visit(node)
+
     def visit_arg(self, node: ast.arg) -> None:
         if node.annotation is not None and _annotates_set(node.annotation):
             self.names.append(node.arg)

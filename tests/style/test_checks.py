@@ -47,6 +47,7 @@ def test_ruff_bans_clocks_in_the_pure_folders_only(folder, banned):
         "for x in a.keys() & b.keys(): pass",
         "for x in a.keys() - b: pass",
         "s = {1}\ns.pop()",
+        "class Reader:\n    used: set[str]\nreader.used.pop()",
         "s = {1}\nd = {x: 0 for x in s}",
         "s = {1}\nd = dict.fromkeys(s)",
         "s = {1}\nfirst = next(iter(s))",
