@@ -114,8 +114,8 @@ def _host_and_port(text: str, what: str) -> tuple[str, str]:
         port = port[1:]
     elif host.count(":") == 1:
         host, _, port = host.partition(":")
-        if not port:
-            raise ConfigError(f"{what}: {text!r} has no port after the colon")
+    if not port and without_scheme(text).endswith((f"{host}:", "]:")):
+        raise ConfigError(f"{what}: {text!r} has no port after the colon")
     return host, port
 
 
