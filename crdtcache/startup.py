@@ -70,7 +70,7 @@ class _SharedNode:
         self._deadlines: dict[int, float] = {}  # by pid, because a forked child waits anew
         self._has_timed_out = False
         self._callers = 0
-        if not self._resolution.provenance.lacks_url:
+        if not self._resolution.setup.lacks_url:
             self._build(self._resolution)
         elif self._resolution.arguments.get("cluster", "default") != "default":
             self._use_own_port()
@@ -107,7 +107,7 @@ class _SharedNode:
                 self._assembly.lifecycle.start_later(self._start_in_worker)
             else:
                 self._start()
-                if self._resolution.provenance.lacks_url and not self._callers:
+                if self._resolution.setup.lacks_url and not self._callers:
                     warn_of_other_cluster({peer.name for peer in self.node.peers})
         except Exception:
             self._give_up()

@@ -40,7 +40,7 @@ class NodeConditions:
         """All conditions except the lag, which `status()` derives from the peers that it shows."""
         driver, disk, connection = self._lifecycle.driver, self._lifecycle.disk, self._roles.connection
         return [
-            *(Condition(*doubt) for doubt in self._roles.settings.provenance.doubts),
+            *(Condition(*slip) for slip in self._roles.settings.setup.slips),
             *self._of_start(),
             *self._state.use_after_close.conditions(),
             *self._state.subscriptions.thread.conditions(),

@@ -1,7 +1,7 @@
 """Arguments as users write them, and where they come from.
 
 - `settings` has a field for each argument of `Node`, and `argument_checks` their checks.
-- `resolution` decides between the sources of a setting, and `provenance` is its record of that.
+- `resolution` decides between the sources of a setting, and `setup_report` is its record of that.
 - `env_and_url` reads variables and URLs, `url_damage` refuses a damaged URL, and `secrecy` keeps secrets out of errors.
 - `private` overrides the settings for a test run.
 - `preset` has the settings of `?preset=production`, and `unread_variables` warns of variables that a node ignores.

@@ -28,9 +28,9 @@ from crdtcache.config.env_and_url import (
 )
 from crdtcache.config.preset import PRESET, with_preset
 from crdtcache.config.private import PRIVATE, VARIABLE, with_privacy
-from crdtcache.config.provenance import NO_URL, Doubt, Provenance, of_new_node
 from crdtcache.config.secrecy import masked
 from crdtcache.config.settings import ARGUMENTS
+from crdtcache.config.setup_report import NO_URL, SetupReport, Slip, of_new_node
 from crdtcache.config.unread_variables import note_read
 from crdtcache.config.url_damage import seems_cut_off
 from crdtcache.context_variables import assigned
@@ -46,7 +46,7 @@ _log = logging.getLogger("crdtcache")
 _said: Final[set[str]] = set()  # the missing variables that this process has logged
 
 
-class _Offer(NamedTuple):
+class _Assignment(NamedTuple):
     """The value that one source has for a setting."""
 
     name: str
@@ -56,18 +56,18 @@ class _Offer(NamedTuple):
 
 @dataclass(frozen=True)
 class Resolution:
-    """The arguments of a node with their provenance. `prefix` is that of the variables."""
+    """The arguments of a node with the report on their sources. `prefix` is that of the variables."""
 
     arguments: Mapping[str, Any] = field(repr=False)
-    provenance: Provenance
+    setup: SetupReport
     prefix: str = PREFIX
 
     def adjusted(self, source: str, arguments: Mapping[str, Any]) -> Resolution:
         """The same with `arguments` that the package itself has chosen, which are no conflict."""
-        sources = self.provenance.sources
+        sources = self.setup.sources
         changed = {name: value for name, value in arguments.items() if sources.get(name) != VARIABLE}
-        provenance = self.provenance._replace(sources={**sources, **dict.fromkeys(changed, source)})
-        return replace(self, arguments={**self.arguments, **changed}, provenance=provenance)
+        setup = self.setup._replace(sources={**sources, **dict.fromkeys(changed, source)})
+        return replace(self, arguments={**self.arguments, **changed}, setup=setup)
 
     def on_this_machine(self, source: str) -> Resolution:
         """The same for a node that meets the processes of this machine, at a port that other clusters leave free."""
@@ -78,10 +78,10 @@ class Resolution:
     def build(self, node_class: Callable[..., N]) -> N:
         """Make the node. Raises `ConfigError`, which names the variable of a wrong value."""
         try:
-            with assigned(of_new_node, self.provenance):
+            with assigned(of_new_node, self.setup):
                 return node_class(**self.arguments)
         except ConfigError as error:
-            raise _with_source(error, self.prefix, self.provenance.sources) from None
+            raise _with_source(error, self.prefix, self.setup.sources) from None
 
 
 def resolve(
@@ -94,41 +94,41 @@ def resolve(
     is_second_cache: bool = False,
     may_share_machine: bool = True,
 ) -> Resolution:
-    """Combine `url`, or else the variables, with the `given` arguments, and log all doubts. Raises `ConfigError`.
+    """Combine `url`, or else the variables, with the `given` arguments, and log all slips. Raises `ConfigError`.
 
     `inherited`: what a cache with a `url` takes from the variables. `is_second_cache`: another cache of the application
     has the cluster of the variables, so this one differs on purpose. `may_share_machine`: a URL without hosts means the
     processes of this machine.
     """
     forced = with_privacy({})
-    offers = [
-        *(_of_variables(prefix, {*given, *forced}) if url is None else _offers(_URL_IN_CODE, url_parts(url))),
-        *(_Offer(name, value, variable_of(name, PREFIX, os.environ)) for name, value in (inherited or {}).items()),
-        *_offers(given_by, given.items()),
-        *_offers(VARIABLE, forced.items()),
+    assignments = [
+        *(_of_variables(prefix, {*given, *forced}) if url is None else _assignments(_URL_IN_CODE, url_parts(url))),
+        *(_Assignment(name, value, variable_of(name, PREFIX, os.environ)) for name, value in (inherited or {}).items()),
+        *_assignments(given_by, given.items()),
+        *_assignments(VARIABLE, forced.items()),
     ]
-    chosen = {offer.name: offer.value for offer in offers}
+    chosen = {assignment.name: assignment.value for assignment in assignments}
     url_source = f"{prefix}URL" if url is None else _URL_IN_CODE
     has_url = url is not None or url_source in os.environ
     is_local = has_url and may_share_machine and _is_of_one_machine(chosen)
-    doubts: list[Doubt] = []
+    slips: list[Slip] = []
     if not (forced or PRIVATE.items() <= chosen.items()):  # a test run ignores the set-up on purpose
-        doubts += _of_url(url_source, chosen, is_local=is_local) if has_url else _of_no_url(url_source, chosen)
+        slips += _of_url(url_source, chosen, is_local=is_local) if has_url else _of_no_url(url_source, chosen)
         if url is not None or not is_second_cache:
-            doubts += _losses(offers)
+            slips += _losses(assignments)
         if url is not None and is_local and not is_second_cache:
-            doubts += _of_hidden_cluster()
-    resolution = _with_defaults(offers, doubts, prefix)
-    _log_doubts(doubts)
+            slips += _of_hidden_cluster()
+    resolution = _with_defaults(assignments, slips, prefix)
+    _log_slips(slips)
     return resolution.on_this_machine(url_source) if is_local else resolution
 
 
-def _offers(source: str, values: Collection[tuple[str, Any]]) -> list[_Offer]:
-    return [_Offer(name, value, source) for name, value in values]
+def _assignments(source: str, values: Collection[tuple[str, Any]]) -> list[_Assignment]:
+    return [_Assignment(name, value, source) for name, value in values]
 
 
-def _of_variables(prefix: str, overridden: Collection[str]) -> list[_Offer]:
-    offers = _offers(f"{prefix}URL", from_url_variable(prefix, os.environ))
+def _of_variables(prefix: str, overridden: Collection[str]) -> list[_Assignment]:
+    assignments = _assignments(f"{prefix}URL", from_url_variable(prefix, os.environ))
     values = single_variables(prefix, os.environ, overridden)
     for name in sorted(overridden):
         if (variable := f"{prefix}{name.upper()}") in os.environ:
@@ -136,7 +136,7 @@ def _of_variables(prefix: str, overridden: Collection[str]) -> list[_Offer]:
                 values |= single_variables(prefix, {variable: os.environ[variable]})
     if prefix == PREFIX:
         note_read()
-    return offers + [_Offer(name, value, _single_variable(name, prefix)) for name, value in values.items()]
+    return assignments + [_Assignment(name, value, _single_variable(name, prefix)) for name, value in values.items()]
 
 
 def _single_variable(name: str, prefix: str) -> str:
@@ -144,14 +144,14 @@ def _single_variable(name: str, prefix: str) -> str:
     return f"{variable}_FILE" if f"{variable}_FILE" in os.environ else variable
 
 
-def _with_defaults(offers: Sequence[_Offer], doubts: Sequence[Doubt], prefix: str) -> Resolution:
-    sources = {offer.name: offer.source for offer in offers if offer.name != PRESET}
+def _with_defaults(assignments: Sequence[_Assignment], slips: Sequence[Slip], prefix: str) -> Resolution:
+    sources = {assignment.name: assignment.source for assignment in assignments if assignment.name != PRESET}
     try:
-        arguments = with_preset({offer.name: offer.value for offer in offers}, {})
+        arguments = with_preset({assignment.name: assignment.value for assignment in assignments}, {})
     except ConfigError as error:
         raise _with_source(error, prefix, sources) from None
     defaults = {name: "the preset" if name in arguments else "default" for name in ARGUMENTS}
-    return Resolution(arguments, Provenance(defaults | sources, tuple(doubts)), prefix)
+    return Resolution(arguments, SetupReport(defaults | sources, tuple(slips)), prefix)
 
 
 def _with_source(error: ConfigError, prefix: str, sources: Mapping[str, str]) -> ConfigError:
@@ -167,51 +167,51 @@ def _is_of_one_machine(chosen: Mapping[str, Any]) -> bool:
     return "cluster" in chosen and _names_no_place(chosen) and not any(map(chosen.get, _OF_A_SEED))
 
 
-# ---- doubts ---------------------------------------------------------------------------------------------------------
+# ---- slips ----------------------------------------------------------------------------------------------------------
 
 
-def _of_no_url(variable: str, chosen: Mapping[str, Any]) -> Iterator[Doubt]:
+def _of_no_url(variable: str, chosen: Mapping[str, Any]) -> Iterator[Slip]:
     if _names_no_place(chosen):
         text = (
             f"{variable} is not set, so only the processes of this machine can share this cache. In production, "
             f"export the URL that `crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT"
         )
-        yield Doubt(NO_URL, variable, text)
+        yield Slip(NO_URL, variable, text)
 
 
-def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterator[Doubt]:
+def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterator[Slip]:
     """A template may have left the hosts out, or a shell the parameters."""
     is_meant = is_local and not (PRESET in chosen and "region" in chosen)
     if _names_no_place(chosen) and not is_meant:
         text = f"{source} names no host, so this node calls no other host; for a cache of one process add ?listen=none"
-        yield Doubt("url", "peers", text)
+        yield Slip("url", "peers", text)
     if seems_cut_off(chosen):
         text = (
             f"{source} seems cut off: it has the secret and the port of `crdtcache init`, but no preset=production. "
             "Put single quotes around it, because of its &"
         )
-        yield Doubt("url", PRESET, text)
+        yield Slip("url", PRESET, text)
 
 
-def _of_hidden_cluster() -> Iterator[Doubt]:
+def _of_hidden_cluster() -> Iterator[Slip]:
     """The URL of a laptop may have stayed in the code."""
     with suppress(ConfigError):
         if "peers" in dict(from_url_variable(PREFIX, os.environ)):
             note_read()
             text = f"{PREFIX}URL is overridden by {_URL_IN_CODE}, which has no hosts: remove that one"
-            yield Doubt("overridden", "peers", text)
+            yield Slip("overridden", "peers", text)
 
 
-def _losses(offers: Sequence[_Offer]) -> Iterator[Doubt]:
-    winners = {offer.name: offer for offer in offers}
-    for offer in offers:
-        winner = winners[offer.name]
-        if offer is not winner and not _agree(offer, winner):
-            text = f"{_described(offer)} is overridden by {_described(winner)}: remove one of them"
-            yield Doubt("overridden", offer.name, masked(text))
+def _losses(assignments: Sequence[_Assignment]) -> Iterator[Slip]:
+    winners = {assignment.name: assignment for assignment in assignments}
+    for assignment in assignments:
+        winner = winners[assignment.name]
+        if assignment is not winner and not _agree(assignment, winner):
+            text = f"{_described(assignment)} is overridden by {_described(winner)}: remove one of them"
+            yield Slip("overridden", assignment.name, masked(text))
 
 
-def _agree(one: _Offer, other: _Offer) -> bool:
+def _agree(one: _Assignment, other: _Assignment) -> bool:
     """Whether two values mean the same, as "1h" and 3600 do."""
     if one.value == other.value:
         return True
@@ -221,18 +221,18 @@ def _agree(one: _Offer, other: _Offer) -> bool:
     return False
 
 
-def _described(offer: _Offer) -> str:
-    is_shown = offer.name in ARGUMENTS and ARGUMENTS[offer.name].is_plain
+def _described(assignment: _Assignment) -> str:
+    is_shown = assignment.name in ARGUMENTS and ARGUMENTS[assignment.name].is_plain
     with suppress(ConfigError):  # a wrong value may be a misplaced secret
         if is_shown:
-            ARGUMENTS[offer.name].checked(offer.value, offer.name)
-            return f"{offer.name}={offer.value} from {offer.source}"
-    return f"{offer.name}= from {offer.source}"
+            ARGUMENTS[assignment.name].checked(assignment.value, assignment.name)
+            return f"{assignment.name}={assignment.value} from {assignment.source}"
+    return f"{assignment.name}= from {assignment.source}"
 
 
-def _log_doubts(doubts: Sequence[Doubt]) -> None:
-    for doubt in doubts:
-        if doubt.subject not in _said:
-            _log.warning("%s", doubt.text)
-        if doubt.kind == NO_URL:
-            _said.add(doubt.subject)
+def _log_slips(slips: Sequence[Slip]) -> None:
+    for slip in slips:
+        if slip.subject not in _said:
+            _log.warning("%s", slip.text)
+        if slip.kind == NO_URL:
+            _said.add(slip.subject)

@@ -21,8 +21,8 @@ from crdtcache.config.host_defaults import beyond_limit, default_name, memory_fa
 from crdtcache.config.names import bare_name, bare_region
 from crdtcache.config.overflow_url import read_overflow, shown_url
 from crdtcache.config.ports import PortAddress, read_http, read_redis
-from crdtcache.config.provenance import UNRESOLVED, Provenance, of_new_node
 from crdtcache.config.security import TLS, exposed, read_secrets
+from crdtcache.config.setup_report import UNRESOLVED, SetupReport, of_new_node
 from crdtcache.config.times_and_sizes import byte_count, milliseconds, source_lag_ms
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 from crdtcache.errors import ConfigError
@@ -172,7 +172,7 @@ class Settings:
     tuning: Tuning = argument(argument_checks.tuning, Side.BOTH, read=None, none=Tuning(), show=None)
     #: Whether `maxsize` was left out. This field and the next are no arguments.
     has_default_maxsize: bool = False
-    provenance: Provenance = field(default=UNRESOLVED, compare=False, repr=False)
+    setup: SetupReport = field(default=UNRESOLVED, compare=False, repr=False)
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> Settings:
@@ -224,7 +224,7 @@ class Settings:
             join_timeout=tuning.join_ms / 1_000,
             sweep_interval=tuning.sweep_ms / 1_000,
             tuning=tuning,
-            provenance=of_new_node.get(),
+            setup=of_new_node.get(),
         )
 
     @property
@@ -248,7 +248,7 @@ class Settings:
 
     def sources(self) -> dict[str, str]:
         """Where each of the `shown` settings has come from. A replica process leaves out those of the workers."""
-        sources = self.provenance.sources or dict.fromkeys(ARGUMENTS, "Node(...)")
+        sources = self.setup.sources or dict.fromkeys(ARGUMENTS, "Node(...)")
         return {name: sources[name] for name, each in ARGUMENTS.items() if each.show is not None and name in sources}
 
 

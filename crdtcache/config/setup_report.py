@@ -1,4 +1,4 @@
-"""Where the settings of a node have come from, and what is doubtful about them. `resolution` works that out."""
+"""Where the settings of a node have come from, and what seems wrong about them. `resolution` works that out."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 NO_URL: Final = "no-url"
 
 
-class Doubt(NamedTuple):
+class Slip(NamedTuple):
     """A probable mistake in the set-up, with the fields of the condition that `status()` shows for it."""
 
     kind: str
@@ -17,19 +17,19 @@ class Doubt(NamedTuple):
     text: str
 
 
-class Provenance(NamedTuple):
+class SetupReport(NamedTuple):
     """`sources` has words such as "CRDTCACHE_URL" or "default" for each setting. It is empty for `Node(...)`."""
 
     sources: Mapping[str, str]
-    doubts: tuple[Doubt, ...] = ()
+    slips: tuple[Slip, ...] = ()
 
     @property
     def lacks_url(self) -> bool:
         """Whether nothing has told the node where its cluster is."""
-        return any(doubt.kind == NO_URL for doubt in self.doubts)
+        return any(slip.kind == NO_URL for slip in self.slips)
 
 
-UNRESOLVED: Final = Provenance({})
+UNRESOLVED: Final = SetupReport({})
 
-of_new_node: Final = ContextVar("crdtcache provenance", default=UNRESOLVED)
+of_new_node: Final = ContextVar("crdtcache setup", default=UNRESOLVED)
 """That of the node whose constructor is running. It is no argument, because subclasses of `Node` would not take it."""
