@@ -13,7 +13,7 @@ from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.state.write_window import WRITE_COST
 from crdtcache.cache.writing import Writer
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.core.clock import Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, Reading, stamp_ms
 from crdtcache.core.entry import EXPIRES, LIVE, ORIGIN, STAMP, STATE, VALUE, Key, Value, is_guard
 from crdtcache.core.wire.regional import key_region
 from crdtcache.errors import EncodeError
@@ -119,6 +119,15 @@ class Invalidations:
     def moment(self) -> Moment:
         """The current time and the last own write, which `may_have_changed` later compares with."""
         return self._state.wall_ms(), self._state.written()[0]
+
+    def last_stamp(self) -> int:
+        """A stamp that no known change exceeds, and that each later change does, unless its host's clock is behind."""
+        state = self._state
+        return max(state.backend.clock.last, (state.wall_ms() << COUNTER_BITS) - 1)
+
+    def stamp_before(self, seconds: float) -> int:
+        """A stamp that each change of the last `seconds` exceeds."""
+        return (int(self._state.wall_ms() - 1_000 * seconds) << COUNTER_BITS) - 1
 
     def may_have_changed(self, tag: str, since: Moment) -> bool:
         """Whether the tag with this key may have been invalidated `since` then.

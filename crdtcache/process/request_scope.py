@@ -16,6 +16,7 @@ from contextvars import ContextVar
 from typing import Any, ClassVar, Final, TypeAlias
 
 from crdtcache.context_variables import assign
+from crdtcache.process.request_start import RequestStart, start_of
 
 Request: TypeAlias = MutableMapping[str, Any]
 """The WSGI environ or the ASGI scope of a request."""
@@ -29,12 +30,12 @@ _KEY: Final = "crdtcache.request"
 class RequestScope:
     """What the cache remembers for the length of one request. The tasks and threads of that request share it."""
 
-    __slots__ = ("caught_up_s", "is_over", "opener", "outer", "results", "writes")
+    __slots__ = ("caught_up_s", "is_over", "opener", "outer", "results", "start", "writes")
 
     #: Whether this process caches pages. Only then do its requests note the cached results that they read.
     notes_results: ClassVar[bool] = False
 
-    def __init__(self, opener: object, outer: RequestScope | None) -> None:
+    def __init__(self, request: Request, opener: object, outer: RequestScope | None) -> None:
         #: The party that has opened the scope, and will end it.
         self.opener = opener
         #: The request in which this one is nested, as when a view calls a test client.
@@ -47,6 +48,8 @@ class RequestScope:
         self.writes: Any = None
         #: The cached results that the request has read so far (`loading.functions.shown_results`).
         self.results: ResultsRead | None = {} if self.notes_results else None
+        #: The moment from which the tags of its page count.
+        self.start: RequestStart | None = start_of(request) if self.notes_results else None
 
 
 in_context: Final[ContextVar[RequestScope | None]] = ContextVar("crdtcache_request", default=None)
@@ -65,7 +68,7 @@ def begin(request: Request, opener: object) -> RequestScope:
     scope: RequestScope | None = request.get(_KEY)
     if scope is None or scope.is_over:
         outer = None if inherited is None or inherited.is_over else inherited
-        request[_KEY] = scope = RequestScope(opener, outer)
+        request[_KEY] = scope = RequestScope(request, opener, outer)
     if scope is not inherited:
         assign(in_context, scope)
     return scope

@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import datetime
 from typing import Any, Protocol
 
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import Clock, Reading
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.events import Event
 from crdtcache.core.map.fencing import Fencing
@@ -39,6 +39,8 @@ class Backend(Protocol):
     listening: bool
     emit: Callable[[list[Event]], None] | None
 
+    @property
+    def clock(self) -> Clock: ...
     @property
     def written(self) -> Version: ...
     def written_stamp(self) -> int: ...

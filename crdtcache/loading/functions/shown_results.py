@@ -24,6 +24,7 @@ from crdtcache.loading.misses.source import Source
 from crdtcache.loading.routes.gate import follow_frameworks
 from crdtcache.loading.runs import MOST_RESULTS, Run, running
 from crdtcache.process import request_scope
+from crdtcache.process.request_start import note_starts_for
 from crdtcache.values.tag_envelope import tag_versions_in
 
 
@@ -52,6 +53,7 @@ class ShownResults:
             source.native.is_route = True  # the C code cannot tell the age at which a page is stale (`Source.is_fresh`)
         self._cache = source.cache
         note_results_of_requests()
+        note_starts_for(source.cache.invalidations)
 
     def prefetch(self) -> Prefetch:
         """The step by which a follower awaits the entries that `tie_page` reads."""

@@ -1,0 +1,53 @@
+"""Notes when a web request began, so that a page is not stored if one of its tags was invalidated since then."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import MutableMapping
+from typing import Any, Final, Protocol
+
+from crdtcache.process.wait import now
+
+_KEY: Final = "crdtcache.start"
+
+
+class Stamps(Protocol):
+    """The clock of a node."""
+
+    def last_stamp(self) -> int:
+        """A stamp that no known change exceeds, and that each later change does."""
+
+    def stamp_before(self, seconds: float) -> int:
+        """A stamp that each change of the last `seconds` exceeds."""
+
+
+_of_pages: Final[set[weakref.ref[Stamps]]] = set()
+
+
+def note_starts_for(stamps: Stamps) -> None:
+    """From now on, have each request read this clock when it begins."""
+    _of_pages.add(weakref.ref(stamps, _of_pages.discard))
+
+
+class RequestStart:
+    """The moment at which the cache first saw a request."""
+
+    __slots__ = ("_began_s", "_stamps")
+
+    def __init__(self) -> None:
+        self._began_s = now()
+        self._stamps = {each: stamps.last_stamp() for each in _of_pages.copy() if (stamps := each()) is not None}
+
+    def stamp_of(self, stamps: Stamps) -> int:
+        """That moment on the clock of one node, which may have got its first page only during this request."""
+        return self._stamps.get(weakref.ref(stamps)) or stamps.stamp_before(now() - self._began_s)
+
+
+def note_start(request: MutableMapping[str, Any]) -> None:
+    """Leave the start in the ASGI scope of a request whose `RequestScope` opens only after some middleware."""
+    request[_KEY] = RequestStart()
+
+
+def start_of(request: MutableMapping[str, Any]) -> RequestStart:
+    """The start that `note_start` has left, or else this moment."""
+    return request.get(_KEY) or RequestStart()
