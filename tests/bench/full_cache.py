@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import argparse
 import random
+import secrets
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import accumulate
 
 import psutil
 
-from crdtcache import Node
+from crdtcache import connect
 from tests.ports import free_port
 from tests.redis_servers import RedisServer
 
@@ -28,7 +30,7 @@ PAGE = 100  # rows that are read together
 CHANGED = 3  # of these
 DAY_S = 86_400
 MAX_BYTES = 256e6
-MEMORY_OF_A_HOST = 2.3 * MAX_BYTES  # what docs/memory.md tells users to allow
+MEMORY_OF_A_HOST = 3 * MAX_BYTES  # what docs/memory.md tells users to allow
 FILLED_PER_S = 5_000  # a faster flood would outrun the disk
 
 
@@ -73,12 +75,9 @@ def _cpu_ms(get, keys: list[str], server_pid: int) -> float:
 
 
 def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, float]:
-    node = Node(
-        listen=f"127.0.0.1:{free_port()}",
-        one_copy_per_host="process",
-        path=folder,
+    node = connect(
+        f"crdtcache://:{secrets.token_urlsafe(32)}@127.0.0.1:{free_port()}/bench?preset=production&path={folder}",
         ttl=DAY_S,
-        maxsize=round(100_000 * scale),
         max_bytes=round(MAX_BYTES * scale),
         max_disk_bytes=round(1e9 * scale),
     )
@@ -98,13 +97,15 @@ def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, 
         node.set_many({f"row:{row}": ROW for row in rows})
         node.wait_replicated(to="region")
 
-    with node:
+    with closing(node):
         assert node.wait_ready(60)
         replica = psutil.Process(int(node.status()["host"]["full_node"].rpartition("-")[2]))
         for page in _pages(workload.by_last_use):
             next_page = time.monotonic() + PAGE / FILLED_PER_S
             write(page)
             time.sleep(max(0, next_page - time.monotonic()))
+        wear = replica.io_counters().write_bytes / (len(workload.by_last_use) * len(ROW))
+        print(f"The replica wrote {wear:.1f} bytes to its disk for each byte stored.\n")
         loads = workload.loads_for_100_reads(read, write)
         early = (f"row:{row}" for row in dict.fromkeys(workload.reads[:10_000]))
         # `peek` brings back the values that the page cache has.
