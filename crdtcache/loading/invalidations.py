@@ -121,9 +121,8 @@ class Invalidations:
         return self._state.wall_ms(), self._state.written()[0]
 
     def last_stamp(self) -> int:
-        """A stamp that no known change exceeds, and that each later change does, unless its host's clock is behind."""
-        state = self._state
-        return max(state.backend.clock.last, (state.wall_ms() << COUNTER_BITS) - 1)
+        """The greatest stamp that this process has issued or accepted."""
+        return self._state.backend.clock.last
 
     def stamp_before(self, seconds: float) -> int:
         """A stamp that each change of the last `seconds` exceeds."""

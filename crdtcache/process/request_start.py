@@ -15,7 +15,7 @@ class Stamps(Protocol):
     """The clock of a node."""
 
     def last_stamp(self) -> int:
-        """A stamp that no known change exceeds, and that each later change does."""
+        """The greatest stamp that this process has issued or accepted."""
 
     def stamp_before(self, seconds: float) -> int:
         """A stamp that each change of the last `seconds` exceeds."""
@@ -39,8 +39,8 @@ class RequestStart:
         self._stamps = {each: stamps.last_stamp() for each in _of_pages.copy() if (stamps := each()) is not None}
 
     def stamp_of(self, stamps: Stamps) -> int:
-        """That moment on the clock of one node, which may have got its first page only during this request."""
-        return self._stamps.get(weakref.ref(stamps)) or stamps.stamp_before(now() - self._began_s)
+        """That moment on the clock of one node. The changes that the node knew then do not exceed it."""
+        return max(self._stamps.get(weakref.ref(stamps), 0), stamps.stamp_before(now() - self._began_s))
 
 
 def note_start(request: MutableMapping[str, Any]) -> None:
