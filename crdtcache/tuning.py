@@ -88,7 +88,8 @@ class Tuning:
     session_leaves: int = 512
     # What each side sends in a repair, without streamed entries. Raising it gives fewer, longer repairs.
     session_bytes: int = 1_048_576
-    # The time without progress that ends a repair. Raising it tolerates slower peers, but retries later.
+    # The time without progress that ends a repair, or after which key GC counts a member as absent. Raising it
+    # tolerates slower peers, but retries later.
     session_idle_ms: int = 10_000
     # The mean of the random wait after a peer answers BUSY. Raising it relieves that peer, but delays the repair.
     busy_ms: int = 1_000

@@ -1,7 +1,7 @@
 """Keeps the keys of evicted values from filling the memory: the replicas agree to forget those that nobody has.
 
 An evicted value leaves its key and version behind, as a "ghost". One such agreement is a round (F1) of key GC. Its
-other rules are "names" (F2), "forgetting" (F3) and "absent members" (F4).
+other rules are "names" (F2), "forgetting" (F3), "absent members" (F4) and "progress" (F12).
 
     any replica     writes ROUND: a span of touch stamps that leaves the newer ghosts
     each replica    writes NAMES: hashes of the keys in the span whose values it has. The last batch says "done"
@@ -31,15 +31,17 @@ from typing import Final
 from crdtcache.core import shares
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.compat import full_members
-from crdtcache.core.entry import GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
+from crdtcache.core.entry import EXPIRES, GHOST, LOADING, ORIGIN, STAMP, STATE, TOUCH, VALUE, Entry, Key
 from crdtcache.core.full_cache.early_rounds import EarlyRounds
 from crdtcache.core.full_cache.needed_tags import evicted_tags
 from crdtcache.core.full_cache.retained_keys import RetainedKeys, RetainedSessions
+from crdtcache.core.full_cache.round_answers import Answer, Ending
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
 from crdtcache.core.members.member_list import Member, MemberState
 from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.spread.versions_ahead import age_ms, lag_ms
 from crdtcache.core.table.merkle_digest import GROUPS
 
 _ROUND: Final = (b"crdtcache round",)
@@ -49,9 +51,9 @@ _NAMES: Final = b"crdtcache names"
 # The value of a ROUND entry: the low and high stamps of the keys that may be forgotten.
 _SPAN: Final = struct.Struct(">QQ")
 _EARLY: Final = b"e"  # follows the span of an early round (F11); releases up to 0.6.0 ignore it
-# The header of a NAMES entry: the version of its round, and whether it is the writer's last batch. Key hashes of four
-# bytes each follow.
-_HEAD: Final = struct.Struct(">QQ?")
+# The header of a NAMES entry: the version of its round, and its `Ending`. Key hashes of four bytes each follow.
+_HEAD: Final = struct.Struct(">QQB")
+_STILL_LISTING: Final = -1  # the number of an empty batch, by which a member asks for more time
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # the typical size of a ghost, without its share of the index
 _BYTES_PER_READ: Final = 320  # one read from the disk is remembered for so many of `max_bytes`
@@ -101,10 +103,13 @@ class _Round:
     # members may use. It is 0 if no member was absent.
     low: int
     high: int
+    until_ms: int  # the round is given up when the last of its entries has expired
+    spoke_ms: int  # when the round began, or this replica last asked for more time
+    names_touched: bool  # whether our answer includes recently touched keys, because one of our links has a backlog
     is_early: bool = False  # whether memory is not short yet, so that no member need give up a value
     named: _NumberSet = field(default_factory=_NumberSet)
-    # The members that have sent all hashes of the keys that they keep, each with the stamp of its last batch.
-    done: dict[int, int] = field(default_factory=dict)
+    answers: dict[int, Answer] = field(default_factory=dict)  # by the origins of the members
+    done: dict[int, Answer] = field(default_factory=dict)  # those that are whole
     # The keys of the answers from members that have just joined. We read them only after writing our own answer, so
     # that ours omits no hash on their account. Other members may not wait for a newcomer (`_is_newcomer`).
     postponed: dict[Key, None] = field(default_factory=dict)
@@ -137,6 +142,16 @@ class _Round:
     # The next hash bucket of the digest from which the forgotten keys are to be purged, at the end of the round.
     group: int = 0
     kept: int = 0  # the bytes of the ghosts that the round has checked and kept
+
+    def note_batch(self, key: Key, entry: Entry, ending: int) -> None:
+        """A NAMES entry of this round was read, which is progress (F12)."""
+        self.until_ms = max(self.until_ms, entry[EXPIRES])
+        answer = self.answers.setdefault(entry[ORIGIN], Answer())
+        match key:
+            case (_, _, int(number)):
+                answer.add(number // 2, ending, entry[STAMP])  # answers alternate between odd and even numbers
+        if answer.is_whole:
+            self.done[entry[ORIGIN]] = answer
 
 
 class Rounds:
@@ -220,7 +235,7 @@ class Rounds:
             # Some answers of members are unread. Read them first, or forgetting (F3) could remove a key that a member
             # uses.
             return
-        elif current is not None and reading.wall_ms - stamp_ms(current.version[0]) > 2 * self._timeout_ms:
+        elif current is not None and reading.wall_ms > current.until_ms:
             self._round = None
         elif current is not None and lwwmap.origin not in current.done:
             self._name(current, reading)
@@ -357,9 +372,21 @@ class Rounds:
 
     def _write(self, key: Key, content: bytes, reading: Reading) -> None:
         lwwmap = self._map
-        stamp, expires = lwwmap.clock.issue(reading.wall_ms), reading.wall_ms + 2 * self._timeout_ms
+        stamp = lwwmap.clock.issue(reading.wall_ms)
+        expires = reading.wall_ms + 2 * self._timeout_ms + self._backlog_ms(reading)
         entry = (stamp, lwwmap.origin, stamp, lwwmap.origin, expires, stamp, LOADING, content)
         lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
+
+    def _backlog_ms(self, reading: Reading) -> int:
+        """How far the slowest link to another region is behind; 0 if none has a backlog."""
+        lags = [lag_ms(self._map, link, reading.wall_ms) for link in self._state.links.values() if link.is_paced]
+        return max([lag for lag in lags if lag >= self._map.tuning.context_ms], default=0)
+
+    def _has_undelivered_writes(self, reading: Reading) -> bool:
+        """Whether a member of another region has long lacked a write of ours, as when a repair must deliver it."""
+        own = self._map.origin
+        reached = [link.frontiers.get(own, 0) for link in self._state.links.values() if link.is_paced]
+        return bool(reached) and age_ms(self._map, own, min(reached), reading.wall_ms) > self._timeout_ms
 
     def _content(self, key: Key) -> bytes:
         entry = self._map.table.entries.get(key)
@@ -387,14 +414,25 @@ class Rounds:
         if lwwmap.horizon.forgetting:
             lwwmap.journal.notes[_ROUND] = None
             return
-        low, high = _SPAN.unpack_from(content)
-        # Ignore a round that is so old that no member waits for our answer any more.
-        late = reading.wall_ms - stamp_ms(version[0]) > self._timeout_ms
-        is_early = content.startswith(_EARLY, _SPAN.size)
-        self._round = None if late else _Round(version, low, min(high, version[0]), is_early)
+        self._round = self._round_of(lwwmap.table.entries[_ROUND], content, reading)
         self._latest = version
         early, self._early = self._early, {}
         self._read_names(early)
+
+    def _round_of(self, entry: Entry, content: bytes, reading: Reading) -> _Round | None:
+        """The round that `entry` begins; None if it is so old that no member waits for our answer any more."""
+        if reading.wall_ms > (stamp_ms(entry[STAMP]) + entry[EXPIRES]) // 2:
+            return None
+        low, high = _SPAN.unpack_from(content)
+        return _Round(
+            version=entry[:2],
+            low=low,
+            high=min(high, entry[STAMP]),
+            until_ms=entry[EXPIRES],
+            spoke_ms=stamp_ms(entry[STAMP]),
+            names_touched=self._backlog_ms(reading) > 0 or self._has_undelivered_writes(reading),
+            is_early=content.startswith(_EARLY, _SPAN.size),
+        )
 
     def _read_names(self, fresh: dict[Key, None]) -> None:
         """Read the members' answers under the keys `fresh`, and collect the hashes of the keys that must be kept.
@@ -409,19 +447,19 @@ class Rounds:
             if left <= 0:
                 lwwmap.journal.notes[key] = None
                 continue
-            entry, (stamp, origin, done) = lwwmap.table.entries[key], _HEAD.unpack_from(content)
+            entry = lwwmap.table.entries[key]
+            stamp, origin, ending = _HEAD.unpack_from(content)
             self._unanswered.pop(entry[ORIGIN], None)
             if self._round is not None and self._round.version == (stamp, origin):
                 if lwwmap.origin not in self._round.done and self._is_newcomer(entry[ORIGIN], stamp):
                     self._round.postponed[key] = None
                     continue
-                if done and entry[ORIGIN] == lwwmap.origin:
+                if ending != Ending.MORE and entry[ORIGIN] == lwwmap.origin:
                     lwwmap.journal.notes.update(self._round.postponed)
                 names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
                 self._round.named.update(names)
                 left -= len(names)
-                if done:
-                    self._round.done[entry[ORIGIN]] = entry[STAMP]
+                self._round.note_batch(key, entry, ending)
             elif (stamp, origin) > self._latest:
                 self._early[key] = None
 
@@ -441,6 +479,9 @@ class Rounds:
         At the end, publish the hashes, so that members keep the keys.
         """
         tuning = self._map.tuning
+        if reading.wall_ms - current.spoke_ms > self._timeout_ms // 2:
+            current.spoke_ms = reading.wall_ms
+            self._write((_NAMES, self._map.origin, _STILL_LISTING), _HEAD.pack(*current.version, Ending.MORE), reading)
         if current.keys is None:
             visible = self._map.table.snapshot(by_use=True, latest_first=True)
             current.keys = chain(visible, list(self._map.expired_entries.sessions))
@@ -461,10 +502,15 @@ class Rounds:
         if not current.written and self._name_read_back(current, current.read_back, reading):
             self._check_ns = 0
             return
-        size = max(1, (tuning.inline_bytes - _HEAD.size) // 4)
+        self._write_names(current, reading)
+
+    def _write_names(self, current: _Round, reading: Reading) -> None:
+        """Write the next batches of our answer."""
+        size = max(1, (self._map.tuning.inline_bytes - _HEAD.size) // 4)
+        last = Ending.LAST_WITH_TOUCHED if current.names_touched else Ending.LAST
         for start in range(current.written, min(max(1, len(current.new)), current.written + _NAMES_PER_STEP), size):
             part = current.new[start : start + size]
-            head = _HEAD.pack(*current.version, start + size >= len(current.new))
+            head = _HEAD.pack(*current.version, last if start + size >= len(current.new) else Ending.MORE)
             key = (_NAMES, self._map.origin, 2 * (start // size) + self._odd)
             # Our own answer is queued for reading like any other (`journal.notes`), so the next step needs no timer.
             self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)
@@ -533,11 +579,13 @@ class Rounds:
         """Whether some member could forget `key` in this round.
 
         A key that was touched after the round began counts too, because some member may not have received that touch.
+        Behind a backlog, that holds for every touch.
         """
         entry = self._map.table.entries.get(key)
         if entry is None or entry[STAMP] > current.high:
             return False
-        return current.low < entry[TOUCH] <= current.high or entry[TOUCH] > current.version[0]
+        arrived_upto = current.high if current.names_touched else current.version[0]
+        return current.low < entry[TOUCH] <= current.high or entry[TOUCH] > arrived_upto
 
     # ---- forgetting (F3) --------------------------------------------------------------------------------------------
 
@@ -550,7 +598,13 @@ class Rounds:
         current.blocked = current.version[0] < lwwmap.horizon.born and not self._state.members.known
         for member in self._members(reading):
             origin = member.record.origin
-            if lwwmap.context.reach(origin) >= current.done.get(origin, NEVER):
+            answer = current.done.get(origin)
+            if answer is not None and lwwmap.context.reach(origin) >= answer.stamp:
+                continue
+            if answer is not None and answer.names_touched:
+                # The answer has overtaken the member's backlog, whose touches could still save evicted keys. They are
+                # awaited only while there is room. Rule: "progress" (F12).
+                waits = waits or not self._is_full()
                 continue
             since = self._absent_since(member, reading)
             if not since or member.link is not None:

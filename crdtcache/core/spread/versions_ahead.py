@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from crdtcache.core.clock import MS, Reading, stamp_ms
-from crdtcache.core.entry import DEAD, GHOST, STAMP, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import DEAD, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.log_stretch import ITEM_BYTES, is_bulky, without_value
 from crdtcache.core.map.lwwmap import LWWMap
@@ -97,13 +97,18 @@ def _versions(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[t
 
 
 def _deletes(lwwmap: LWWMap, origin: int, lo: int, budget: int) -> tuple[list[tuple[Key, Entry]], int]:
-    """The tombstones that the next records after `lo` have written, and the last stamp that was searched."""
+    """The urgent entries that the next records after `lo` have written, and the last stamp that was searched."""
     found: list[tuple[Key, Entry]] = []
     for stamp, key, _, _ in islice(lwwmap.log.after(origin, lo), _SCANNED):
         if budget < 0:
             break
         lo, entry = stamp, lwwmap.table.entries.get(key) if key is not None else None
-        if key is not None and entry is not None and entry[STATE] == DEAD and entry[STAMP] == stamp:
+        if key is not None and entry is not None and entry[STAMP] == stamp and _is_urgent(entry):
             found.append((key, entry))
-            budget -= ITEM_BYTES + wire_size(key)
+            budget -= ITEM_BYTES + wire_size(key) + (0 if entry[STATE] == DEAD else wire_size(entry[VALUE]))
     return found, lo
+
+
+def _is_urgent(entry: Entry) -> bool:
+    """Whether `entry` is a tombstone, or a note among the members, such as one of key GC. Rule: "progress" (F12)."""
+    return entry[STATE] == DEAD or (entry[STATE] == LOADING and entry[VALUE] is not None)

@@ -1,0 +1,50 @@
+"""Tells when a member's answer to a key GC round has arrived whole, although its batches may overtake each other.
+
+An answer is a series of NAMES entries (`evicted_keys`). Rule: "progress" (F12).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import IntEnum
+
+
+class Ending(IntEnum):
+    """What a batch says about the end of its answer. Releases up to 0.10.0 read it as a bool."""
+
+    MORE = 0
+    LAST = 1
+    # The last batch of an answer that also names the keys with recent touches, which may be stuck in a backlog.
+    LAST_WITH_TOUCHED = 2
+
+
+@dataclass(slots=True)
+class Answer:
+    """The batches that have arrived from one member.
+
+    >>> answer = Answer()
+    >>> answer.add(1, Ending.LAST, stamp=128)
+    >>> answer.is_whole
+    False
+    >>> answer.add(0, Ending.MORE, stamp=64)
+    >>> answer.is_whole, answer.stamp
+    (True, 128)
+    """
+
+    stamp: int = 0  # of the last batch; 0 until it has arrived
+    names_touched: bool = False
+    _last: int = 0
+    _numbers: set[int] = field(default_factory=set)
+
+    def add(self, number: int, ending: int, stamp: int) -> None:
+        """Note the arrival of a batch. They are numbered from 0."""
+        self._numbers.add(number)
+        if ending != Ending.MORE:
+            self._last = number
+            self.names_touched = ending == Ending.LAST_WITH_TOUCHED
+            self.stamp = stamp
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the last batch and all before it have arrived."""
+        return self.stamp > 0 and all(number in self._numbers for number in range(self._last))
