@@ -148,6 +148,8 @@ PyObject *read_records(PyObject *module, PyObject *arguments);
 /* value_log_writes.c */
 PyObject *new_records(PyObject *module, PyObject *arguments);
 PyObject *index_records(PyObject *module, PyObject *arguments);
+PyObject *note_uses(PyObject *module, PyObject *arguments);
+PyObject *held_id(PyObject *module, PyObject *arguments);
 PyObject *outdating(PyObject *module, PyObject *arguments);
 
 /* views.c: an object that shows one part of a table. */

@@ -5,7 +5,7 @@
 #include "parts.h"
 
 /* A slot is an id, an offset and a size. An item of the index is a slot, the number of its segment, and four more bytes. */
-enum { ID_BYTES = 16, OFFSET_AT = 16, SIZE_AT = 20, SLOT_BYTES = 24, SEGMENT_AT = 24, ITEM_BYTES = 32 };
+enum { ID_BYTES = 16, OFFSET_AT = 16, SIZE_AT = 20, SLOT_BYTES = 24, SEGMENT_AT = 24, USED_AT = 28, ITEM_BYTES = 32 };
 
 /* The fields of a record, which begins with its checksum. */
 enum { VERSION_AT = 8, VERSION_BYTES = 16, KIND_AT = 24, KEY_SIZE_AT = 25, KEY_AT = 29 };

@@ -1,5 +1,5 @@
-/* The three loops that a save runs over its values: it encodes their records, indexes them, and looks for the records
- * that they outdate. `crdtcache.storage.value_log` has the code that is the reference, and gets all that is unusual.
+/* The loops that a save runs over its values: it encodes their records, indexes them, looks for the records that they
+ * outdate, and notes uses. `crdtcache.storage.value_log` has the code that is the reference, and gets all that is unusual.
  *
  * They hold the GIL, so callers pass a few hundred values at a time.
  */
@@ -89,6 +89,12 @@ PyObject *new_records(PyObject *module, PyObject *arguments)
     return records;
 }
 
+/* Steals the reference. */
+static void replace_bucket(PyObject *buckets, const unsigned char *id, PyObject *bucket)
+{
+    PyList_SetItem(buckets, get_number(id, 4) % (uint64_t)PyList_GET_SIZE(buckets), bucket);
+}
+
 /* index_records(buckets, ((id, offset, size), ...), segment): `ValueIndex.add` */
 PyObject *index_records(PyObject *module, PyObject *arguments)
 {
@@ -113,9 +119,48 @@ PyObject *index_records(PyObject *module, PyObject *arguments)
         put_number(item + OFFSET_AT, offset, 4);
         put_number(item + SIZE_AT, size, 4);
         put_number(item + SEGMENT_AT, segment << 32, ITEM_BYTES - SEGMENT_AT);
-        PyList_SetItem(buckets, get_number(id, 4) % (uint64_t)PyList_GET_SIZE(buckets), grown);
+        replace_bucket(buckets, id, grown);
     }
     Py_RETURN_NONE;
+}
+
+/* note_uses(buckets, ((id, used), ...)): `ValueIndex.note_use` for each */
+PyObject *note_uses(PyObject *module, PyObject *arguments)
+{
+    PyObject *buckets, *uses;
+    if (!PyArg_ParseTuple(arguments, "O!O!:note_uses", &PyList_Type, &buckets, &PyTuple_Type, &uses))
+        return NULL;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(uses); i++) {
+        const unsigned char *id;
+        Py_ssize_t id_size;
+        unsigned long long used;
+        if (!PyArg_ParseTuple(PyTuple_GET_ITEM(uses, i), "y#K", &id, &id_size, &used))
+            return NULL;
+        const unsigned char *item = id_size == ID_BYTES ? find_item(buckets, id) : NULL;
+        if (item == NULL || get_number(item + USED_AT, 4) >= used)
+            continue;
+        PyObject *old = bucket_of(buckets, id);
+        PyObject *changed = PyBytes_FromStringAndSize(PyBytes_AS_STRING(old), PyBytes_GET_SIZE(old));
+        if (changed == NULL)
+            return NULL;
+        Py_ssize_t at = (const char *)item - PyBytes_AS_STRING(old);
+        put_number((unsigned char *)PyBytes_AS_STRING(changed) + at + USED_AT, used, 4);
+        replace_bucket(buckets, id, changed);
+    }
+    Py_RETURN_NONE;
+}
+
+/* held_id(buckets, key, entry): `ValueIndex.held_id`, or None if the key is left to Python */
+PyObject *held_id(PyObject *module, PyObject *arguments)
+{
+    PyObject *buckets, *key, *given;
+    Entry entry;
+    unsigned char id[ID_BYTES];
+    if (!PyArg_ParseTuple(arguments, "O!OO:held_id", &PyList_Type, &buckets, &key, &given) || entry_parse(given, &entry) < 0)
+        return NULL;
+    if (!identify(key, &entry, id))
+        Py_RETURN_NONE;
+    return PyBytes_FromStringAndSize((const char *)id, find_item(buckets, id) != NULL ? ID_BYTES : 0);
 }
 
 static bool may_outdate(PyObject *buckets, const Change *change)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key, Version, is_session
@@ -64,12 +65,12 @@ class Journal:
         return {entry[STATE], old[STATE]} == {LIVE, GHOST} and self.is_on_disk(key, entry)
 
     def note_all(self, entries: Collection[tuple[Key, Entry | None]]) -> None:
-        """Report a batch of changes to the disk and the followers. An entry of None means that its key is forgotten."""
+        """Report plain values to the disk and the followers. An entry of None means that a ghost is forgotten."""
         self.replaced += len(entries)
         if self.unsaved is not None:
             self.unsaved.update(entries)
         if self.on_change is not None:
-            for key, _ in entries:
+            for key in filter(self.watched.__contains__, map(itemgetter(0), entries)):
                 self.on_change(key)
 
     def note_keys(self, keys: Collection[Key]) -> None:

@@ -277,6 +277,6 @@ def batches(items: Iterable[T], count: int) -> Iterator[list[T]]:
 
 def ghost_of(entry: Entry, inline_bytes: int) -> Entry:
     """As `LargeValues.ghost_of`, which needs the lock of the node."""
-    value = entry[VALUE]
-    is_large = isinstance(value, str | bytes) and wire_size(value) > inline_bytes
-    return (*entry[:STATE], GHOST, announced(value) if is_large else number_of(value))
+    stamp, origin, touch, toucher, expires, as_of, _, value = entry
+    is_large = wire_size(value) > inline_bytes and isinstance(value, str | bytes)
+    return stamp, origin, touch, toucher, expires, as_of, GHOST, announced(value) if is_large else number_of(value)

@@ -33,6 +33,8 @@ from crdtcache.storage.saving.log_compaction import Compaction, order_of_use
 from crdtcache.storage.value_log.value_keeper import ValueKeeper
 
 _INLINE_BYTES: Final = 64  # a value up to this size stays in the change log until it is evicted
+_FILLING: Final = 4_096  # so many changes in one save come from a bulk job
+_NEW_SHARE: Final = 7 / 8
 _PART: Final = 65_536  # the most unsaved changes in one dict; resizing one of a million would hold the lock for 100 ms
 
 
@@ -64,6 +66,8 @@ class LogWriter:
         self._parts = keeper.unsaved
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
         self._compaction: Compaction | None = None
+        self._keys = 0  # of the table, at the last checkpoint
+        self._is_filling = False
         self._has_changed = False  # since the compaction began
         self._accounted = Accounted(0, (0, 0), 0, [], [])  # of the last checkpoint
         self._context = b""  # the same, encoded
@@ -73,7 +77,17 @@ class LogWriter:
     @property
     def is_compacting(self) -> bool:
         """Whether a compaction is under way or due, so that the next save should follow at once."""
-        return self._compaction is not None or self._database.needs_compaction
+        return self._compaction is not None or self._is_compaction_due()
+
+    def _is_compaction_due(self) -> bool:
+        """While a job fills the cache, the log grows but has little that is outdated. So a compaction waits."""
+        return self._database.needs_compaction and not self._is_filling
+
+    def _note_growth(self, changes: int) -> None:
+        """Note whether a save has many changes, of which nearly all add keys."""
+        keys = len(self._replica.table.entries)
+        self._is_filling = changes >= _FILLING and keys - self._keys >= _NEW_SHARE * changes
+        self._keys = keys
 
     def end_part(self) -> None:
         """Keep the dict of unsaved changes small, by moving it into `_parts`. Any thread may call it.
@@ -89,7 +103,7 @@ class LogWriter:
 
     def save(self, *, compacts: bool = True) -> int:
         """Save the changes, with the next piece of a compaction. Returns the number of the checkpoint."""
-        if compacts and self._compaction is None and self._database.needs_compaction:
+        if compacts and self._compaction is None and self._is_compaction_due():
             with self._lock:
                 self._compaction = Compaction(self._replica, self._database.next_row)
             self._has_changed = False
@@ -104,6 +118,7 @@ class LogWriter:
             self._has_changed = True
             self._commit(self._checkpoint({}))
         else:
+            self._note_growth(0)
             self._keeper.write_evicted()
             self._keeper.values.sync()
         return self._number
@@ -159,6 +174,7 @@ class LogWriter:
             checkpoint = persistence.checkpoint()
             self._parts.append(checkpoint.entries)
             parts = list(self._parts)
+            self._note_growth(sum(map(len, parts)))
             horizon = persistence.horizon(self._clock.reading())
             waiting = self._evicted.waiting()
             self._number = self._commits.take()

@@ -163,7 +163,7 @@ class ValueLog:
 
     def has(self, key: Key, entry: Entry) -> bool:
         """Whether there is a record for the value of `entry`. The disk is not read."""
-        return id_of(key, entry) in self.index
+        return bool(self.index.held_id(key, entry))
 
     def read(self, key: Key, entry: Entry) -> Entry | None:
         """`entry` with its value, or None if that is not here. Raises OSError."""
@@ -196,8 +196,8 @@ class ValueLog:
 
     def note_use(self, key: Key, entry: Entry) -> bool:
         """Record that the value of `entry` was in memory until now. Returns whether it is here. It never waits."""
-        record_id = id_of(key, entry)
-        if record_id not in self.index:
+        record_id = self.index.held_id(key, entry)
+        if not record_id:
             return False
         self._used.append((record_id, self._newest))
         return True
@@ -336,8 +336,7 @@ class ValueLog:
 
     def apply_notes(self) -> None:
         """Enter the uses and the damage that other threads have noted."""
-        for _ in range(len(self._used)):
-            self.index.note_use(*self._used.popleft())
+        self.index.note_uses(self._used.popleft() for _ in range(len(self._used)))
         while self._unreadable:
             position = self._unreadable.popleft()
             if (segment := self.segments.get(position.segment)) is not None:

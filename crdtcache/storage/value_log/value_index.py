@@ -13,8 +13,9 @@ from operator import add
 from typing import Final, NamedTuple
 
 from crdtcache import native
+from crdtcache.core.entry import Entry, Key
 from crdtcache.storage.change_log.disk_format import Change, batches
-from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, Slots
+from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, Slots, id_of
 
 _ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
 _PLACE: Final = struct.Struct(">II")
@@ -53,6 +54,13 @@ class ValueIndex:
 
     def __contains__(self, record_id: bytes) -> bool:
         return record_id in self.buckets[self._bucket_of(record_id)]
+
+    def held_id(self, key: Key, entry: Entry) -> bytes:
+        """The id of the record with the value of `entry`; empty if there is no such record."""
+        if native.extension is not None and (found := native.compiled.held_id(self.buckets, key, entry)) is not None:
+            return found
+        record_id = id_of(key, entry)
+        return record_id if record_id in self else b""
 
     def find(self, record_id: bytes) -> Position | None:
         """The position that was added last for this id."""
@@ -132,6 +140,15 @@ class ValueIndex:
         position = self.find(record_id)
         if position is not None and position.used < used:
             self._replace(_NAME.pack(*position[:-1]), _ITEM.pack(*position[:-1], used))
+
+    def note_uses(self, uses: Iterable[tuple[bytes, int]]) -> None:
+        """`note_use` for each pair."""
+        if native.extension is None:
+            for record_id, used in uses:
+                self.note_use(record_id, used)
+        else:
+            for some in batches(uses, PAGE_SLOTS):
+                native.compiled.note_uses(self.buckets, tuple(some))
 
     def uses(self) -> Iterator[tuple[bytes, int]]:
         """The id and `Position.used` of each record that was used after its segment was full."""

@@ -1,4 +1,7 @@
-"""The extension reads a value log as the Python code does, whatever its damage. FUZZ_SEEDS=5000 makes a long run."""
+"""The extension reads and writes a value log as the Python code does, whatever its damage.
+
+FUZZ_SEEDS=5000 makes a long run.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,14 @@ import pytest
 from xxhash import xxh3_64_digest
 
 from crdtcache import Node, native
+from crdtcache.core import value_bytes
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Packed, live_entry
 from crdtcache.core.map import checkpoint
 from crdtcache.node import assembly_of
 from crdtcache.storage.value_log import bulk_reader
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
-from crdtcache.storage.value_log.segment_file import SLOT, Segment, segments_in
+from crdtcache.storage.value_log.segment_file import SLOT, Segment, id_of, key_id, segments_in
 from tests.tables import needs_native
 
 pytestmark = needs_native
@@ -174,3 +178,47 @@ def test_a_restart_in_bulk_leaves_the_table_as_one_value_by_value_does(tmp_path,
     monkeypatch.setattr(checkpoint, "fill_ghosts", lambda *_: False)
     assert in_bulk == restored(tmp_path / "saved", tmp_path / "singly", policy=policy, **limit)
     assert len(in_bulk[1]) >= 200
+
+
+def random_writes(rng):
+    values = [*VALUES, "x" * 70_000]
+    return [(key, live_entry(64 * rng.randint(1, 3), 2**64 - 1, 0, rng.choice(values))) for key in rng.sample(KEYS, 30)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_both_write_the_same_files_and_the_same_index(seed, tmp_path, monkeypatch):
+    def outcome(folder):
+        folder.mkdir()
+        rng = random.Random(seed)
+        with closing(ValueLog(folder, 0)) as log:
+            found = []
+            for _ in range(3):
+                log.add(random_writes(rng))
+                found += [(log.has(key, entry), log.note_use(key, entry)) for key, entry in random_writes(rng)]
+                log.apply_notes()
+            assert any(log.index.uses())
+            files = [segment.path.read_bytes()[HEADER_BYTES:] for segment in log.segments.values()]
+            return found, log.index.buckets, files
+
+    in_c = outcome(tmp_path / "c")
+    monkeypatch.setattr(native, "extension", None)
+    assert outcome(tmp_path / "python") == in_c
+
+
+def test_only_changes_that_outdate_no_record_are_skipped(tmp_path):
+    rng = random.Random(1)
+    with closing(ValueLog(tmp_path, 0)) as log:
+        saved = random_writes(rng)
+        log.add(saved)
+        changes = [*saved, *random_writes(rng), *dict.fromkeys(KEYS).items()]
+        changes += [(key, (*entry[:STATE], state, None)) for key, entry in saved for state in (GHOST, DEAD)]
+        for key, entry in changes:
+            needed = id_of(key, entry) if entry and entry[STATE] != DEAD else None
+            outdates = bool(log.index.versions(key_id(key), but=needed))
+            is_left_to_python = len(repr(key)) > 800 and key not in USUAL_KEYS
+            assert any(log.index.outdating([(key, entry)])) == (outdates or is_left_to_python)
+
+
+def test_both_measure_the_same_sizes():
+    stored = [*KEYS, *VALUES, (2**64 - 1, 5)]
+    assert list(map(native.compiled.wire_size, stored)) == list(map(value_bytes._wire_size, stored))
