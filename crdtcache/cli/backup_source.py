@@ -17,8 +17,9 @@ from crdtcache.process.platforms import is_root, lock_for_file, unix_user
 from crdtcache.process.socket_folder import directory
 from crdtcache.process.wait import wait_until
 from crdtcache.storage.backup.contents import ANY_SIZE, Place
+from crdtcache.storage.backup.files import last_saved
 from crdtcache.storage.backup.one_cluster import Copied, unasked
-from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.storage.change_log.change_log_file import OUTDATED
 from crdtcache.storage.change_log.disk_format import decode_accounted, decode_changes, encode_changes
 from crdtcache.storage.sqlite_file import is_of_cluster
 from crdtcache.timeouts import TIMEOUTS
@@ -49,7 +50,7 @@ def replicas_for(folders: Sequence[Path]) -> list[LocalReplica]:
     """The replicas of this user. Root also asks those of the users whose files it copies."""
     found = []
     with suppress(OSError):  # without the sockets' folder, no node can be asked
-        owners = [(folder / ENTRIES).stat().st_uid for folder in folders] if is_root() else []
+        owners = [last_saved(folder).stat().st_uid for folder in folders] if is_root() else []
         for user in sorted({unix_user(), *owners}):
             for socket in sorted(directory(user).glob("*.sock")):
                 with suppress(OSError, ValueError):
@@ -72,7 +73,9 @@ class FolderSource:
         self._is_found = self._node is not None
 
     def problems_of(self, copied: Copied) -> list[str]:
-        """`problems`, or that the peers of the folder's node could not be asked for later writes."""
+        """`problems`, or that the folder is outdated, or that no peer could be asked for later writes."""
+        if not self.problems and last_saved(self._folder).name == OUTDATED:
+            return ["this folder has missed writes while its disk failed"]
         if self.problems or self._is_found or not copied.context:
             return self.problems
         saved = decode_accounted(copied.context)
@@ -93,7 +96,7 @@ class FolderSource:
             self._await_saves()
         else:
             for each in self._replicas:
-                if is_of_cluster(self._folder / ENTRIES, each.status["cluster"]):
+                if is_of_cluster(last_saved(self._folder), each.status["cluster"]):
                     where = f"saves in {each.folder}: give that as --path" if each.folder else "has no path="
                     self.problems = [f"no node uses this folder, while {each.status['name']} of its cluster {where}"]
 

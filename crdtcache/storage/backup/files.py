@@ -15,7 +15,7 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile, Unreadable
+from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED, ChangeLogFile, Unreadable
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, StoredRow, has_values, rows_after
@@ -27,7 +27,6 @@ Progress: TypeAlias = Callable[[str, int, int], None]
 SCRATCH: Final = ".copy-"
 """The beginning of the name of each subfolder in which a node keeps a copy for a moment."""
 
-_JOURNAL: Final = f"{ENTRIES}-wal"
 _HEADER_BYTES: Final = 32  # the journal's header, which changes whenever SQLite begins the journal anew
 _BLOCK_BYTES: Final = 1 << 20
 _ATTEMPTS: Final = 40
@@ -47,6 +46,18 @@ def remove_scratch(folder: Path) -> None:
     """Remove the copies that killed processes have left in `folder`. Call it with the lock of the folder."""
     for scratch in folder.glob(f"{SCRATCH}*"):
         shutil.rmtree(scratch, ignore_errors=True)
+
+
+def last_saved(folder: Path) -> Path:
+    """The change log of the last save in `folder`. It is `OUTDATED` if the folder has missed writes since."""
+    entries = folder / ENTRIES
+    outdated = folder / OUTDATED
+    with suppress(FileNotFoundError):
+        marked_ns = outdated.stat().st_ctime_ns
+        # Both exist while a node tries to save again, and after a rollback. Each save sets the time of the lock.
+        if not entries.exists() or marked_ns >= (folder / "lock").stat().st_mtime_ns:
+            return outdated
+    return entries
 
 
 class HeldSegments:
@@ -89,30 +100,30 @@ class HeldSegments:
 def copy_entries(
     source: Path, target: Path, read: Callable[[bytes], bool], segments: HeldSegments, progress: Progress
 ) -> bytes:
-    """Copy `cache.db` as a crash would have left it, merge its journal into the copy, and return its context.
+    """Copy the change log `source` into the folder `target` as a crash would have left it, and return its context.
 
     `read` gets each row of the copy, and returns whether it is readable. `segments` then has their values.
     """
     for _ in range(_ATTEMPTS):
         before = _generation(source)
-        for name in (ENTRIES, _JOURNAL):
-            _copy(source / name, target / name, progress)
+        for suffix in ("", "-wal"):
+            _copy(Path(f"{source}{suffix}"), target / f"{ENTRIES}{suffix}", progress)
             segments.hold()
         if _generation(source) == before:
             return _verify(source, target, read, progress)
         time.sleep(_PAUSE_S)
-    raise BadCopy(f"{source / ENTRIES} changes faster than it can be copied: back up a snapshot of it with --partial")
+    raise BadCopy(f"{source} changes faster than it can be copied: back up a snapshot of it with --partial")
 
 
-def _generation(folder: Path) -> object:
+def _generation(source: Path) -> object:
     """A value that stays the same while the file and its journal can be copied one after the other.
 
     SQLite may move pages from the journal into the file meanwhile. That does no harm as long as the journal still has
     them, which its header tells. Without a journal, the file itself must not change.
     """
-    file = (folder / ENTRIES).stat()
+    file = source.stat()
     try:
-        with (folder / _JOURNAL).open("rb") as journal:
+        with Path(f"{source}-wal").open("rb") as journal:
             header = journal.read(_HEADER_BYTES)
     except FileNotFoundError:
         header = b""
@@ -152,7 +163,7 @@ def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress:
         if not isinstance(error, Unreadable) and not is_damage(error):
             raise BadCopy(f"the copy in {target} cannot be checked: {error}") from None
         problem = str(error)
-    raise BadCopy(f"{source / ENTRIES} cannot be used: {problem}")
+    raise BadCopy(f"{source} cannot be used: {problem}")
 
 
 def copy_evicted(source: Path, target: OldValues, progress: Progress) -> int:

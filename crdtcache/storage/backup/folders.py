@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
-from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress
+from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress, last_saved
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
 from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED
@@ -41,7 +41,7 @@ def back_up(
     with _filling(backup, folder, None, "name a new folder") as target:
         copied = {each: copy_cluster(folder / each, target / each, sources[each], progress) for each in sources}
         accept(copied)
-        record_owner(folder / min(sources) / ENTRIES, target)
+        record_owner(last_saved(folder / min(sources)), target)
         names = sorted(file.relative_to(target).as_posix() for file in target.rglob("*") if file.is_file())
         lines = [f"{digest}  {name}\n" for name, digest in _digests(target, names, progress)]
         (target / _LIST).touch(0o600)
@@ -63,6 +63,8 @@ def restore(
     elif inner := sorted(backup.rglob(_LIST)):  # their files would land in subfolders, where no node looks for them
         raise ConfigError(f"{backup} is no backup, but contains some: name one of them, such as {inner[-1].parent}")
     clusters = clusters_in(backup)
+    if not all((backup / each / ENTRIES).exists() for each in clusters):
+        raise BadCopy(f"{backup} has missed writes: if you need it all the same, first back it up with --partial")
     if owner is None and is_root():
         owner = heir(backup, folder)
     with _filling(folder, backup, owner, "stop the processes that use it, and move its files aside") as target:
@@ -80,10 +82,8 @@ def clusters_in(folder: Path) -> list[Path]:
     found = []
     for parent, subfolders, files in os.walk(folder, onerror=fail, followlinks=True):
         subfolders[:] = sorted(name for name in subfolders if name not in _IGNORED and not name.startswith(SCRATCH))
-        if ENTRIES in files:
+        if ENTRIES in files or OUTDATED in files:
             found.append(Path(parent).relative_to(folder))
-        elif OUTDATED in files:
-            raise BadCopy(f"{parent} has missed writes, so nothing was copied: let its node save again")
     if not found:
         raise BadCopy(f"there is no {ENTRIES} in or below {folder}, so nothing was copied")
     return found

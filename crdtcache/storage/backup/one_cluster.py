@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.backup.contents import BackupKeys, Place
-from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted
+from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted, last_saved
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, has_values
 
@@ -59,7 +59,7 @@ def copy_cluster(folder: Path, target: Path, source: FolderUser | None, progress
                 contents.begin()
                 with closing(HeldSegments(folder)) as segments:
                     # The entries come first. Each value that they name is then in the other files already.
-                    context = copy_entries(folder, target, contents.take, segments, progress)
+                    context = copy_entries(last_saved(folder), target, contents.take, segments, progress)
                     damaged = 0 if old is None else copy_evicted(folder, old, progress)
                     segments.hold()
                     damaged += segments.copy_to(values, progress)

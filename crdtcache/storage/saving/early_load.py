@@ -19,7 +19,7 @@ from typing import Final
 
 from crdtcache.core.replica import Replica
 from crdtcache.storage.backup.files import SCRATCH, BadCopy, HeldSegments, copy_entries
-from crdtcache.storage.change_log.change_log_file import ChangeLogFile
+from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile
 from crdtcache.storage.change_log.disk_format import decode_accounted
 from crdtcache.storage.value_log.log import ValueLog
 
@@ -35,7 +35,7 @@ def folder_in_use(
         scratch = Path(tempfile.mkdtemp(prefix=SCRATCH, dir=folder))
         try:
             with closing(HeldSegments(scratch)) as none:
-                context = copy_entries(folder, scratch, lambda _: True, none, lambda step, *_: note(step))
+                context = copy_entries(folder / ENTRIES, scratch, lambda _: True, none, lambda step, *_: note(step))
             if not (context and decode_accounted(context).origin):
                 raise BadCopy("nothing is saved there, or it is in use by a release up to 0.8.0")
             database = files.enter_context(ChangeLogFile(scratch, replica.profile.cluster, fork_lock, writes=False))

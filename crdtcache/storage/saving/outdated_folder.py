@@ -2,9 +2,9 @@
 
 The change log of such a folder is renamed. Values need no care, because each counts only for a key with its version.
 
-Decision: a rename, which needs neither a free block nor an inode. Backups and earlier releases then find no entries
-either. Refused: to keep the entries until a member confirms them. Its disk may have been full too, and it may have
-restarted without the deletes.
+Decision: a rename, which needs neither a free block nor an inode. An earlier release then finds no entries either,
+and `backup --partial` can still copy them. Refused: to keep the entries until a member confirms them. Its disk may have
+been full too, and it may have restarted without the deletes.
 """
 
 from __future__ import annotations
@@ -36,7 +36,6 @@ class OutdatedMark:
     ) -> None:
         self._folder = folder
         self._entries = folder / ENTRIES
-        self._journal = folder / f"{ENTRIES}-wal"
         self._outdated = folder / OUTDATED
         self._persistence = persistence
         self._lock = lock
@@ -60,27 +59,27 @@ class OutdatedMark:
         with self._lock:
             return self._persistence.is_ahead_of_disk()
 
-    def set(self, *, keeps_rows: bool) -> None:
-        """Mark the folder. Unless it `keeps_rows` for `lift`, the room of the change log is freed."""
+    def set(self) -> None:
+        """Mark the folder. If it is marked already, remove the change log of the attempt that has failed since."""
         try:
-            self._entries.replace(self._outdated)
+            if self._is_set:
+                _remove(self._entries)
+            else:
+                self._entries.replace(self._outdated)
+                self._is_set = True
+                _move_if_there(_journal_of(self._entries), _journal_of(self._outdated))
+            sync_folder(self._folder)
         except FileNotFoundError:
             pass  # no entry can return
         except OSError as error:
-            self._warn(error)
-        else:
-            self._is_set = True
-            with suppress(OSError):
-                sync_folder(self._folder)
-                if not keeps_rows:
-                    self._journal.unlink(missing_ok=True)
-                    os.truncate(self._outdated, 0)
+            if not self._is_set:
+                self._warn(error)
         self._is_watching = False
 
     def set_in_background(self, wait_s: float) -> None:
         """Mark the folder although its disk hangs, which may hold this rename too."""
         self._is_watching = False
-        thread = threading.Thread(target=lambda: self.set(keeps_rows=True), name="crdtcache outdated", daemon=True)
+        thread = threading.Thread(target=self.set, name="crdtcache outdated", daemon=True)
         try:
             thread.start()
         except (RuntimeError, MemoryError) as error:
@@ -97,15 +96,23 @@ class OutdatedMark:
     def lift(self) -> None:
         """Let this process read the folder that it has marked. It has the missed writes in memory."""
         if self._is_set:
-            with suppress(FileNotFoundError):
-                self._outdated.replace(self._entries)
+            _move_if_there(_journal_of(self._outdated), _journal_of(self._entries))
+            _move_if_there(self._outdated, self._entries)
             self._is_set = False
+
+    def give_way(self) -> None:
+        """Empty the outdated log if a new one and its journal would fit only without it."""
+        with suppress(OSError):
+            size = sum(file.stat().st_size for file in self._folder.glob(f"{OUTDATED}*"))
+            if size <= shutil.disk_usage(self._folder).free < 3 * size:
+                _journal_of(self._outdated).unlink(missing_ok=True)
+                os.truncate(self._outdated, 0)
 
     def clear(self) -> None:
         """Note that a save has succeeded, so that the folder is current."""
         self._is_watching = self._has_warned = False
         if self._is_set:
-            self._outdated.unlink(missing_ok=True)
+            _remove(self._outdated)
             self._is_set = False
 
     def discard_entries(self, *, with_values: bool) -> bool:
@@ -118,8 +125,22 @@ class OutdatedMark:
             return False
         is_outdated = not self._entries.exists()
         if is_outdated:
-            self._journal.unlink(missing_ok=True)
+            _journal_of(self._entries).unlink(missing_ok=True)
             if with_values:
                 shutil.rmtree(self._folder / VALUES, ignore_errors=True)
-        self._outdated.unlink()
+        _remove(self._outdated)
         return is_outdated
+
+
+def _journal_of(file: Path) -> Path:
+    return file.with_name(f"{file.name}-wal")
+
+
+def _move_if_there(file: Path, target: Path) -> None:
+    with suppress(FileNotFoundError):
+        file.replace(target)
+
+
+def _remove(file: Path) -> None:
+    file.unlink(missing_ok=True)
+    _journal_of(file).unlink(missing_ok=True)

@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from crdtcache import Node
+from crdtcache.cli.commands import main
 from crdtcache.errors import NotSaved
 from crdtcache.node import assembly_of
-from crdtcache.storage.backup.files import BadCopy
-from crdtcache.storage.backup.folders import clusters_in
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
@@ -84,8 +83,6 @@ def test_no_entry_returns_after_a_missed_change(folder, room, change):
     with node_at(folder) as node:
         CHANGES[change](node)
     room.set()
-    with pytest.raises(BadCopy, match="has missed writes"):
-        clusters_in(folder)
     with node_at(folder) as node:
         assert len(node) == 0
         [condition] = node.status()["conditions"]
@@ -119,6 +116,30 @@ def test_a_disk_that_gets_room_before_the_close_has_everything(folder, room):
         room.set()
     assert not (folder / "outdated.db").exists()
     assert entries_in(folder) == {"price": 10, "page": SAVED["page"]}
+
+
+def test_the_outdated_log_gives_its_room_to_a_new_one(folder, room, monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "log_retry_s", 0.01)
+    outdated = folder / "outdated.db"
+    with node_at(folder) as node:
+        del node["session"]
+        eventually(outdated.exists)
+        tight = shutil.disk_usage(folder)._replace(free=2 * outdated.stat().st_size)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: tight)
+        eventually(lambda: outdated.stat().st_size == 0)
+
+
+def test_only_a_partial_backup_takes_an_outdated_folder(folder, room, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # no other node is asked
+    with node_at(folder) as node:
+        del node["session"]
+    room.set()
+    backup = ["backup", str(tmp_path / "backup"), "--path", str(folder)]
+    for refused in (backup, ["restore", str(folder), "--path", str(tmp_path / "restored")]):
+        assert main(refused) == 1
+        assert "has missed writes" in capsys.readouterr().err
+    assert main([*backup, "--partial"]) == 0
+    assert entries_in(tmp_path / "backup") == SAVED
 
 
 def test_durable_changes_outlast_one_that_was_refused(folder, room):
