@@ -8,11 +8,12 @@ Decision: a decorator directly above the function, and no middleware. A middlewa
 Here middleware, dependencies and hooks also run before a hit, and nothing that they add to the answer is stored.
 
     options, request_keys, known_names      which requests share a page
-    visits, pages                           which answers may be stored, and their headers
+    visits, input_reads, pages              which answers may be stored, what they have read, and their headers
     page_cache                              loads pages through a cached function
     miss_causes                             explains a route that rarely hits
     fastapi_routes, fastapi_visits,         fit these to FastAPI
-    fastapi_rendering
+    fastapi_rendering, fastapi_apps,
+    fastapi_declarations
     flask_views, flask_visits               fit them to Flask
 
 `loading.functions.shown_results` ends a page together with the cached results that it shows.
@@ -44,8 +45,8 @@ def cached_response(
     """Decorator: cache the answers of a FastAPI route to GET and HEAD. A `def` stays a `def`.
 
     Requests share an answer if they have the same method, URL, arguments, session, cookies and headers. The headers
-    and cookies of the usual tracers, proxies and analytics do not count. A page ends as soon as one of the cached
-    results that its request has read does.
+    and cookies of the usual tracers, proxies and analytics count only if the route reads them. A page ends as soon as
+    one of the cached results that its request has read does.
 
     - `vary`: the only headers that count besides the credentials. The session, the cookies and `Authorization` always
       count, so with `vary=[]` only visitors without them share an answer.

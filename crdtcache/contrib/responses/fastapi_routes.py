@@ -7,16 +7,17 @@ import inspect
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
 
 from fastapi import Request, Response, params
 from fastapi.dependencies.utils import get_typed_return_annotation, get_typed_signature
-from fastapi.security import APIKeyHeader
 from starlette.background import BackgroundTasks
 from starlette.types import Scope
 
 from crdtcache import Node
+from crdtcache.contrib.responses.fastapi_apps import follow_apps
+from crdtcache.contrib.responses.fastapi_declarations import rule_for
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.fastapi_visits import RequestObjects, RouteVisit, decoded
 from crdtcache.contrib.responses.options import Options, RouteOptions
@@ -60,6 +61,7 @@ class CachedRoute:
 
     def __init__(self, cache: Node[Any, Any], function: Callable[..., Any], options: Options) -> None:
         check_function(function, "cached_response")
+        follow_apps()
         self._function = function
         self._is_async = any(map(is_async, layers_of(function)))
         self._route = RouteOptions(function, options)
@@ -133,8 +135,7 @@ class CachedRoute:
         app = scope.get("app")
         named = self._route.parameters.ignored
         query = [each.name for name, each in direct.items() if name in named and each.part == "query"]
-        dependants = [each for form in inclusions_of(app, route) for each in _with_dependencies(form.dependant)]
-        rule = _rule_for(self._route.rule, dependants, query)
+        rule = rule_for(self._route.rule, inclusions_of(app, route), query)
         ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
         return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
 
@@ -156,25 +157,6 @@ class CachedRoute:
         return arguments
 
 
-def _with_dependencies(dependant: Any) -> Iterator[Any]:
-    yield dependant
-    for dependency in dependant.dependencies:
-        yield from _with_dependencies(dependency)
-
-
-def _rule_for(rule: KeyRule, dependants: list[Any], ignored_query: list[str]) -> KeyRule:
-    """`rule` with what a route and its dependencies declare. A dependency may pass the user on in `request.state`.
-
-    So the header of a security scheme is a credential, and `vary=` leaves out no header that is a parameter.
-    """
-    credentials = [each.call.model.name.lower() for each in dependants if isinstance(each.call, APIKeyHeader)]
-    if rule.vary is None:
-        return KeyRule(None, rule.ignore, ignored_query, credentials)
-    by_default = KeyRule(None, rule.ignore)
-    declared = (field.alias.lower() for each in dependants for field in each.header_params)
-    return KeyRule([*rule.vary, *filter(by_default.holds, declared)], rule.ignore, ignored_query, credentials)
-
-
 def _is_ignored(taken: Input, rule: KeyRule) -> bool:
     tests = {"header": rule.ignores_header, "cookie": rule.ignores_cookie, "query": rule.ignores_query}
     return taken.part in tests and tests[taken.part](taken.name)
@@ -184,13 +166,14 @@ def _key(request: Request, headers: Headers, arguments: list[tuple[str, object]]
     scope = request.scope
     raw_path = (scope.get("raw_path") or b"").partition(b"?")[0]  # some servers and test clients append the query
     target = (*map(scope.get, _URL), raw_path, *[value for name, value in headers if name == "host"])
-    held, address = rule.headers(headers)
+    client = scope.get("client")
+    held, left_out = rule.headers(headers, client[0] if client else "")
     content = ""
     if "session" in scope and not rule.ignores_session():
         session = request.session
         content = repr(session)
         held = [(name, _without_time_of_signing(value, session) if name == "cookie" else value) for name, value in held]
-    return RequestKey(target, rule.query(scope["query_string"]), held, arguments, content, address)
+    return RequestKey(target, rule.query(scope["query_string"]), held, arguments, content, left_out)
 
 
 def _without_time_of_signing(cookie: str, session: object) -> str:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 from fastapi import Request, Response
 from starlette.background import BackgroundTasks
 from starlette.exceptions import HTTPException
 
+from crdtcache.contrib.responses.fastapi_apps import add_default_later
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
+from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule
 from crdtcache.contrib.responses.visits import READS_SESSION, Visit
@@ -48,6 +50,7 @@ class RouteVisit(Visit):
         super().__init__(function, args, kwargs, exchange.request, rule)
         self._renderer = renderer
         self._exchange = exchange
+        self._scope = exchange.request.scope  # our own reads must not count as those of the route
         self._of_dependencies = list(exchange.additions.raw_headers)
 
     def take(self, result: Any) -> None:
@@ -56,7 +59,7 @@ class RouteVisit(Visit):
             self._take_response(result, result.raw_headers, is_from_data=False)
         else:
             status = self._exchange.additions.status_code
-            self._take_rendered(self._renderer.render_in_thread(self.request.scope, result, status))
+            self._take_rendered(self._renderer.render_in_thread(self._scope, result, status))
 
     async def atake(self, result: Any) -> None:
         """Render the result of an async route."""
@@ -64,7 +67,7 @@ class RouteVisit(Visit):
             self.take(result)
         else:
             status = self._exchange.additions.status_code
-            self._take_rendered(await self._renderer.render(self.request.scope, result, status))
+            self._take_rendered(await self._renderer.render(self._scope, result, status))
 
     def _take_rendered(self, response: Response) -> None:
         added = self._exchange.additions.raw_headers
@@ -92,10 +95,16 @@ class RouteVisit(Visit):
         """Whether `error` is an HTTP error of Starlette below 500."""
         return isinstance(error, HTTPException) and error.status_code < 500
 
+    def input_reads(self) -> InputReads:
+        """Watch the ASGI scope. The request first works out its URLs, for which it searches all headers."""
+        with suppress(ValueError):
+            _ = self.request.url, self.request.base_url
+        return InputReads(self.request, source="scope", cookies="_cookies")
+
     @contextmanager
     def watching_session(self) -> Iterator[None]:
         """Watch `request.session`. If other code has read that before, also watch `request.state` and the like."""
-        scope = self.request.scope
+        scope = self._scope
         # Before Starlette 1.0, a session does not say whether it was read.
         was_read = "session" in scope and getattr(scope["session"], "accessed", True)
         reads = RequestReads(self.request)
@@ -112,10 +121,9 @@ class RouteVisit(Visit):
         page = page.answering(if_none_match)
         headers = page.headers + self.cache_headers()
         if page.is_from_data and self._of_dependencies:
-            added = decoded(self._of_dependencies)
-            if ASK_EACH_TIME in headers and "cache-control" in dict(added):
-                headers.remove(ASK_EACH_TIME)
-            headers = added + headers
+            headers = decoded(self._of_dependencies) + headers
+        if not (add_default_later(self._scope) or "cache-control" in dict(headers)):
+            headers.append(ASK_EACH_TIME)
         return _PageResponse(page, headers)
 
 

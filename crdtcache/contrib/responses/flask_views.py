@@ -155,8 +155,8 @@ def _key(visit: ViewVisit, headers: dict[str, str], arguments: list[tuple[str, o
     if not rule.ignores_session(visit.session_cookie):
         content = repr(sorted(map(repr, session.items())))
         headers["cookie"] = _without_time_of_signing(headers.get("cookie", ""), visit.session_cookie)
-    held, address = rule.headers(list(headers.items()), visit.session_cookie)
-    return RequestKey(target, rule.query(request.query_string), held, arguments, content, address)
+    held, left_out = rule.headers(list(headers.items()), request.remote_addr or "", visit.session_cookie)
+    return RequestKey(target, rule.query(request.query_string), held, arguments, content, left_out)
 
 
 def _without_time_of_signing(cookies: str, name: str) -> str:

@@ -7,16 +7,18 @@ unfiltered. The headers of the cache are then added to the final response, by `a
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Final
 
-from flask import after_this_request, current_app, g
+from flask import after_this_request, current_app, g, request, request_finished
 from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Response
 
-from crdtcache.contrib.responses.pages import Page
+from crdtcache.contrib.responses.input_reads import InputReads
+from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers
 from crdtcache.contrib.responses.visits import READS_SESSION, Visit
 from crdtcache.core.entry import Packed, Value
@@ -26,6 +28,9 @@ from crdtcache.loading.routes.request_reads import reads_of
 from crdtcache.loading.routes.side_effects import State, flask_effects, flask_session
 from crdtcache.values.format import decode, encode
 from crdtcache.values.registry import learning_classes
+
+_IS_PAGE: Final = "crdtcache.is_page"  # a key in the WSGI environ
+_HAS_SIGNALS: Final = "blinker" in sys.modules  # Flask before 2.3 can run without
 
 
 class ViewVisit(Visit):
@@ -80,6 +85,10 @@ class ViewVisit(Visit):
         """Whether `error` is an HTTP error of Werkzeug below 500."""
         return isinstance(error, HTTPException) and (error.code or 0) < 500
 
+    def input_reads(self) -> InputReads:
+        """Watch the WSGI environ."""
+        return InputReads(self.request, source="environ", cookies="cookies")
+
     @contextmanager
     def watching_session(self) -> Iterator[None]:
         """Watch the session. If a hook has read that before, also watch `g`, where Flask-Login leaves the user."""
@@ -110,6 +119,10 @@ class ViewVisit(Visit):
         return current_app.response_class([page.body], page.status, page.headers + self.cache_headers())
 
     def _answering(self, page: Page) -> Page:
+        if _HAS_SIGNALS:
+            self.request.environ[_IS_PAGE] = True
+        elif not page.header("cache-control"):
+            page = page._replace(headers=[*page.headers, ASK_EACH_TIME])
         return page.answering(self.request.headers.get("If-None-Match"))
 
     def _with_status(self, response: Any) -> Any:
@@ -127,6 +140,16 @@ class ViewVisit(Visit):
             response.headers.clear()
             response.headers.extend(page.headers)
         return self._with_status(response)
+
+
+def _add_default(_app: object, response: Response, **_: object) -> None:
+    """Give a page its Cache-Control, unless the view or a hook has."""
+    if _IS_PAGE in request.environ:
+        response.headers.setdefault(*ASK_EACH_TIME)
+
+
+if _HAS_SIGNALS:
+    request_finished.connect(_add_default)
 
 
 def _headers_of(response: Any) -> Headers:

@@ -43,7 +43,7 @@ _OF_PROXIES: Final = (
 #: The headers that steer caches and the transport, or that trace a request.
 is_neutral_header: Final = matcher((*_OF_CACHES_AND_TRANSPORT, *_OF_TRACERS, *_OF_PROXIES))
 
-#: The headers in which proxies pass on the address of the client. They count only for a page that reads the address.
+#: The headers in which proxies pass on the address of the client.
 ADDRESS_HEADERS: Final = frozenset(
     {
         *("forwarded", "x-forwarded-for", "x-original-forwarded-for", "x-real-ip", "x-client-ip", "client-ip"),

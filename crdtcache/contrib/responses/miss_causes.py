@@ -7,7 +7,7 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from crdtcache.contrib.responses.known_names import is_credential_header
-from crdtcache.contrib.responses.request_keys import SESSION, RequestKey, name_in_query
+from crdtcache.contrib.responses.request_keys import PEER, SESSION, RequestKey, name_in_query
 
 #: A route is reported once this many misses with a known cause are not made up for by hits.
 _ENOUGH_MISSES: Final = 20
@@ -120,7 +120,7 @@ def _parts_of(key: RequestKey) -> set[tuple[Cause, int]]:
         if name == _COOKIE:
             parts.append((_COOKIE, value.partition("=")[0] if "=" in value else "", value))
         else:
-            parts.append((_HEADER, name, value))
+            parts.append((_HEADER, "x-forwarded-for" if name == PEER else name, value))  # its name in `ignore=`
     for each in filter(None, key.query.split("&")):
         parts.append(("query parameter", name_in_query(each) if "=" in each else "", each))
     return {(Cause(kind, name[:_LONGEST_NAME]), hash(value)) for kind, name, value in parts[:_MOST_PARTS]}

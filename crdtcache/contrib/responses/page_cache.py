@@ -3,8 +3,9 @@
 Only a page passes from one request to another. Any other answer, and any error, stays with the request that got it, and
 those that have waited for it run the route themselves.
 
-A page that has read its client's address records a digest of it. A client with another address then looks a second
-time, under a key that holds the address. So the first request needs no knowledge of what the route will read.
+A page records the inputs that it has read and that its key leaves out, such as the client's address. A request that
+differs in them looks again, under a key that holds them. So the first request needs no knowledge of what the route will
+read. The page under that key may have read further inputs, so this can repeat.
 """
 
 from __future__ import annotations
@@ -93,8 +94,8 @@ class PageCache:
         """The page for `visit`. None if it has an answer of its own instead. Raises what its route raises."""
         visit.join_transactions()
         page = self._look_up(key, visit)
-        if _is_for_another_address(page, key):
-            key = key.with_address()
+        while page is not None and not _suits(page, key):
+            key = key.with_inputs(page.inputs)
             page = None if visit.has_run else self._look_up(key, visit)
         if not (visit.has_run or self._may_serve(page)):
             page = None
@@ -106,8 +107,8 @@ class PageCache:
         """As `get`, in trio or asyncio."""
         visit.join_transactions()
         page = await self._alook_up(key, visit)
-        if _is_for_another_address(page, key):
-            key = key.with_address()
+        while page is not None and not _suits(page, key):
+            key = key.with_inputs(page.inputs)
             page = None if visit.has_run else await self._alook_up(key, visit)
         if not (visit.has_run or self._may_serve(page)):
             page = None
@@ -160,9 +161,10 @@ class PageCache:
         visit.unstored_result, partition_ms = self._shown.tie_page()
         if visit.unstored_result:
             return None
-        address = key.address_digest() if visit.has_read_address else ""
+        inputs = sorted(filter(visit.rule.counts_if_read, {*visit.inputs, *page.varies_by()}))
+        page = page._replace(inputs=inputs, inputs_digest=key.digest_of_inputs(inputs) if inputs else "")
         page = page.completed(visit.rule) if page.is_rendered else page
-        return page._replace(made_s=self._internals.now(), address=address, partition_ms=partition_ms)
+        return page._replace(made_s=self._internals.now(), partition_ms=partition_ms)
 
     def _outcome(self, key: RequestKey, visit: Visit, page: Page | None) -> Page | None:
         if visit.refusal is not None:
@@ -180,5 +182,5 @@ class PageCache:
             self.warn_once(report, f"the route {self._name} rarely hits, because {report}")
 
 
-def _is_for_another_address(page: Page | None, key: RequestKey) -> bool:
-    return page is not None and bool(page.address) and page.address != key.address_digest()
+def _suits(page: Page, key: RequestKey) -> bool:
+    return not page.inputs or page.inputs_digest == key.digest_of_inputs(page.inputs)

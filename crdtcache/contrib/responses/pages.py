@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from werkzeug.http import parse_dict_header, parse_etags, parse_list_header, unquote_etag
@@ -10,6 +10,7 @@ from werkzeug.http import parse_dict_header, parse_etags, parse_list_header, unq
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule, digest_of
 
 #: No purge reaches a browser or a proxy. So the first must ask each time, and the second must keep no copy.
+#: An answer gets it last of all, so that it displaces no default of a hook or middleware.
 ASK_EACH_TIME: Final = ("cache-control", "private, no-cache")
 _FORBIDDING: Final = frozenset({"private", "no-store", "no-cache"})
 _ABOUT_THE_BODY: Final = ("content-length", "content-type", "content-encoding")
@@ -29,8 +30,9 @@ class Page(NamedTuple):
     is_rendered: bool = True
     #: When it was rendered, in Unix seconds.
     made_s: float = 0.0
-    #: If the route has read its client's address: `RequestKey.address_digest`. The page then suits no other address.
-    address: str = ""
+    #: The inputs that the route has read and that its key leaves out, and their `RequestKey.digest_of_inputs`.
+    inputs: Sequence[str] = ()
+    inputs_digest: str = ""
     #: The shortest `partition_ttl` of the cached results that it shows, or 0.
     partition_ms: int = 0
 
@@ -42,16 +44,20 @@ class Page(NamedTuple):
         """What the route has done that keeps this page from other requests, or ""."""
         if self.header("set-cookie"):
             return "sets a cookie"
-        if forbidding := _FORBIDDING.intersection(parse_dict_header(self.header("cache-control").lower())):
+        directives = parse_dict_header(self.header("cache-control").lower())
+        if forbidding := _FORBIDDING.intersection(directives):
             return f"sends Cache-Control: {min(forbidding)}"
+        if not (directives.get("s-maxage", "1") or "").strip("0"):
+            return "sends Cache-Control: s-maxage=0"
         if self.header("content-encoding") and not rule.holds("accept-encoding"):
             return "compresses its body, which is better left to middleware"
-        for name in self._varies_by():
+        for name in self.varies_by():
             if name == "*" or not rule.holds(name):
                 return f"varies by the header {name!r}, which its key lacks"
         return ""
 
-    def _varies_by(self) -> list[str]:
+    def varies_by(self) -> list[str]:
+        """The names in its header `Vary`."""
         return list(parse_list_header(self.header("vary").lower()))
 
     def completed(self, rule: KeyRule) -> Page:
@@ -60,12 +66,10 @@ class Page(NamedTuple):
         if not self.header("etag"):
             content = ascii(self.header("content-type")).encode() + self.body
             headers.append(("etag", f'W/"{digest_of(content)}"'))  # weak, because middleware may compress the body
-        if not self.header("cache-control"):
-            headers.append(ASK_EACH_TIME)
-        if rule.vary:
+        if rule.announced:
             # One line, because middleware that adds a name reads only the first.
             headers = [header for header in headers if header[0] != "vary"]
-            headers.append(("vary", ", ".join(sorted({*rule.vary, *self._varies_by()}))))
+            headers.append(("vary", ", ".join(sorted({*rule.announced, *self.varies_by()}))))
         return self._replace(headers=headers)
 
     def answering(self, if_none_match: str | None) -> Page:

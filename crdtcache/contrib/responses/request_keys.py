@@ -21,6 +21,7 @@ from crdtcache.contrib.responses import known_names
 from crdtcache.core.entry import pack
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.loading.keys.call_keys import item_for
+from crdtcache.loading.routes.request_reads import ALL_HEADERS
 from crdtcache.values.format import encode_tree
 from crdtcache.values.registry import learning_classes
 
@@ -30,8 +31,11 @@ Headers: TypeAlias = list[tuple[str, str]]
 SESSION: Final = "session"
 """In `ignore=`, the name of the session. It is also the usual name of its cookie."""
 
-#: Part of each digest. Release 0.9.0 had none, so it neither reads these pages nor has its own served.
-_FORMAT: Final = 2
+PEER: Final = ":peer"
+"""Among the names of headers, it stands for the address of the connection."""
+
+#: Part of each digest. Releases up to 0.10.0 shared pages too widely, so their pages are not served.
+_FORMAT: Final = 3
 _HEADER_NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 _IGNORED_NAME: Final = re.compile(r"(?!\*+$)[^\s,;=&]+")
 #: Parsers disagree on where a cookie with other characters ends, so such a one might hide a second cookie.
@@ -50,8 +54,8 @@ class RequestKey(NamedTuple):
     arguments: list[tuple[str, object]]
     #: The content of the session. One that is kept on the server can change its user under the same cookie.
     session: str
-    #: The headers with the client's address. They are no part of the digest.
-    address: Headers
+    #: The inputs that only a default leaves out, and no option. They count for a page that reads them.
+    left_out: Headers
 
     def digest(self, tags: Collection[str] = ()) -> str:
         """Text that is equal on all hosts, and that shows no credential."""
@@ -61,20 +65,35 @@ class RequestKey(NamedTuple):
         except UnicodeEncodeError:  # a path or tag with a lone surrogate
             return digest_of(ascii((parts, sorted(map(str, tags)))).encode())
 
-    def address_digest(self) -> str:
-        """As `digest`, for the client's address alone."""
-        return digest_of(ascii(sorted(self.address)).encode())
+    def digest_of_inputs(self, names: Collection[str]) -> str:
+        """As `digest`, for the inputs in `left_out` that have these names."""
+        return digest_of(ascii(self._inputs(names)).encode())
 
-    def with_address(self) -> RequestKey:
-        """The key of a page that suits only clients with this address."""
-        return self._replace(headers=[*self.headers, ("", ""), *sorted(self.address)])
+    def with_inputs(self, names: Collection[str]) -> RequestKey:
+        """The key of a page that suits only requests which also agree in these inputs."""
+        inputs = [(name.partition("=")[0], value) for name, value in self._inputs(names)]
+        return self._replace(headers=[*self.headers, ("", ""), *inputs])
+
+    def _inputs(self, names: Collection[str]) -> Headers:
+        return sorted((each for each in self.left_out if _is_among(each[0], names)), key=itemgetter(0))
+
+
+def cookie_input(name: str) -> str:
+    """What stands for one cookie among the names of headers."""
+    return f"cookie={name}"
+
+
+def _is_among(name: str, names: Collection[str]) -> bool:
+    """Whether `names` has the input `name`, or all of its kind."""
+    return name in names or name.partition("=")[0] in names or (ALL_HEADERS in names and name != PEER)
 
 
 class KeyRule:
     """Selects the headers, cookies and query parameters that tell the pages of one route apart.
 
     `vary` and `ignore` are the route's options, the latter without the names of the function's own parameters.
-    `ignored_query` has further query parameters, and `credentials` further headers that name a user.
+    `ignored_query` has further query parameters, and `credentials` further headers that name a user. `declared` has
+    the inputs that the framework reads for the route. They count unless `ignore` names them.
     """
 
     def __init__(
@@ -83,9 +102,12 @@ class KeyRule:
         ignore: Collection[str],
         ignored_query: Collection[str] = (),
         credentials: Collection[str] = (),
+        declared: Collection[str] = (),
     ) -> None:
         self._credentials = frozenset(credentials)
-        self.vary = None if vary is None else sorted({name.lower() for name in vary})
+        self.vary = vary
+        named = {cookie_input(name) if known_names.is_neutral_cookie(name) else name.lower() for name in vary or ()}
+        self._named = frozenset({*named, *declared})
         self.ignore = frozenset(ignore)
         #: Whether no option has left anything out.
         self.is_default = vary is None and not ignore and not ignored_query
@@ -94,7 +116,11 @@ class KeyRule:
         self._fits = known_names.matcher(ignore)
         self._ignored_query = frozenset(ignored_query)
         self.holds: Callable[[str], bool] = functools.lru_cache(_MOST_HEADER_NAMES)(self._holds)
-        if both := sorted(filter(self.ignores_header, self.vary or ())):
+        self.counts_if_read: Callable[[str], bool] = functools.lru_cache(_MOST_HEADER_NAMES)(self._counts_if_read)
+        headers = {name.partition("=")[0] for name in self._named} - {ALL_HEADERS}
+        #: The names for the header `Vary` of a page.
+        self.announced = [] if vary is None else list(filter(self.holds, headers))
+        if both := sorted(filter(self.ignores_header, named)):
             raise ConfigError(f"vary= names the header {both[0]!r}, and ignore= leaves it out")
 
     def _is_credential(self, name: str) -> bool:
@@ -124,36 +150,51 @@ class KeyRule:
         """Whether the header with this lower-case name is part of the key."""
         if self.ignores_header(name):
             return False
-        if self._is_credential(name):
+        if self._is_credential(name) or _is_among(name, self._named):
             return True
-        if self.vary is not None:
-            return name in self.vary
-        return not (known_names.is_neutral_header(name) or name in known_names.ADDRESS_HEADERS)
+        return self.vary is None and not (known_names.is_neutral_header(name) or name in known_names.ADDRESS_HEADERS)
 
-    def headers(self, headers: Headers, session_cookie: str = SESSION) -> tuple[Headers, Headers]:
-        """The parts of `headers` that are in the key, and those with the client's address, which a page may read."""
+    def _counts_if_read(self, name: str) -> bool:
+        """Whether `RequestKey.left_out` can have this input, or a part of it."""
+        if name.startswith("cookie="):
+            return bool(known_names.is_neutral_cookie(name.partition("=")[2]))
+        if name in (ALL_HEADERS, "cookie", "baggage"):
+            return True
+        if name == PEER:  # servers and middleware replace that address by the one in a proxy's header
+            return self.vary is None and not self.ignores_header("x-forwarded-for")
+        return self.vary is None and not (self.holds(name) or self.ignores_header(name))
+
+    def headers(self, headers: Headers, peer: str, session_cookie: str = SESSION) -> tuple[Headers, Headers]:
+        """The parts of `headers` that are in the key, and `RequestKey.left_out`. `peer` is the connection's address."""
         held: Headers = []
-        address: Headers = []
+        left_out: Headers = [(PEER, peer)]
         for name, value in headers:
             if not self.holds(name):
-                if name in known_names.ADDRESS_HEADERS and self.vary is None and not self.ignores_header(name):
-                    address.append((name, value))
+                if name not in ("cookie", "baggage") and self.counts_if_read(name):
+                    left_out.append((name, value))
                     held += _host_and_scheme(value) if name == "forwarded" else ()
             elif name == "cookie":
-                cookies = [each.lstrip(" ") for each in value.split(";")]
-                held += [(name, each) for each in cookies if self._holds_cookie(each, session_cookie)]
-            elif name == "baggage":
+                self._sort_cookies(value, session_cookie, held, left_out)
+            elif name == "baggage" and not _is_among(name, self._named):
                 held += [(name, each) for each in map(str.strip, value.split(",")) if _holds_baggage(each)]
+                left_out.append((name, value))
             else:
                 held.append((name, value))
         held.sort(key=itemgetter(0))  # only the values of one name keep their order
-        return held, address
+        return held, left_out
 
-    def _holds_cookie(self, cookie: str, session_cookie: str) -> bool:
-        name = cookie.partition("=")[0]
-        if not cookie or (self.ignore and self.ignores_cookie(name, session_cookie)):
-            return False
-        return not (known_names.is_neutral_cookie(name) and _PLAIN_COOKIE.fullmatch(cookie))
+    def _sort_cookies(self, header: str, session_cookie: str, held: Headers, left_out: Headers) -> None:
+        """Add each cookie to one of the two lists, unless `ignore=` names it."""
+        for part in header.split(";"):
+            cookie = part.lstrip(" ")
+            name = cookie.partition("=")[0]
+            if not cookie or (self.ignore and self.ignores_cookie(name, session_cookie)):
+                continue
+            is_neutral = known_names.is_neutral_cookie(name) and _PLAIN_COOKIE.fullmatch(cookie)
+            if is_neutral and not _is_among(cookie_input(name), self._named):
+                left_out.append((cookie_input(name), cookie))
+            else:
+                held.append(("cookie", cookie))
 
     def query(self, query: bytes) -> str:
         """The part of a URL's query that is in the key."""

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
 
-from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_credential_header
+from crdtcache.contrib.responses.input_reads import InputReads
+from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import Page
 from crdtcache.contrib.responses.request_keys import SESSION, Headers, KeyRule
-from crdtcache.loading.routes.request_reads import ALL_HEADERS, RequestReads
 from crdtcache.loading.routes.side_effects import State
 from crdtcache.loading.transactions import tracking
 
 READS_SESSION: Final = "reads the session, which ignore= leaves out of its key; without that, each user has a page"
 STREAMS: Final = "streams its body"
 
-#: The attributes of a request, in either framework, that show the client's address.
-_OF_ADDRESS: Final = frozenset({"client", "remote_addr", "access_route"})
-#: The headers behind other attributes.
+#: The credentials behind attributes of a request.
 _HEADER_OF: Final = {"cookies": "cookie", "authorization": "authorization"}
 
 
@@ -36,7 +34,8 @@ class Visit:
     obstacle = ""
     #: The cached function whose result keeps the page from being stored.
     unstored_result = ""
-    has_read_address = False
+    #: The names of the headers, cookies and addresses that the route has read.
+    inputs: Collection[str] = ()
     #: The seconds since the page that answers this request was rendered.
     age_s = 0
     session_cookie = SESSION
@@ -76,6 +75,10 @@ class Visit:
         """Whether `error` is an HTTP error below 500."""
         raise NotImplementedError
 
+    def input_reads(self) -> InputReads:
+        """What notices the reads of this framework's request."""
+        raise NotImplementedError
+
     def watching_session(self) -> AbstractContextManager[None]:
         """A block that sets `obstacle` if the code in it reads the session, or what a hook may have taken from it."""
         raise NotImplementedError
@@ -84,9 +87,10 @@ class Visit:
     def _running(self) -> Iterator[None]:
         self.has_run = True
         before = self.state()
-        reads = RequestReads(self.request)
+        reads = self.input_reads()
+        ignores_session = self.rule.ignores_session(self.session_cookie)
         try:
-            with self.watching_session() if self.rule.ignores_session(self.session_cookie) else nullcontext():
+            with reads.watching(), self.watching_session() if ignores_session else nullcontext():
                 yield
         except Exception as error:
             if not self.is_refusal(error):
@@ -98,10 +102,9 @@ class Visit:
             if value != before[effect]:
                 self.obstacle = effect
 
-    def _note_reads(self, reads: RequestReads) -> None:
-        attributes, headers = reads.attributes(), reads.headers()
-        self.has_read_address = bool(attributes & _OF_ADDRESS or headers & {*ADDRESS_HEADERS, ALL_HEADERS})
-        headers.update(_HEADER_OF[name] for name in attributes & _HEADER_OF.keys())
+    def _note_reads(self, reads: InputReads) -> None:
+        self.inputs = reads.names
+        headers = reads.names | {_HEADER_OF[name] for name in reads.attributes & _HEADER_OF.keys()}
         for name in sorted(filter(is_credential_header, headers)):
             if not (self.obstacle or self.rule.holds(name)):
                 self.obstacle = f"reads the header {name!r}, which ignore= leaves out of its key"

@@ -20,7 +20,7 @@ PARTS: Final = (
 """The attributes, in either framework, that differ between requests for one path."""
 
 ALL_HEADERS: Final = "*"
-"""Stands for the name of a header if code has iterated over all of them."""
+"""Stands for the name of a header if code has read them in another way than by name."""
 
 _READS: Final = "_crdtcache_reads"
 
@@ -80,13 +80,12 @@ def _counting_headers(kind: Any) -> type:
 
         return read
 
-    def whole(method: str) -> Callable[..., Any]:
-        def read(headers: object, *args: Any, **kwargs: Any) -> Any:
-            vars(headers).get(_READS, Counter())[ALL_HEADERS] += 1
-            return getattr(kind, method)(headers, *args, **kwargs)
+    def attribute(headers: object, name: str) -> Any:
+        # The object's own data is the source of all headers, whichever method has asked for it.
+        own = kind.__getattribute__(headers, "__dict__")
+        if name in own and _READS in own:
+            own[_READS][ALL_HEADERS] += 1
+        return kind.__getattribute__(headers, name)
 
-        return read
-
-    methods = {name: by_name(name) for name in ("__getitem__", "get", "getlist")}
-    methods |= {name: whole(name) for name in ("__iter__", "items", "values")}
-    return type(kind.__name__, (kind,), {**methods, "__slots__": ()})
+    methods = {name: by_name(name) for name in ("__getitem__", "__contains__", "get", "getlist")}
+    return type(kind.__name__, (kind,), {**methods, "__getattribute__": attribute, "__slots__": ()})

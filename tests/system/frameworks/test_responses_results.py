@@ -8,6 +8,7 @@ import flask
 import httpx
 import pytest
 from fastapi import Depends, FastAPI
+from fastapi.concurrency import run_in_threadpool
 from fastapi.testclient import TestClient
 
 from crdtcache import ConfigError, Node
@@ -320,3 +321,44 @@ def test_a_worker_ends_its_page_when_another_changes_a_result(serve, key):
             CHANGES[name](theirs)
             eventually(lambda: ours.price.peek("tea") != database["tea"] - 1)
             assert shown(web)[0] == database["tea"], name
+
+
+def after_middleware(read, cache, **options):
+    """An API whose page shows what its middleware has read."""
+    found = []
+    web = api_with(lambda: found[-1], cache, **options)
+
+    @web.app.middleware("http")
+    async def load(request, call_next):
+        found.append(await run_in_threadpool(read))
+        return await call_next(request)
+
+    return web
+
+
+def after_hook_with_added_tags(read, cache, tags):
+    app = flask_app(cached_view(cache)(lambda: cache.add_tags(*tags) or flask.g.found))
+    app.before_request(lambda: setattr(flask.g, "found", read()))
+    return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://site.test")
+
+
+@pytest.mark.parametrize("serve", [after_hook, after_dependency, after_middleware, after_hook_with_added_tags])
+@pytest.mark.parametrize("writer", [0, 1])
+def test_the_tags_of_a_page_count_from_the_start_of_its_request(serve, writer):
+    names = ["old"]
+
+    def read_and_get_overtaken():
+        found = names[-1:]
+        if found == ["old"]:
+            names.append("new")
+            cluster[writer].invalidate_tags("name")
+            assert cluster.converged()
+        return found
+
+    with LocalCluster(2) as cluster:
+        cluster.clock.tick(5)
+        web = serve(read_and_get_overtaken, cluster[0], tags=["name"])
+        assert web.get("/").json() == ["old"]
+        cluster.clock.tick(1)  # `add_tags` distrusts a tag that another host has just changed
+        assert web.get("/").json() == ["new"]
+        assert statuses(web) == [HIT, HIT]

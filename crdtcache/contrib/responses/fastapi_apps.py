@@ -1,0 +1,66 @@
+"""Acts outside of all middleware of an app: notes the start of a request, and gives a page its default Cache-Control.
+
+Middleware often sets `no-store` only if an answer has no Cache-Control yet, so the default of a page must come last.
+Starlette has no hook there, and a decorator learns its app only during the first request.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Final
+
+from starlette.applications import Starlette
+from starlette.types import Message, Receive, Scope, Send
+
+from crdtcache.contrib.responses.pages import ASK_EACH_TIME
+from crdtcache.process.request_start import note_start
+
+_KEY: Final = "crdtcache.answer"
+_DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
+
+
+class _Answer:
+    """The answer to one request."""
+
+    __slots__ = ("_send", "is_page")
+
+    def __init__(self, send: Send) -> None:
+        self._send = send
+        self.is_page = False
+
+    async def send(self, message: Message) -> None:
+        if self.is_page and message["type"] == "http.response.start":
+            headers = list(message.get("headers", ()))
+            if b"cache-control" not in [name.lower() for name, _ in headers]:
+                headers.append(_DEFAULT)
+            message = {**message, "headers": headers}
+        await self._send(message)
+
+
+@functools.cache
+def follow_apps() -> None:
+    """Wrap the call of each app of Starlette or FastAPI."""
+    call = vars(Starlette)["__call__"]
+
+    @functools.wraps(call)
+    async def outermost(app: Starlette, scope: Scope, receive: Receive, send: Send) -> None:
+        bound = call.__get__(app, type(app))  # a tracer's wrapper learns its instance only by binding
+        if scope["type"] != "http" or _KEY in scope:  # a mounted app
+            await bound(scope, receive, send)
+            return
+        note_start(scope)
+        answer = scope[_KEY] = _Answer(send)
+        try:
+            await bound(scope, receive, answer.send)
+        finally:
+            scope.pop(_KEY, None)
+
+    Starlette.__call__ = outermost
+
+
+def add_default_later(scope: Scope) -> bool:
+    """Give the answer to this request the default of a page when it leaves the app. False if no app is followed."""
+    answer = scope.get(_KEY)
+    if answer is not None:
+        answer.is_page = True
+    return answer is not None

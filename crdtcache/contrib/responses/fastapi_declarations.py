@@ -1,0 +1,81 @@
+"""Finds the headers and cookies that a route and its dependencies declare, which may fill `request.state`.
+
+Decision: FastAPI itself is asked, by letting it look for its parameters in a request that has none. Models, aliases and
+underscores then count as they do in its release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, get_args
+
+from fastapi.dependencies.utils import request_params_to_args
+from fastapi.security import APIKeyCookie, APIKeyHeader
+from starlette.datastructures import Headers
+
+from crdtcache.contrib.responses.request_keys import KeyRule, cookie_input
+from crdtcache.loading.routes.request_reads import ALL_HEADERS
+
+
+class _NoValues(dict[str, str]):
+    """An empty part of a request, which notes the names that are looked up."""
+
+    def __init__(self) -> None:
+        self.asked: set[str] = set()
+
+    def __contains__(self, key: object) -> bool:
+        self.asked.add(str(key))
+        return False
+
+    def get(self, key: str, default: Any = None) -> Any:
+        self.asked.add(key)
+        return default
+
+    def getlist(self, key: str) -> list[str]:
+        self.asked.add(key)
+        return []
+
+
+class _NoHeaders(_NoValues, Headers):
+    """FastAPI converts underscores only for this class."""
+
+    _list = ()
+
+
+def rule_for(rule: KeyRule, routes: Iterable[Any], ignored_query: list[str]) -> KeyRule:
+    """`rule` with what `routes` declare. The header of a security scheme is a credential."""
+    credentials = []
+    declared: set[str] = set()
+    for dependant in (each for route in routes for each in _with_dependencies(route.dependant)):
+        if isinstance(dependant.call, APIKeyHeader):
+            credentials.append(dependant.call.model.name.lower())
+        elif isinstance(dependant.call, APIKeyCookie):
+            declared.add(cookie_input(dependant.call.model.name))
+        headers = _names(dependant.header_params, _NoHeaders())
+        declared.update([ALL_HEADERS] if headers is None else map(str.lower, headers))
+        cookies = _names(dependant.cookie_params, _NoValues())
+        declared.update(["cookie"] if cookies is None else map(cookie_input, cookies))
+    return KeyRule(rule.vary, rule.ignore, ignored_query, credentials, declared)
+
+
+def _with_dependencies(dependant: Any) -> Iterator[Any]:
+    yield dependant
+    for dependency in dependant.dependencies:
+        yield from _with_dependencies(dependency)
+
+
+def _names(fields: list[Any], empty: _NoValues) -> set[str] | None:
+    """The names under which FastAPI looks for `fields`. None if they may take any."""
+    if any(_takes_extras(field.field_info.annotation) for field in fields):
+        return None
+    try:
+        request_params_to_args(fields, empty)
+    except Exception:  # noqa: BLE001 - a validator of the application may raise anything
+        return None
+    return None if fields and not empty.asked else empty.asked
+
+
+def _takes_extras(hint: Any) -> bool:
+    if isinstance(hint, type) and vars(hint).get("model_config", {}).get("extra") == "allow":
+        return True
+    return any(map(_takes_extras, get_args(hint)))

@@ -1,0 +1,123 @@
+"""Notices which headers, cookies and addresses a route reads while it renders a page.
+
+Decision: reads are noticed at their source. For the time of a miss, the request has watched copies of its WSGI environ
+or ASGI scope, and of its cookies. A lookup by name counts for that name. Any other use counts for all that they hold.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from crdtcache.contrib.responses.known_names import is_neutral_header
+from crdtcache.contrib.responses.request_keys import PEER, cookie_input
+from crdtcache.loading.routes.request_reads import ALL_HEADERS, RequestReads
+
+_BY_NAME: Final = ("__getitem__", "__contains__", "get", "getlist", "pop", "setdefault")
+_NOT_READING: Final = frozenset({"__class__", "__dict__", "update", *_BY_NAME})
+_OPERATORS: Final = ("__iter__", "__reversed__", "__len__", "__repr__", "__eq__", "__ne__", "__or__", "__ror__")
+#: A request keeps what it has parsed, perhaps for a hook. Other attributes than these are named like their header.
+_BEHIND_ATTRIBUTE: Final = {
+    "remote_addr": (PEER,),
+    "access_route": (PEER, "x-forwarded-for"),
+    "accept_encodings": ("accept-encoding",),
+}
+_IN_SOURCE: Final = {"REMOTE_ADDR": PEER, "REMOTE_HOST": PEER, "client": PEER, "headers": ALL_HEADERS}
+
+
+class InputReads:
+    """The inputs that a route has read. `source` and `cookies` name the attributes in which `request` keeps those."""
+
+    def __init__(self, request: Any, source: str, cookies: str) -> None:
+        self._request = request
+        self._source = source
+        self._cookies = cookies
+        #: The names, as `RequestKey.left_out` has them. "cookie" stands for all cookies.
+        self.names: set[str] = set()
+        #: The attributes of the request that were read.
+        self.attributes: set[str] = set()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Note the reads in this block."""
+        request = self._request
+        _ = request.cookies  # parsing them reads the whole header
+        reads = RequestReads(request)
+        with (
+            _watched(request, self._source, self._note_source),
+            _watched(request, self._cookies, self._note_cookie),
+        ):
+            yield
+        self.attributes = reads.attributes()
+        self.names |= reads.headers()
+        for attribute in self.attributes:
+            self.names.update(_BEHIND_ATTRIBUTE.get(attribute, ()))
+            if is_neutral_header(header := attribute.replace("_", "-")):
+                self.names.add(header)
+
+    def _note_source(self, key: str | None) -> None:
+        if key is None:
+            self.names.update((ALL_HEADERS, PEER))
+        elif key in _IN_SOURCE:
+            self.names.add(_IN_SOURCE[key])
+        elif key.startswith("HTTP_"):
+            self.names.add(key.removeprefix("HTTP_").lower().replace("_", "-"))
+
+    def _note_cookie(self, name: str | None) -> None:
+        self.names.add("cookie" if name is None else cookie_input(name))
+
+
+@contextmanager
+def _watched(request: object, attribute: str, note: Callable[[str | None], None]) -> Iterator[None]:
+    """Replace a dict of `request` by a copy that calls `note` with each key that is read, or with None for all."""
+    original = vars(request).get(attribute)
+    if not isinstance(original, dict):
+        note(None)
+        yield
+        return
+    before = dict(dict.items(original))
+    watched: dict[str, object] = dict.__new__(_watching(original.__class__))
+    dict.update(watched, before)
+    vars(watched).update(_note=note)
+    vars(request)[attribute] = watched
+    try:
+        yield
+    finally:
+        vars(request)[attribute] = original
+        after = dict(dict.items(watched))
+        dict.update(original, {key: value for key, value in after.items() if before.get(key, before) is not value})
+        for key in before.keys() - after.keys():
+            dict.pop(original, key, None)
+
+
+@functools.lru_cache(maxsize=16)
+def _watching(kind: Any) -> Any:
+    def note(mapping: object, key: str | None) -> None:
+        if "_note" in vars(mapping):  # a copy of it is not watched
+            vars(mapping)["_note"](key)
+
+    def by_name(method: str) -> Callable[..., object]:
+        def read(mapping: object, key: object, *args: object, **kwargs: object) -> object:
+            note(mapping, str(key))
+            return getattr(kind, method)(mapping, key, *args, **kwargs)
+
+        return read
+
+    def whole(method: str) -> Callable[..., object]:
+        def read(mapping: object, *args: object) -> object:
+            note(mapping, None)
+            return getattr(kind, method)(mapping, *args)
+
+        return read
+
+    def attribute(mapping: object, name: str) -> object:
+        found = kind.__getattribute__(mapping, name)
+        if name not in _NOT_READING:
+            note(mapping, None)
+        return found
+
+    methods = {name: by_name(name) for name in _BY_NAME if hasattr(kind, name)}
+    methods |= {name: whole(name) for name in _OPERATORS}
+    return type(kind.__name__, (kind,), {**methods, "__getattribute__": attribute, "__hash__": kind.__hash__})
