@@ -89,7 +89,7 @@ def test_a_mass_delete_stays_close_to_the_other_host() -> None:
 def test_a_burst_of_a_request_waits_for_nobody() -> None:
     with hosts() as sim:
         sim.fault("pause", "eu-2", 10)
-        assert seconds_of(sim, lambda cache: cache.set_many(dict.fromkeys(KEYS[: 7 * STEP], 1))) < 0.1
+        assert seconds_of(sim, lambda cache: cache.set_many(dict.fromkeys(KEYS[: 14 * STEP], 1))) < 0.1
 
 
 @pytest.mark.parametrize("fault", ["crash", "power", "pause", "cut", "choke"])
@@ -132,7 +132,7 @@ def test_awaited_writes_let_their_loop_go_on() -> None:
     with hosts() as sim:
         sim.fault("throttle", "eu-2", 100, by=2 * SLOW_LINK)
         assert sim.call(longest_stall, at="eu-1") < 0.05
-        assert sim.call(len, at="eu-2") >= len(KEYS) - 10 * STEP
+        assert sim.call(len, at="eu-2") >= len(KEYS) - 18 * STEP
 
 
 def test_a_request_is_confirmed_beside_a_job() -> None:

@@ -32,9 +32,11 @@ from crdtcache.process.wait import Waiters, now
 WRITE_COST: Final = 2_048
 """The cost of a write is this plus the bytes of its value. A replica spends about as long on each of the two."""
 
-_STEP: Final = 512 * WRITE_COST  # the cost from one checkpoint to the next
-_BURST_STEPS: Final = 8  # a writer may get this far ahead before its first wait, so no ordinary request waits
-_STEADY_STEPS: Final = 3  # from then on this far, because a request's write may have to follow that much
+_STEP: Final = 256 * WRITE_COST  # the cost from one checkpoint to the next
+_BURST_STEPS: Final = 16  # a writer may get this far ahead before its first wait, so no ordinary request waits
+# From then on it may be ahead by what the region takes in this time, because a request's write may have to follow it.
+_BACKLOG_S: Final = 0.02
+_LEAST_STEPS: Final = 3  # one each for the writer, its replica and the other hosts to work on
 _STEADY_S: Final = 1.0  # a writer may burst again when it has not waited for this long
 _STEPS_OF_A_QUEUE: Final = 2 * _BURST_STEPS
 _LOOP_STEPS: Final = 2  # plain calls in an event loop leave the wait to an awaited call for this long
@@ -71,7 +73,9 @@ class WriteWindow:
         self._open: deque[_Checkpoint] = deque()
         self._checked = 0  # the position of the last checkpoint
         self._confirmed = 0
-        self._bulk_until_s = 0.0
+        # The time and `_confirmed` at the latest checkpoints, which give the rate of the region.
+        self._history: deque[tuple[float, int]] = deque(maxlen=_BURST_STEPS)
+        self._bulk_until_s = 0.0  # until then, a close waits for the writes since the last checkpoint
         self._put_off_at = 0  # the position at which a plain call in an event loop has first skipped `room`, or 0
         self._steady_until_s = 0.0
         self._drains_at_exit = False
@@ -94,6 +98,7 @@ class WriteWindow:
 
     def parts(self, pairs: list[tuple[Key, Value]], most: int) -> Iterator[list[tuple[Key, Value]]]:
         """Yield `pairs` in parts of up to `most`. The caller writes each, and is then paced."""
+        most = min(most, self.step // WRITE_COST + 1)
         start = 0
         while part := pairs[start : start + most]:
             while (cost := _cost_of(part)) > 2 * self.step and len(part) > 1:
@@ -130,12 +135,22 @@ class WriteWindow:
 
     def _pass_checkpoint(self) -> StepsTo[None]:
         self._add_checkpoint(is_last=False)
-        steps = _STEADY_STEPS if now() < self._steady_until_s else _BURST_STEPS
-        goal = self._checked - steps * self.step
+        goal = self._checked - self._size()
         if not self._is_confirmed(goal):
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
             self._steady_until_s = now() + _STEADY_S
         self._bulk_until_s = now() + _STEADY_S
+
+    def _size(self) -> int:
+        """By how much the writer may be ahead now."""
+        at_s = now()
+        self._history.append((at_s, self._confirmed))
+        most = _BURST_STEPS * self.step
+        if at_s >= self._steady_until_s:
+            return most
+        since_s, earlier = self._history[0]
+        rate = (self._confirmed - earlier) / max(at_s - since_s, _BACKLOG_S)
+        return min(most, max(_LEAST_STEPS * self.step, int(rate * _BACKLOG_S)))
 
     def _add_checkpoint(self, *, is_last: bool) -> None:
         position = self._checked = self.written
