@@ -1,9 +1,11 @@
-"""Bulk writers at each entry point, while their replica stands still. They wait or are refused, and lose nothing."""
+"""Bulk writers at each entry point, while their replica is silent or slow. No accepted write is lost."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -11,7 +13,7 @@ import pytest
 from crdtcache import NoAnswer
 from crdtcache.followers.protocol import near_cache
 from crdtcache.timeouts import TIMEOUTS
-from tests.system.followers.support import Worker, following
+from tests.system.followers.support import Worker, distant, following
 from tests.system.server.support import Peer, port_of
 
 QUEUE_BYTES = 200_000
@@ -83,3 +85,17 @@ def test_a_full_queue_refuses_further_writes_and_keeps_the_earlier_ones(replica,
         assert node.wait_replicated(timeout=30)
         assert replica("sorted(cache)") == sorted(accepted)
         assert len(accepted) > 250
+
+
+def test_the_exit_of_a_job_waits_for_a_slow_link(replica, host):
+    job = """if True:
+        import os, sys, crdtcache
+        cache = crdtcache.Node([sys.argv[1]], follow=True, close_timeout=0.05).start()
+        assert cache.wait_ready(20)
+        cache.set_many({number: os.urandom(100) for number in range(3_000)})
+    """
+    with distant(replica.address, 0, bits_per_second=2e6) as address:
+        command = [sys.executable, "-c", job, address]
+        ended = subprocess.run(command, env={"TMPDIR": str(host)}, capture_output=True, check=True, timeout=60)
+        assert replica("len(cache)") == 3_000
+    assert b"unsent" not in ended.stderr
