@@ -10,6 +10,7 @@ import pytest
 
 from crdtcache.cache.state import write_window
 from crdtcache.contrib._shared.internals import Internals
+from crdtcache.contrib._shared.request_writes import Writes
 from crdtcache.followers.protocol import near_cache
 from crdtcache.testing import Simulation, sleep
 
@@ -132,7 +133,21 @@ def test_awaited_writes_let_their_loop_go_on() -> None:
     with hosts() as sim:
         sim.fault("throttle", "eu-2", 100, by=2 * SLOW_LINK)
         assert sim.call(longest_stall, at="eu-1") < 0.05
-        assert sim.call(len, at="eu-2") >= len(KEYS) - 18 * STEP
+        assert sim.call(len, at="eu-2") >= len(KEYS) - 26 * STEP
+
+
+def test_requests_pass_a_job_of_their_own_process_that_waits() -> None:
+    def serve_requests(cache) -> None:
+        for number in range(3 * STEP):
+            with Writes({}, lambda: [cache], 1):
+                cache.set("visit", number)
+
+    with hosts() as sim:
+        sim.fault("pause", "eu-2", 10)
+        sim.request(set_many, at="eu-1")
+        sleep(0.5)
+        assert seconds_of(sim, serve_requests) < 0.1
+        assert sim.call(len, at="eu-1") < len(KEYS)
 
 
 def test_a_request_is_confirmed_beside_a_job() -> None:

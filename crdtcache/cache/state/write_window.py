@@ -2,11 +2,11 @@
 
 The rule is "write window" (W13). It is the same for a worker and for an embedded replica.
 
-    confirmed       checkpoint      checkpoint      written
+    confirmed        marker          marker         written
     ----|---------------|---------------|--------------|---->  the cost of all writes of this process
 
-At each checkpoint the writer asks whether the region has taken its writes so far (`ClusterView.intake`), and goes on.
-It waits only for an earlier checkpoint, so the writer, its replica and the other hosts all work at the same time.
+At each marker the writer asks whether the region has taken its writes so far (`ClusterView.intake`), and goes on.
+It waits only for an earlier marker, so the writer, its replica and the other hosts all work at the same time.
 
 Decision: one window from end to end, at the writer. Refused: a limit on each queue on the way. These would all run
 full, and a request's write would wait behind them in the sockets.
@@ -24,6 +24,7 @@ from crdtcache.cache.interfaces.cluster_view import ClusterView
 from crdtcache.core.entry import Key, Value
 from crdtcache.core.table.budget import weights
 from crdtcache.core.waits import Wait, cancel
+from crdtcache.process import request_scope
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.exit_hooks import at_exit, not_at_exit
 from crdtcache.process.steps import Poll, StepsTo, block
@@ -32,19 +33,21 @@ from crdtcache.process.wait import Waiters, now
 WRITE_COST: Final = 2_048
 """The cost of a write is this plus the bytes of its value. A replica spends about as long on each of the two."""
 
-_STEP: Final = 256 * WRITE_COST  # the cost from one checkpoint to the next
+_STEP: Final = 256 * WRITE_COST  # the cost from one marker to the next
 _BURST_STEPS: Final = 16  # a writer may get this far ahead before its first wait, so no ordinary request waits
 # From then on it may be ahead by what the region takes in this time, because a request's write may have to follow it.
 _BACKLOG_S: Final = 0.02
 _LEAST_STEPS: Final = 3  # one each for the writer, its replica and the other hosts to work on
 _STEADY_S: Final = 1.0  # a writer may burst again when it has not waited for this long
+_MOST_STEPS: Final = 24  # beyond this, all callers of the process wait
 _STEPS_OF_A_QUEUE: Final = 2 * _BURST_STEPS
 _LOOP_STEPS: Final = 2  # plain calls in an event loop leave the wait to an awaited call for this long
 
 
-class _Checkpoint(NamedTuple):
+class _Marker(NamedTuple):
     position: int
     intake: Wait[object]
+    request: object  # the scope of the web request whose write has reached it, or None
 
 
 def _cost_of(pairs: list[tuple[Key, Value]]) -> int:
@@ -56,7 +59,7 @@ class WriteWindow:
 
     `cluster` returns None while the node does not run. `can_wait`: as in `NodeState`.
 
-    There is no lock, which a fork or a signal handler could find taken. A race costs at most one more checkpoint.
+    There is no lock, which a fork or a signal handler could find taken. A race costs at most one more marker.
     """
 
     def __init__(
@@ -70,15 +73,15 @@ class WriteWindow:
         self._waiters = waiters
         self._cluster = cluster
         self._can_wait = can_wait
-        self._open: deque[_Checkpoint] = deque()
-        self._checked = 0  # the position of the last checkpoint
+        self._open: deque[_Marker] = deque()
+        self._marked = 0  # the position of the last marker
         self._confirmed = 0
-        # The time and `_confirmed` at the latest checkpoints, which give the rate of the region.
+        # The time and `_confirmed` at the latest markers, which give the rate of the region.
         self._history: deque[tuple[float, int]] = deque(maxlen=_BURST_STEPS)
-        self._bulk_until_s = 0.0  # until then, a close waits for the writes since the last checkpoint
+        self._bulk_until_s = 0.0  # until then, a close waits for the writes since the last marker
         self._put_off_at = 0  # the position at which a plain call in an event loop has first skipped `room`, or 0
         self._steady_until_s = 0.0
-        self._drains_at_exit = False
+        self._has_exit_hook = False
 
     @property
     def is_due(self) -> bool:
@@ -89,11 +92,11 @@ class WriteWindow:
         """Begin anew, after a start, a stop, a fork or a change of role. `queue_bytes` limits a follower's queue."""
         self._open.clear()
         self.step = _STEP if queue_bytes is None else max(1, min(_STEP, queue_bytes // _STEPS_OF_A_QUEUE))
-        self._checked = self._confirmed = self.written
+        self._marked = self._confirmed = self.written
         self.due_at = self.written + self.step
         self._put_off_at = 0
         self._steady_until_s = self._bulk_until_s = 0.0
-        self._drains_at_exit = False
+        self._has_exit_hook = False
         not_at_exit(self._at_exit)
 
     def parts(self, pairs: list[tuple[Key, Value]], most: int) -> Iterator[list[tuple[Key, Value]]]:
@@ -121,25 +124,31 @@ class WriteWindow:
     def room(self) -> StepsTo[None]:
         """Wait while this process is too far ahead.
 
-        Usually only the caller that reaches a checkpoint waits. So a request passes a job of its own process.
+        Usually only the caller that reaches a marker waits. So a request passes a job of its own process.
         """
         self._put_off_at = 0
         while self.is_due:
-            if self.written - self._checked >= self.step:
-                yield from self._pass_checkpoint()
+            if self.written - self._marked >= self.step:
+                yield from self._pass_marker()
                 return
             yield Poll(self._waiters, self._admits_others, inf)
 
     def _admits_others(self) -> bool:
-        return self._is_confirmed(self._checked - _BURST_STEPS * self.step)
+        return self._is_confirmed(self._marked - _MOST_STEPS * self.step)
 
-    def _pass_checkpoint(self) -> StepsTo[None]:
-        self._add_checkpoint(is_last=False)
-        goal = self._checked - self._size()
+    def _pass_marker(self) -> StepsTo[None]:
+        is_bystander = self._is_bystander()
+        self._add_marker(is_last=False)
+        goal = self._marked - (_MOST_STEPS * self.step if is_bystander else self._size())
         if not self._is_confirmed(goal):
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
             self._steady_until_s = now() + _STEADY_S
         self._bulk_until_s = now() + _STEADY_S
+
+    def _is_bystander(self) -> bool:
+        """Whether the caller is a web request that has not filled the window itself."""
+        request = request_scope.current()
+        return request is not None and all(marker.request is not request for marker in tuple(self._open))
 
     def _size(self) -> int:
         """By how much the writer may be ahead now."""
@@ -152,40 +161,40 @@ class WriteWindow:
         rate = (self._confirmed - earlier) / max(at_s - since_s, _BACKLOG_S)
         return min(most, max(_LEAST_STEPS * self.step, int(rate * _BACKLOG_S)))
 
-    def _add_checkpoint(self, *, is_last: bool) -> None:
-        position = self._checked = self.written
+    def _add_marker(self, *, is_last: bool) -> None:
+        position = self._marked = self.written
         if (cluster := self._cluster()) is None:
             return
         intake = cluster.intake(is_last=is_last)
-        self._open.append(_Checkpoint(position, intake))
+        self._open.append(_Marker(position, intake, request_scope.current()))
         intake.step()  # sends the request
-        if not self._drains_at_exit:
-            self._drains_at_exit = True
+        if not self._has_exit_hook:
+            self._has_exit_hook = True
             at_exit(self._at_exit)  # it runs before the hooks of the node's start
 
     def _is_confirmed(self, position: int) -> bool:
-        """Drop the checkpoints that need no more waiting, and return whether they reach `position`."""
-        for checkpoint in tuple(self._open):
-            if not checkpoint.intake.step():
+        """Drop the markers that need no more waiting, and return whether they reach `position`."""
+        for marker in tuple(self._open):
+            if not marker.intake.step():
                 break
-            cancel(checkpoint.intake)
-            self._confirmed = max(self._confirmed, checkpoint.position)
+            cancel(marker.intake)
+            self._confirmed = max(self._confirmed, marker.position)
             with suppress(ValueError):  # another thread was quicker
-                self._open.remove(checkpoint)
+                self._open.remove(marker)
         if not self._open:
-            self._confirmed = self._checked
-        is_overfull = self._checked - self._confirmed > _BURST_STEPS * self.step
-        self.due_at = 0 if is_overfull else self._checked + self.step
+            self._confirmed = self._marked
+        is_overfull = self._marked - self._confirmed > _MOST_STEPS * self.step
+        self.due_at = 0 if is_overfull else self._marked + self.step
         return self._confirmed >= position
 
-    def drain(self) -> StepsTo[None]:
+    def finish(self) -> StepsTo[None]:
         """Before a close without a timeout: if this process is ahead, wait until the region has all its writes."""
-        if now() < self._bulk_until_s or not self._is_confirmed(self._checked):
-            self._add_checkpoint(is_last=True)
-            goal = self._checked
+        if now() < self._bulk_until_s or not self._is_confirmed(self._marked):
+            self._add_marker(is_last=True)
+            goal = self._marked
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
 
     def _at_exit(self) -> None:
         with suppress(SystemExit, KeyboardInterrupt):  # the node must still be closed
             if self._can_wait():
-                block(self.drain())
+                block(self.finish())

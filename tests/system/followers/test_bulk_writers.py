@@ -81,6 +81,8 @@ def test_a_full_queue_refuses_further_writes_and_keeps_the_earlier_ones(replica,
             store()
         assert "LOADING" in str(client.ask("SET", "other", 1))
         node.delete("session")
+        double = node.cached(key="double:{number}", tags=["sums"])(lambda number: 2 * number)
+        assert [*map(double, range(300))] == [*range(0, 600, 2)]
         replica.process.send_signal(signal.SIGCONT)
         assert node.wait_replicated(timeout=30)
         assert replica("sorted(cache)") == sorted(accepted)
