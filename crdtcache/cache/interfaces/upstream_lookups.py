@@ -44,6 +44,10 @@ class UpstreamLookups:
         """Whether a follower has been without an upstream for so long that its queue has no room for a write."""
         return False
 
+    def is_short_of_room(self) -> bool:
+        """Whether a follower without an upstream must keep the rest of its queue for changes, and queues no results."""
+        return False
+
     def lease_ms(self) -> int:
         """The Unix ms until which the entries of the table may be served."""
         return NEVER
