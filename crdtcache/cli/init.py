@@ -79,7 +79,7 @@ def run_init(options: argparse.Namespace) -> int:
     if options.recipe is None:
         write_lines(sys.stdout, lines)
         if len(regions) > 1 and sys.stdout.seekable() and not sys.stdout.isatty():  # it is being saved as one file
-            write_lines(sys.stderr, [f"# {_ONE_LINE}"])
+            _warn(_ONE_LINE)
     else:
         write_lines(sys.stdout, recipes.RECIPES[options.recipe](_service(app, cluster)).splitlines())
         write_lines(sys.stderr, lines)
@@ -96,19 +96,27 @@ def _checked_name(name: str | None) -> str | None:
     return None if name is None else str(_checked("cluster", name))
 
 
+def _warn(text: str) -> None:
+    """Write to stderr, which is seen even if the URLs go into a file. As a comment, it does no harm there either."""
+    write_lines(sys.stderr, [f"# {text}"])
+
+
 def _checked_path(path: str) -> str:
-    if path and not Path(path).is_absolute():
-        raise ConfigError(
-            f"--path {path!r} is relative: give the absolute path on the hosts, such as /var/lib/shop-cache"
-        )
-    return str(_checked("path", path))
+    if path.startswith(("$", "{{")):
+        raise ConfigError(f"--path {path!r} has a placeholder that nothing has replaced")
+    folder = str(_checked("path", path))
+    if not Path(path).is_absolute():
+        _warn(f"--path {path!r} is relative, so all hosts get {folder!r}. For another folder, give its absolute path.")
+    return folder
 
 
 def _checked_region(name: str) -> str:
     if name.lstrip("&?").replace("-", "_") in (*PARAMETERS, *_IN_FRONT):
         raise ConfigError(f"{name}= is a setting, not a region: add it to the printed URL. Name the hosts {_USAGE}")
-    if re.search(r"[\s=&?$]", name):
+    if re.search(r"=|^[&?$]", name):
         raise ConfigError(f"cannot tell the regions from the hosts: give each region as one word, {_USAGE}")
+    if len(name.split()) > 1:
+        _warn(f"{name!r} is taken as the name of one region.")
     return str(_checked("region", name))
 
 
@@ -120,8 +128,8 @@ def _split_at_regions(word: str) -> list[str]:
     """
     if "crdtcache://" in word:
         raise ConfigError(f"a URL is no host: for the cluster of a URL, set {PREFIX}URL")
-    if re.match(r"[^=,;\s]+\s+[^=,;\s]*=", word):  # "us west=a" could be a host and a region, or one region
-        return [word]
+    if re.match(r"[^=,;]+\s[^=,;]*=", word.strip()):  # "us west=a" is one region
+        return [word.strip()]
     return re.split(r"[,;\s](?=[^,;\s=]+=)", word.strip())
 
 

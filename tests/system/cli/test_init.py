@@ -69,6 +69,20 @@ def test_each_run_has_a_new_secret_and_each_name_a_port(init):
     assert first.listen == again.listen != other.listen
 
 
+def test_a_relative_path_is_completed_with_a_warning(init, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    out, error = init("shop a --path cache")
+    assert settings_of(Node.from_url(*urls_in(out))).path == str(tmp_path / "cache")
+    assert f"is relative, so all hosts get {str(tmp_path / 'cache')!r}" in error
+
+
+@pytest.mark.parametrize("region", ["us west", "East US 2", "R&D"])
+def test_a_region_may_have_an_unusual_name(init, region):
+    out, error = init(f"shop eu=a '{region}=b'")
+    assert [Node.from_url(url).region for url in urls_in(out)] == ["eu", region]
+    assert ("the name of one region" in error) == (" " in region)
+
+
 def test_a_port_of_one_host_is_that_of_all(init):
     assert "@a:7000,b:7000/" in init("shop a b:7000").out
 
@@ -83,12 +97,12 @@ def test_a_port_of_one_host_is_that_of_all(init):
         ("shop a us=b", "of all hosts or of none"),
         ("shop eu=a us=a", "a is in the regions eu and us"),
         ("shop a,us=b", "of all hosts or of none"),
-        ("shop eu=a 'us west=b'", "each region as one word"),
+        ("shop eu=a 'us west=b,ap=c'", "each region as one word"),
         ("shop eu=a/us=b", "each region as one word"),
         ("shop eu=a max_bytes=2GB", "max_bytes= is a setting"),
         ("shop 10.0.0.256", "nor an IP address"),
         ("shop a \u2013compose", "nor an IP address"),
-        ("shop a --path cache", "is relative"),
+        ("shop a --path '$DATA/cache'", "placeholder"),
         ("shop crdtcache://:hush@a/shop?region=eu", "a URL is no host"),
         ("shop k3Vq8-example_secret-of-the-tests-Zx91Lm40Q", "seems to hold a secret"),
         ("shop a:http", "is not a number"),
