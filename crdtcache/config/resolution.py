@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, TypeVar
+from urllib.parse import quote
 
 from crdtcache.config.addresses import own_port
 from crdtcache.config.env_and_url import (
@@ -23,6 +24,7 @@ from crdtcache.config.env_and_url import (
     from_url_variable,
     in_variables,
     single_variables,
+    url_doubts,
     url_parts,
     variable_of,
 )
@@ -113,7 +115,11 @@ def resolve(
     is_local = has_url and may_share_machine and _is_of_one_machine(chosen)
     slips: list[Slip] = []
     if not (forced or PRIVATE.items() <= chosen.items()):  # a test run ignores the set-up on purpose
-        slips += _of_url(url_source, chosen, is_local=is_local) if has_url else _of_no_url(url_source, chosen)
+        if has_url:
+            slips += _of_url(url_source, chosen, is_local=is_local)
+            slips += _of_characters(url_source, url or os.environ[url_source])
+        else:
+            slips += _of_no_url(url_source, chosen)
         if url is not None or not is_second_cache:
             slips += _losses(assignments)
         if url is not None and is_local and not is_second_cache:
@@ -191,6 +197,16 @@ def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterat
             "Put single quotes around it, because of its &"
         )
         yield Slip("url", PRESET, text)
+
+
+def _of_characters(source: str, url: str) -> Iterator[Slip]:
+    """An editor may have folded the line, or changed a hyphen."""
+    for name, character in url_doubts(url).items():
+        text = (
+            f"{source} has {character!r} in its {name}, which is taken as it stands. If you mean that character, "
+            f"write it as {quote(character)}"
+        )
+        yield Slip("url", name, text)
 
 
 def _of_hidden_cluster() -> Iterator[Slip]:

@@ -4,14 +4,15 @@ The checks get the parts of the URL before their %xx are decoded. So %xx can exp
 No message quotes a value, which may hold a piece of the secret.
 
 Decision: only a URL with the preset is checked for stray characters. Such a URL comes from `crdtcache init`, which
-escapes them. Other URLs were written by hand, and running clusters may have a space in their name.
+escapes them. What a person may have meant, such as the space of "eu west", only gets a warning, because running
+clusters have such names.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import unquote, unquote_plus
 
@@ -44,6 +45,10 @@ _STRAYS: Final = {
     "a dash or an ellipsis of a word processor": re.compile(f"[{_TYPOGRAPHIC}]"),
     "stray punctuation": re.compile(r"[<>|^{}]|[,;]$"),
 }
+# Spaces between two words, unless an assignment follows them, and a sign inside a word.
+_PERHAPS_MEANT: Final = re.compile(
+    rf"(?<=[^\s/]) +([|{_TYPOGRAPHIC}] +)?(?=[^\s/])(?!\w+=)|(?<=\w)(['\u2019|^{_TYPOGRAPHIC}](?=\w)|\$(?=[a-z]))"
+)
 
 
 def check_escapes(public: str) -> None:
@@ -74,7 +79,7 @@ def _parameters(query: str) -> list[tuple[str, str]]:
 
 def _without_own_assignments(name: str, text: str) -> str:
     """A folder may be named /data/region=eu, and the URL of a store or a port has parameters of its own."""
-    if name == "path":
+    if name in ("path", "tls"):
         return re.sub(r"/[\w-]*(region|zone|cluster|name)=", "/", text)
     if name in ("overflow", "resp", "http"):
         return unquote(text).rpartition("@")[2].partition("?")[0]
@@ -86,13 +91,32 @@ def check_characters(secret: str, hosts: str, cluster: str, query: str) -> None:
     mended = re.sub(f"[{_TYPOGRAPHIC}]", "-", re.sub(rf"\\?[\s{_INVISIBLE}]", "", secret))
     if mended != secret.strip() and has_secret(mended):
         _refuse_strays("secret", secret)
-    _refuse_strays("hosts", ",".join(each.strip() for each in re.split("[,;]", hosts) if each))
-    _refuse_strays("cluster", cluster)
+    _check_hosts(hosts)
+    for name, text in _names(cluster, query):
+        _refuse_strays(name, _PERHAPS_MEANT.sub("", text))
+
+
+def doubtful_characters(cluster: str, query: str) -> dict[str, str]:
+    """The names with a character that `check_characters` has let pass as perhaps meant, each with that character."""
+    return {name: found[0][0] for name, text in _names(cluster, query) if (found := _PERHAPS_MEANT.search(text))}
+
+
+def _names(cluster: str, query: str) -> Iterator[tuple[str, str]]:
+    yield "cluster", cluster
     for name, text in _parameters(query):
         if name in ("region", "zone", "name", "cluster"):
-            _refuse_strays(name, bare_name(text))
+            yield name, bare_name(text)
         elif name == "path":
-            _refuse_strays(name, _new_folders(text))
+            yield name, _new_folders(text)
+
+
+def _check_hosts(hosts: str) -> None:
+    listed = [host for host in split_peers(hosts) if host]
+    _refuse_strays("hosts", ",".join(listed))
+    for words in map(str.split, re.split("[,;]", hosts)):
+        # Spaces may separate hosts. But of the two halves of one address, only one has a port.
+        if len({":" in word for word in words}) > 1:
+            _refuse_strays("hosts", " ".join(words))
     for host in filter(None, split_peers(unquote(hosts))):
         if not is_host(parse(host, "peers")):
             raise ConfigError(f"peers: {host!r} is neither a host's name nor an IP address")

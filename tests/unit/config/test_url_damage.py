@@ -1,6 +1,7 @@
 """The output of `crdtcache init`, after shells, templates and editors have damaged it.
 
-Each result means the same, is refused with its cause, or is itself a well-formed URL. `URL_SEEDS=200` searches longer.
+Each result means the same, is refused with its cause, or is itself a well-formed URL. A name may have a space
+or a dash, but only with a warning. `URL_SEEDS=200` searches longer.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import pytest
 from crdtcache import ConfigError, Node
 from crdtcache.cli import init
 from crdtcache.cli.commands import main
-from crdtcache.config.addresses import own_port
+from crdtcache.config.addresses import own_port, parse_peers
 from crdtcache.config.env_and_url import from_url
 from crdtcache.config.resolution import resolve
 
@@ -46,7 +47,8 @@ AROUND = {
     "{};": "punctuation|not a size",
     "{},": "punctuation|not a size",
     "{}\\n": "backslash|not a size",
-    "{} \\": "space|not a size",
+    "{} \\": "backslash|not a size",
+    "{} HOST_IP=10.0.0.2": "space|not a size",
 }
 AMPERSANDS = ["__URL__", "", " ", "%26", "%2526", r"\u0026", r"\&", "^&", "&amp;", "&#38;", ";", ",", "?", "\uff06"]
 ENCODERS = [
@@ -117,12 +119,16 @@ def test_a_changed_ampersand_is_named(printed):
             assert re.search("& before others|plain .* &", printed.read(text)), text
 
 
-def test_an_encoded_or_wrapped_url_never_means_something_else(printed):
+def test_an_encoded_or_wrapped_url_never_means_something_else_in_silence(printed):
     url = printed.url
     texts = [encode(url) for encode in ENCODERS]
     for wrap in WRAPS:
         texts += [url[:at] + wrap + url[at:] for at in printed.random.sample(range(len(url)), 4)]
-    assert [text for text in texts if not printed.is_same_or_refused(text)] == []
+    for text in texts:
+        if not printed.is_same_or_refused(text):
+            assert text.replace(" ", "").replace("\u2013", "-") == url
+            slips = printed.read(text).setup.slips
+            assert any("taken as it stands" in slip.text for slip in slips), text
 
 
 def test_a_url_that_has_lost_characters_is_refused_or_well_formed(printed):
@@ -158,6 +164,22 @@ def test_a_host_that_is_added_without_its_port_gets_that_of_the_cluster():
 )
 def test_unusual_values_are_no_damage(query, name, value):
     assert from_url(f"crdtcache://a, b/shop?{query}")[name] == value
+
+
+@pytest.mark.parametrize("name", ["cluster", "region", "zone", "name", "path"])
+@pytest.mark.parametrize("value", ["East US 2", "shop (old)", "ada's", "a$b", "nord\u2013ost"])
+def test_a_name_that_may_be_meant_is_kept_with_a_warning(name, value, caplog):
+    url = f"crdtcache://a?preset=production&{name}="
+    assert resolve(url + quote(value), {}).arguments[name] == value
+    assert caplog.messages == []
+    assert resolve(url + value, {}).arguments[name] == value
+    assert f"in its {name}, which is taken as it stands" in caplog.text
+
+
+@pytest.mark.parametrize("hosts", ["a:2738 b:2738", "a b", "['a:2738', 'b:2738']", '["a","b"]'])
+def test_the_hosts_may_be_a_list_as_a_template_prints_it(hosts):
+    peers = from_url(f"crdtcache://{hosts}/shop?preset=production")["peers"]
+    assert parse_peers(peers) == [("a", 2738), ("b", 2738)]
 
 
 def test_a_folder_that_exists_may_have_any_name(tmp_path):
