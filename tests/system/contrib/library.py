@@ -62,10 +62,10 @@ class Library:
 
 @contextmanager
 def library(hosts=2, mode="process", **options):
-    """A simulation and its database. The functions of the first two hosts are known to be quick."""
+    """A simulation and its database. The functions of the first four hosts are known to be quick."""
     titles = {}
     with Simulation(partial(Library, titles), hosts, one_copy_per_host=mode, shared_memory=True, **options) as sim:
-        for host, worker in itertools.product(sim.hosts[:2], range(options.get("workers", 1))):
+        for host, worker in itertools.product(sim.hosts[:4], range(options.get("workers", 1))):
             sim.call(Library.warm, f"{host} {worker}", at=host, worker=worker)
         sleep(0.1)
         yield sim, titles

@@ -1,0 +1,103 @@
+"""A request stores a result without a wait. The next request ends it on another host, which does not have it yet."""
+
+import itertools
+
+import pytest
+
+from crdtcache.core.spread.roll_call import RollCall
+from crdtcache.testing import sleep
+from crdtcache.tuning import Tuning
+from tests.system.contrib.library import Library, library
+from tests.system.contrib.test_who_waits import in_a_pool
+
+ENDINGS = {
+    "cache_clear": lambda site, book: site.title.cache_clear(),
+    "refresh": lambda site, book: site.title.refresh(book),
+    "cache_clear in a pool": lambda site, book: in_a_pool(site.title.cache_clear),
+    "invalidate": lambda site, book: site.title.invalidate(book),
+    "put": lambda site, book: site.title.put("final", book),
+    "namespace": lambda site, book: site.cache.namespace("title").clear(),
+    "tag": lambda site, book: site.cache.invalidate_tags(f"shelf:{book}"),
+}
+
+
+def titles_after(ending, sim, titles, reader, editor):
+    """What the two hosts show at once, and when all writes have arrived."""
+    book = len(titles)
+
+    def read(site):
+        return site.shelved(book) if ending == "tag" else site.title(book)
+
+    def shown():
+        return {sim.call(Library.serve, read, at=host) for host in (reader, editor)}
+
+    assert sim.call(Library.serve, read, at=reader) == "draft"
+    titles[book] = "final"
+    sim.call(Library.serve, lambda site: ENDINGS[ending](site, book), "POST", at=editor)
+    at_once = shown()
+    sleep(0.25)
+    return at_once | shown()
+
+
+@pytest.mark.parametrize("mode", ["process", False])
+def test_each_ending_beats_a_result_from_a_host_whose_clock_is_ahead(mode):
+    with library(2, mode) as (sim, titles):
+        sim.fault("delay", sim.hosts[1], 600, by=0.03)
+        sim.fault("skew", sim.hosts[0], 600, by=0.4)
+        for ending in ENDINGS:
+            assert titles_after(ending, sim, titles, *sim.hosts) == {"final"}, ending
+            sleep(1)
+
+
+def test_a_result_is_found_around_a_cut_link():
+    with library(3) as (sim, titles):
+        reader, editor, _ = sim.hosts
+        sim.fault("cut", reader, 600, towards=editor)
+        sleep(10)
+        assert titles_after("cache_clear", sim, titles, reader, editor) == {"final"}
+
+
+def titles_in_a_tree(ending, sim, titles, pairs):
+    """For each reader and editor, the titles if only their own link is quick. The acks find it, and the result not."""
+    for reader, editor in pairs:
+        for host in sim.hosts:
+            if host not in (reader, editor):
+                sim.fault("delay", reader, 0.1, by=0.2, towards=host)
+        yield from titles_after(ending, sim, titles, reader, editor)
+
+
+def test_an_ack_that_overtakes_a_result_names_it(monkeypatch):
+    with library(4, tuning=Tuning(star_members=2)) as (sim, titles):
+        pairs = [*itertools.permutations(sim.hosts, 2)]
+        assert {*titles_in_a_tree("cache_clear", sim, titles, pairs)} == {"final"}
+        monkeypatch.setattr(RollCall, "answers", lambda *_: ())
+        assert "draft" in titles_in_a_tree("cache_clear", sim, titles, pairs), "no ack overtakes a result here"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["process", False])
+def test_the_same_holds_among_thirty_hosts(mode):
+    with library(30, mode) as (sim, titles):
+        reader, editor, *_ = sim.hosts
+        sim.fault("skew", reader, 600, by=0.4)
+        for ending in ENDINGS:
+            assert {*titles_in_a_tree(ending, sim, titles, [(reader, editor)])} == {"final"}, ending
+
+
+@pytest.mark.parametrize("mode", ["process", False])
+def test_values_that_another_host_would_not_compute_are_awaited(mode):
+    codes = itertools.count()
+
+    def on_each_host(view):
+        return [sim.call(Library.serve, view, at=host) for host in sim.hosts]
+
+    def draw_codes(site):
+        return [site.cache.get_or_set(f"code:{number}", lambda: next(codes)) for number in range(100)]
+
+    with library(2, mode) as (sim, titles):
+        sim.fault("delay", sim.hosts[1], 600, by=0.03)
+        assert on_each_host(draw_codes) == [[*range(100)]] * 2
+        on_each_host(lambda site: site.brief(1))
+        sleep(2)
+        titles[1] = "final"
+        assert on_each_host(lambda site: site.brief(1)) == ["final"] * 2
