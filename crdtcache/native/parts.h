@@ -76,6 +76,7 @@ int records_load_salt(void);
 int records_open(Table *table);
 void records_close(Table *table);
 Record *records_add(Table *table, PyObject *key);
+void records_prefetch(const Table *table, PyObject *key, bool is_soon); /* its bucket, or soon its record; for a str */
 void records_remove(Table *table, Record *record);
 int keys_append(Table *table, PyObject *keys, List list, Order order, bool backwards, Py_ssize_t most);
 

@@ -92,6 +92,17 @@ int table_find(Table *table, PyObject *key, Record **found)
     return 0;
 }
 
+void records_prefetch(const Table *table, PyObject *key, bool is_soon)
+{
+    uint32_t hash;
+    hash_key(key, &hash);
+    const Number *bucket = bucket_of(table, hash);
+    if (is_soon && *bucket != NO_RECORD)
+        PREFETCH(record_at(table, *bucket));
+    else
+        PREFETCH(bucket);
+}
+
 /* Put the records of a chain into the buckets where they belong now. */
 static void index_chain(Table *table, Number number)
 {

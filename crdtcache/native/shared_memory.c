@@ -281,6 +281,17 @@ static void count_key(SharedMemory *shared, const Record *record, int sign)
     }
 }
 
+void shared_memory_prefetch(const Table *table, PyObject *key)
+{
+    const SharedMemory *shared = (SharedMemory *)table->shared_memory;
+    Address address;
+    bool is_mapped = writer_of(table) != NULL || (shared != NULL && Py_IS_TYPE(shared, &SharedMemoryReaderType));
+    if (is_mapped && shared->filter != NULL && locate(shared, key, &address)) {
+        PREFETCH(address.bucket);
+        PREFETCH(&shared->filter->counts[address.counts[0]]);
+    }
+}
+
 void shared_memory_add_key(Table *table, const Record *record)
 {
     SharedMemory *shared = writer_of(table);

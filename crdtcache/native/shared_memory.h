@@ -17,6 +17,7 @@ void shared_memory_put_change(Table *table, Record *record, int64_t now_ms); /* 
 int shared_memory_put_changes(Table *table, PyObject *keys, int64_t now_ms);  /* for a list; -1 with an exception */
 void shared_memory_drop(Table *table, Record *record); /* call it when a record changes, or is hidden */
 void shared_memory_drop_all(Table *table);
+void shared_memory_prefetch(const Table *table, PyObject *key); /* also for a reader */
 void shared_memory_add_key(Table *table, const Record *record);
 void shared_memory_remove_key(Table *table, const Record *record);
 
@@ -34,6 +35,7 @@ static inline void shared_memory_add_key(Table *table, const Record *record) {}
 static inline void shared_memory_remove_key(Table *table, const Record *record) {}
 static inline void shared_memory_drop(Table *table, Record *record) {}
 static inline void shared_memory_drop_all(Table *table) {}
+static inline void shared_memory_prefetch(const Table *table, PyObject *key) {}
 static inline bool shared_memory_find(Table *table, PyObject *key, int64_t now_ms, bool is_use, bool wants_value,
                                       Entry *entry)
 {

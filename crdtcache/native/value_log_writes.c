@@ -31,8 +31,9 @@ static Change *parse_changes(PyObject *buckets, PyObject *pairs)
             return NULL;
         }
         change->has_id = identify(change->key, &change->entry, change->id);
-        prefetch_bucket(buckets, change->id);
     }
+    for (Py_ssize_t i = 0; changes != NULL && i < PyTuple_GET_SIZE(pairs); i++) /* in a short loop, the misses overlap */
+        prefetch_bucket(buckets, changes[i].id);
     return changes;
 }
 

@@ -22,6 +22,7 @@ account for an overwrite and still show the old value.
 
 from __future__ import annotations
 
+from operator import lt
 from typing import NamedTuple
 
 from crdtcache.core.clock import Guard, Reading
@@ -111,6 +112,7 @@ def apply_delta(lwwmap: LWWMap, part: Delta, reading: Reading, cutoff_ms: int | 
     gone: list[tuple[Key, int, int]] = []
     ended: list[Key] = []
     upto = origin, hi
+    lwwmap.table.expect(items.keys)
     taken, others = take_new(lwwmap, zip(items.keys, items.entries, strict=True), reading)
     firsts = {items.keys[index]: first for index, (first, _, _) in items.odd.items()}
     for key, entry in others:
@@ -148,8 +150,8 @@ def _log(log: Log, part: Delta, items: ItemColumns, frontier: int, hi: int) -> i
     """Log a delta's writes in `(frontier, hi]`, in their order. Returns the stamp of the last one."""
     stamps = [entry[STAMP] for entry in items.entries]
     plain = stamps and not items.odd and not part.clears and frontier < stamps[0] and stamps[-1] <= hi
-    if plain and [entry[AS_OF] for entry in items.entries] == stamps == sorted({*stamps}):  # nearly all deltas
-        log.extend_plain(part.origin, stamps, items.keys)
+    if plain and [entry[AS_OF] for entry in items.entries] == stamps and all(map(lt, stamps, stamps[1:])):
+        log.extend_plain(part.origin, stamps, items.keys)  # nearly all deltas
         return stamps[-1]
     records: list[Record] = [(stamp, None, None, stamp) for stamp in part.clears]
     for i, (key, entry) in enumerate(zip(items.keys, items.entries, strict=True)):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import compress, repeat
+from operator import itemgetter
 from typing import NamedTuple, cast
 
 from crdtcache.core.entry import LIVE, Entry, Key, Value
@@ -43,7 +44,7 @@ class EntryColumns(NamedTuple):
     @classmethod
     def of(cls, pairs: Collection[tuple[Key, Entry]]) -> EntryColumns:
         """The columns of keys with their entries."""
-        return cls._make(zip(*[(key, *entry) for key, entry in pairs], strict=True)) if pairs else cls()
+        return cls(tuple(map(itemgetter(0), pairs)), *zip(*map(itemgetter(1), pairs), strict=True))
 
     def entries(self) -> Iterator[Entry]:
         """The entry of each key."""

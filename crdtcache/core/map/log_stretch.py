@@ -6,6 +6,9 @@ These entries are the items of a delta, the message that carries writes.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import count, repeat
+from operator import itemgetter
 
 from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, dead_entry, order_of
 from crdtcache.core.map.lwwmap import LWWMap
@@ -16,6 +19,7 @@ from crdtcache.core.wire.messages import ItemColumns, span_of
 ITEM_BYTES = 48
 """The size of a delta item besides its key and value: stamps, indices, headers (measured: 14 to 40 bytes)."""
 
+_RUN = 32  # so many records of a bulk write are checked together
 _SMALL = 128  # a value of up to this many bytes always travels with its version
 ABSENT = dead_entry(0, 0)  # stands for the entry of a key that the table lacks
 UNLIMITED = 1 << 64
@@ -64,7 +68,12 @@ class Stretch:
         # By stamp, `bases` has the entry that a touch or a load concerns, and `sinces` the first of merged overwrites.
         stamps, keys, bases, sinces = self._map.log.records(origin)
         only_plain_writes = not bases and not sinces
-        for i in range(bisect_right(stamps, self._lo), len(stamps)):
+        start = bisect_right(stamps, self._lo)
+        while only_plain_writes and start + _RUN <= len(stamps) and upto == UNLIMITED:
+            if not self._add_run(stamps[start : start + _RUN], keys[start : start + _RUN]):
+                break
+            start += _RUN
+        for i in range(start, len(stamps)):
             stamp = stamps[i]
             if stamp > upto:
                 self.hi = upto
@@ -94,6 +103,25 @@ class Stretch:
         self._finish_spans()
         return self
 
+    def _add_run(self, stamps: Sequence[int], logged: Sequence[Key | None]) -> bool:
+        """`_add_item` for each record, if all are small writes that are still current, and fit. Returns whether."""
+        keys = [key for key in logged if key is not None]
+        entries = list(map(self._map.table.entries.get, keys, repeat(ABSENT)))
+        versions = list(zip(stamps, repeat(self._origin)))
+        if list(map(itemgetter(STAMP, ORIGIN), entries)) != versions or versions[0] <= self._map.context.clear_version:
+            return False
+        sizes = list(map(wire_size, map(itemgetter(VALUE), entries)))
+        size = self.size + ITEM_BYTES * len(keys) + sum(map(wire_size, keys)) + sum(sizes)
+        if size > self._budget or max(sizes) > self._map.tuning.inline_bytes:
+            return False
+        self.size = size
+        self.since = min(self.since, stamps[0])
+        self.hi = stamps[-1]
+        self._positions.update(zip(keys, count(len(self.items.keys))))
+        self.items.keys.extend(keys)
+        self.items.entries.extend(entries)
+        return True
+
     def _is_empty(self) -> bool:
         """Whether nothing was added yet. The first record always fits, or the log could never pass a large one."""
         return not self.items.keys and not self.clears
@@ -113,8 +141,7 @@ class Stretch:
         if value_bytes > self._map.tuning.inline_bytes:
             entry = self._map.large.as_sent(key, entry)
             value_bytes = wire_size(entry[VALUE])
-        key_bytes = len(key) if key.__class__ is str and key.isascii() else wire_size(key)
-        size = self.size + ITEM_BYTES + key_bytes + value_bytes
+        size = self.size + ITEM_BYTES + wire_size(key) + value_bytes
         if size > self._budget and not self._is_empty():
             return False
         self.size = size

@@ -11,6 +11,7 @@ from crdtcache.core import shares
 from crdtcache.core.entry import COUNT, DEAD, GHOST, LIVE, LOADING, STATE, VALUE, Entry, Key, Packed, Value
 from crdtcache.core.table.pins import SizedGroup
 from crdtcache.core.table.sessions import SessionGroups
+from crdtcache.native import compiled, extension
 
 INDEX_BYTES: Final = 250
 """The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
@@ -20,7 +21,7 @@ INDEX_BYTES: Final = 250
 _MORE: Final = {LIVE: 0, GHOST: 0, DEAD: 150, LOADING: 0, COUNT: 750}
 
 
-def weight(value: Value | Key) -> int:
+def _weight(value: Value | Key) -> int:
     """The accounted bytes of a key or value. They depend only on its content, so sums stay exact.
 
     >>> weight("abc")
@@ -32,8 +33,11 @@ def weight(value: Value | Key) -> int:
     if kind is bytes or kind is Packed:
         return len(value) + 33  # type: ignore[arg-type]
     if kind is tuple:
-        return 40 + sum([8 + weight(part) for part in cast(tuple[Key, ...], value)])
+        return 40 + sum([8 + _weight(part) for part in cast(tuple[Key, ...], value)])
     return 32
+
+
+weight: Final = _weight if extension is None else compiled.weight
 
 
 def weights(values: Sequence[Value | Key]) -> int:

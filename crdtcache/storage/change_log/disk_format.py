@@ -39,8 +39,10 @@ from __future__ import annotations
 
 import struct
 from array import array
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import compress, islice, repeat
+from itertools import accumulate, compress, islice, repeat
+from operator import is_
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
@@ -97,6 +99,15 @@ def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -
     if in_memory:
         more.append(bytes(map(in_memory.__contains__, keys)))
     row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(entries), *more), (_FORGOTTEN, 0, forgotten)))
+    return row
+
+
+def encode_ghosts(in_memory: EntryColumns) -> bytes:
+    """As `encode_changes` for the ghosts of these values. None of them is a number, large or regional."""
+    count = len(in_memory.keys)
+    ghosts = _encode_columns(in_memory._replace(states=[GHOST] * count, values=[None] * count))
+    stored = (_STORED, 0, 0, in_memory.keys, ghosts, None, b"\1" * count)
+    row: bytes = msgpack.packb((0, stored, (_FORGOTTEN, 0, ())))
     return row
 
 
@@ -158,15 +169,19 @@ def _piece(items: Sequence[Any]) -> Piece:
 def _columns(entries: list[Entry]) -> list[object]:
     if not entries:
         return [(), None, b"", None, None, None, None, ()]
-    stamps, origins, touches, touchers, expiries, as_ofs, states, values = zip(*entries, strict=True)
+    return _encode_columns(EntryColumns((), *zip(*entries, strict=True)))
+
+
+def _encode_columns(entries: EntryColumns) -> list[object]:
+    _, stamps, origins, touches, touchers, expiries, as_ofs, states, values = entries
     places = {origin: place for place, origin in enumerate(dict.fromkeys(origins))}
     writers = map(places.__getitem__, origins)
     touched = None
     if (touches, touchers) != (stamps, origins):
         expiry_stamps = enumerate(zip(touches, touchers, strict=True))
         touched = [(index, *pair) for index, pair in expiry_stamps if pair != (stamps[index], origins[index])]
-    encoded = bytes([value.__class__ is Packed for value in values])
-    numbers = struct.Struct(f">{len(entries)}Q")
+    encoded = bytes(map(is_, map(type, values), repeat(Packed)))
+    numbers = struct.Struct(f">{len(stamps)}Q")
     columns: list[object] = [
         list(places),
         None if len(places) == 1 else bytes(writers) if len(places) < 256 else list(writers),
@@ -256,16 +271,13 @@ def decode_accounted(data: bytes) -> Accounted:
 
 def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:
     """The entries, up to `count` together. A portion ends once it has more than a megabyte."""
-    portion: list[tuple[Key, E]] = []
-    size = 0
-    for key, entry in entries:
-        portion.append((key, entry))
-        size += wire_size(entry[VALUE]) if entry is not None else 0
-        if len(portion) == count or size > _PORTION_BYTES:
-            yield portion
-            portion, size = [], 0
-    if portion:
-        yield portion
+    for some in batches(entries, count):
+        starts = list(accumulate([wire_size(entry[VALUE]) if entry else 0 for _, entry in some], initial=0))
+        first = 0
+        while first < len(some):
+            end = bisect_right(starts, starts[first] + _PORTION_BYTES)
+            yield some[first:end]
+            first = end
 
 
 def batches(items: Iterable[T], count: int) -> Iterator[list[T]]:

@@ -9,11 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from functools import reduce
 from itertools import chain
+from operator import or_
 from typing import Final
 
+from crdtcache.core.clock import PIN
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
 from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.native import untracked
@@ -23,6 +27,7 @@ from crdtcache.storage.change_log.disk_format import (
     Change,
     encode_accounted,
     encode_changes,
+    encode_ghosts,
     encode_horizon,
     ghost_of,
     portions,
@@ -223,6 +228,11 @@ class LogWriter:
 
         Pins and sessions stay in the row, so that a restart brings all of them back to memory.
         """
+        inline_bytes = self._replica.tuning.inline_bytes
+        stored = [(key, entry) for key, entry in changes if entry is not None]
+        if len(stored) == len(changes) and _are_plain(columns := EntryColumns.of(stored), inline_bytes):
+            self._keeper.write(stored)
+            return encode_ghosts(columns)
         values = self._keeper.values
         apart = {
             key: entry
@@ -230,10 +240,19 @@ class LogWriter:
             if entry is not None and entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry))
             if wire_size(entry[VALUE]) > _INLINE_BYTES or values.has(key, entry)
         }
-        self._keeper.write(apart)
-        inline_bytes = self._replica.tuning.inline_bytes
+        self._keeper.write(apart.items())
         ghosts = {key: ghost_of(entry, inline_bytes) for key, entry in apart.items()}
         return encode_changes([(key, ghosts.get(key, entry)) for key, entry in changes], apart)
+
+
+def _are_plain(entries: EntryColumns, inline_bytes: int) -> bool:
+    """Whether all are as those of a bulk job: values for the value log, whose ghosts keep nothing of them."""
+    may_be_session = entries.touches != entries.stamps
+    may_be_regional = tuple in map(type, entries.keys)
+    if may_be_session or may_be_regional or {*entries.states} != {LIVE} or reduce(or_, entries.stamps) & PIN:
+        return False
+    sizes = list(map(wire_size, entries.values))
+    return min(sizes) > _INLINE_BYTES and max(sizes) <= inline_bytes
 
 
 def _with_values(changes: Mapping[Key, Entry | None], waiting: Iterable[Mapping[Key, Entry]]) -> Iterator[Change]:

@@ -12,10 +12,12 @@ from __future__ import annotations
 import os
 import struct
 import threading
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import islice
+from itertools import accumulate, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -243,7 +245,7 @@ class ValueLog:
                 raise
             self._unsynced.setdefault(head, []).extend(slots)
             self.index.add(head.number, slots)
-            head.held_bytes += sum([size for _, _, size in slots])
+            head.held_bytes += head.end - slots[0][1]
             self.written_pages += max(count / PAGE_SLOTS, (head.end - slots[0][1]) / PAGE_BYTES)
             records = records[count:]
 
@@ -256,13 +258,9 @@ class ValueLog:
     def _fitting(self, head: Segment, records: Sequence[tuple[bytes, bytes]]) -> int:
         """How many of `records` go into `head`. The last one may exceed its size."""
         left = 0 if head.is_damaged else self.segment_bytes() - head.size
-        count = 0
-        for _, record in records[: head.slots - head.used_slots]:
-            if left <= 0:
-                break
-            left -= len(record)
-            count += 1
-        return count
+        sizes = map(len, map(itemgetter(1), records[: head.slots - head.used_slots]))
+        *starts, _ = accumulate(sizes, initial=0)
+        return bisect_left(starts, left)
 
     def _begin_segment(self, *, older: bool) -> None:
         if not self._folder.exists():

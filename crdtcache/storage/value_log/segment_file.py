@@ -24,7 +24,8 @@ import time
 from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import chain
+from itertools import accumulate, chain, starmap
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -239,14 +240,13 @@ class Segment:
 
     def append(self, records: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, int, int]]:
         """Write records, each given with its id, and return their slots."""
-        slots = []
-        end = self.end
-        for record_id, record in records:
-            slots.append((record_id, end, len(record)))
-            end += len(record)
+        contents = list(map(itemgetter(1), records))
+        sizes = list(map(len, contents))
+        *offsets, end = accumulate(sizes, initial=self.end)
+        slots = list(zip(map(itemgetter(0), records), offsets, sizes, strict=True))
         # The slots come first, so that a kill leaves no value that a sweep could not find and erase.
-        self.file.write(b"".join([SLOT.pack(*slot) for slot in slots]), _slot_at(self.used_slots))
-        self.file.write(b"".join([record for _, record in records]), self.end)
+        self.file.write(b"".join(starmap(SLOT.pack, slots)), _slot_at(self.used_slots))
+        self.file.write(b"".join(contents), self.end)
         self.used_slots += len(slots)
         self.end = end
         return slots

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import sqlite3
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Final
@@ -58,11 +58,11 @@ class ValueKeeper:
 
     # ---- writing --------------------------------------------------------------------------------------------------
 
-    def write(self, in_memory: Mapping[Key, Entry]) -> None:
+    def write(self, in_memory: Collection[tuple[Key, Entry]]) -> None:
         """Write values that are in memory. Raises OSError if there is no room, even without the evicted values."""
         if in_memory:
-            self.make_room(_size_of(in_memory.items()))
-            self.values.add(in_memory.items())
+            self.make_room(_size_of(in_memory))
+            self.values.add(in_memory)
 
     def write_evicted(self, before: Mapping[Key, Entry | None] | None = None) -> None:
         """Write the evicted values that wait. They are dropped if the changes `before` them need their room."""

@@ -18,6 +18,7 @@ from crdtcache import Node, native
 from crdtcache.core import value_bytes
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Packed, live_entry
 from crdtcache.core.map import checkpoint
+from crdtcache.core.table import budget
 from crdtcache.node import assembly_of
 from crdtcache.storage.value_log import bulk_reader
 from crdtcache.storage.value_log.bulk_reader import BulkReader
@@ -222,3 +223,4 @@ def test_only_changes_that_outdate_no_record_are_skipped(tmp_path):
 def test_both_measure_the_same_sizes():
     stored = [*KEYS, *VALUES, (2**64 - 1, 5)]
     assert list(map(native.compiled.wire_size, stored)) == list(map(value_bytes._wire_size, stored))
+    assert list(map(native.compiled.weight, stored)) == list(map(budget._weight, stored))
