@@ -35,7 +35,7 @@ from crdtcache.core.entry import EXPIRES, GHOST, LOADING, ORIGIN, STAMP, STATE, 
 from crdtcache.core.full_cache.early_rounds import EarlyRounds
 from crdtcache.core.full_cache.needed_tags import evicted_tags
 from crdtcache.core.full_cache.retained_keys import RetainedKeys, RetainedSessions
-from crdtcache.core.full_cache.round_answers import Answer, Ending
+from crdtcache.core.full_cache.round_answers import AnswerEnd, RoundAnswer
 from crdtcache.core.map.forgetting import forget_unnamed, names_of, room_of
 from crdtcache.core.map.internal_keys import RESERVED, begins_with
 from crdtcache.core.map.tag_lifetime import last_needed
@@ -51,7 +51,7 @@ _NAMES: Final = b"crdtcache names"
 # The value of a ROUND entry: the low and high stamps of the keys that may be forgotten.
 _SPAN: Final = struct.Struct(">QQ")
 _EARLY: Final = b"e"  # follows the span of an early round (F11); releases up to 0.6.0 ignore it
-# The header of a NAMES entry: the version of its round, and its `Ending`. Key hashes of four bytes each follow.
+# The header of a NAMES entry: the version of its round, and its `AnswerEnd`. Key hashes of four bytes each follow.
 _HEAD: Final = struct.Struct(">QQB")
 _STILL_LISTING: Final = -1  # the number of an empty batch, by which a member asks for more time
 _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
@@ -103,13 +103,13 @@ class _Round:
     # members may use. It is 0 if no member was absent.
     low: int
     high: int
-    until_ms: int  # the round is given up when the last of its entries has expired
-    spoke_ms: int  # when the round began, or this replica last asked for more time
-    names_touched: bool  # whether our answer includes recently touched keys, because one of our links has a backlog
+    until_ms: int = 0  # the round is given up when the last of its entries has expired
+    spoke_ms: int = 0  # when the round began, or this replica last asked for more time
+    names_touched: bool = False  # whether our answer includes recently touched keys, because a link has a backlog
     is_early: bool = False  # whether memory is not short yet, so that no member need give up a value
     named: _NumberSet = field(default_factory=_NumberSet)
-    answers: dict[int, Answer] = field(default_factory=dict)  # by the origins of the members
-    done: dict[int, Answer] = field(default_factory=dict)  # those that are whole
+    answers: dict[int, RoundAnswer] = field(default_factory=dict)  # by the origins of the members
+    done: dict[int, RoundAnswer] = field(default_factory=dict)  # those that are whole
     # The keys of the answers from members that have just joined. We read them only after writing our own answer, so
     # that ours omits no hash on their account. Other members may not wait for a newcomer (`_is_newcomer`).
     postponed: dict[Key, None] = field(default_factory=dict)
@@ -146,7 +146,7 @@ class _Round:
     def note_batch(self, key: Key, entry: Entry, ending: int) -> None:
         """A NAMES entry of this round was read, which is progress (F12)."""
         self.until_ms = max(self.until_ms, entry[EXPIRES])
-        answer = self.answers.setdefault(entry[ORIGIN], Answer())
+        answer = self.answers.setdefault(entry[ORIGIN], RoundAnswer())
         match key:
             case (_, _, int(number)):
                 answer.add(number // 2, ending, entry[STAMP])  # answers alternate between odd and even numbers
@@ -454,7 +454,7 @@ class Rounds:
                 if lwwmap.origin not in self._round.done and self._is_newcomer(entry[ORIGIN], stamp):
                     self._round.postponed[key] = None
                     continue
-                if ending != Ending.MORE and entry[ORIGIN] == lwwmap.origin:
+                if ending != AnswerEnd.MORE and entry[ORIGIN] == lwwmap.origin:
                     lwwmap.journal.notes.update(self._round.postponed)
                 names = struct.unpack_from(f">{(len(content) - _HEAD.size) // 4}I", content, _HEAD.size)
                 self._round.named.update(names)
@@ -481,7 +481,9 @@ class Rounds:
         tuning = self._map.tuning
         if reading.wall_ms - current.spoke_ms > self._timeout_ms // 2:
             current.spoke_ms = reading.wall_ms
-            self._write((_NAMES, self._map.origin, _STILL_LISTING), _HEAD.pack(*current.version, Ending.MORE), reading)
+            self._write(
+                (_NAMES, self._map.origin, _STILL_LISTING), _HEAD.pack(*current.version, AnswerEnd.MORE), reading
+            )
         if current.keys is None:
             visible = self._map.table.snapshot(by_use=True, latest_first=True)
             current.keys = chain(visible, list(self._map.expired_entries.sessions))
@@ -507,10 +509,10 @@ class Rounds:
     def _write_names(self, current: _Round, reading: Reading) -> None:
         """Write the next batches of our answer."""
         size = max(1, (self._map.tuning.inline_bytes - _HEAD.size) // 4)
-        last = Ending.LAST_WITH_TOUCHED if current.names_touched else Ending.LAST
+        last = AnswerEnd.LAST_WITH_TOUCHED if current.names_touched else AnswerEnd.LAST
         for start in range(current.written, min(max(1, len(current.new)), current.written + _NAMES_PER_STEP), size):
             part = current.new[start : start + size]
-            head = _HEAD.pack(*current.version, last if start + size >= len(current.new) else Ending.MORE)
+            head = _HEAD.pack(*current.version, last if start + size >= len(current.new) else AnswerEnd.MORE)
             key = (_NAMES, self._map.origin, 2 * (start // size) + self._odd)
             # Our own answer is queued for reading like any other (`journal.notes`), so the next step needs no timer.
             self._write(key, head + struct.pack(f">{len(part)}I", *part), reading)

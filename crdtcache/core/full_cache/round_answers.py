@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 
-class Ending(IntEnum):
+class AnswerEnd(IntEnum):
     """What a batch says about the end of its answer. Releases up to 0.10.0 read it as a bool."""
 
     MORE = 0
@@ -19,14 +19,14 @@ class Ending(IntEnum):
 
 
 @dataclass(slots=True)
-class Answer:
+class RoundAnswer:
     """The batches that have arrived from one member.
 
-    >>> answer = Answer()
-    >>> answer.add(1, Ending.LAST, stamp=128)
+    >>> answer = RoundAnswer()
+    >>> answer.add(1, AnswerEnd.LAST, stamp=128)
     >>> answer.is_whole
     False
-    >>> answer.add(0, Ending.MORE, stamp=64)
+    >>> answer.add(0, AnswerEnd.MORE, stamp=64)
     >>> answer.is_whole, answer.stamp
     (True, 128)
     """
@@ -39,9 +39,9 @@ class Answer:
     def add(self, number: int, ending: int, stamp: int) -> None:
         """Note the arrival of a batch. They are numbered from 0."""
         self._numbers.add(number)
-        if ending != Ending.MORE:
+        if ending != AnswerEnd.MORE:
             self._last = number
-            self.names_touched = ending == Ending.LAST_WITH_TOUCHED
+            self.names_touched = ending == AnswerEnd.LAST_WITH_TOUCHED
             self.stamp = stamp
 
     @property
