@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import product
+from functools import cached_property
+from itertools import pairwise, product
 from math import ceil, inf
 
 from tests.swarm.history import WAITING, Call, Trouble
@@ -11,7 +12,7 @@ from tests.swarm.plan import KILLS, OF_LINKS, RESTARTS, SetUp, region_of
 # The manual gives no figure for the first three, so these are what the swarm demands.
 RECOVERY_S = 3.0  # from the end of a fault until its hosts work together again
 SPREAD_S = 0.5  # "one network delay"
-_DETOUR_S = 6.0  # the same, while a third host that may relay the write is in trouble
+_DETOUR_S = 6.0  # the same between regions, while a third host that may relay the write is in trouble
 SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
 _LEASE_S = 3.05  # a follower trusts its entries for three seconds
@@ -31,6 +32,7 @@ class Promises:
 
     - A *hiccup* is alone, and too brief for any timeout. It makes a write late, and exempts nothing else.
     - The fault of a worker beside a replica process exempts only the calls of that worker.
+    - A rolling deploy among healthy hosts exempts nothing.
     - A full disk justifies a miss after a restart, and never an old value.
     - Any other fault separates hosts, until they have recovered.
     """
@@ -56,6 +58,18 @@ class Promises:
     def of_hosts(self, begin: float, end: float) -> list[Trouble]:
         """Those that concern more than one worker."""
         return [each for each in self.troubles(begin, end) if not self._is_of_a_worker(each)]
+
+    def _has_only_a_rolling_deploy(self, begin: float, end: float) -> bool:
+        deploys = self.troubles(begin, end)
+        if not deploys:
+            return False
+        around = self.troubles(deploys[0].began, max(end, deploys[-1].ended))
+        take_turns = all(former.ended <= later.began for former, later in pairwise(around))
+        return take_turns and all(each.kind == "deploy" for each in around)
+
+    @cached_property
+    def _without_troubles(self) -> Promises:
+        return Promises(self.set_up, self._skews + self._hiccups)
 
     def _is_of_a_worker(self, trouble: Trouble) -> bool:
         return self.set_up.one_copy_per_host == "process" and isinstance(trouble.process, int)
@@ -92,7 +106,11 @@ class Promises:
 
     def neighbours(self, one: Call, other: Call, begin: float, end: float) -> bool:
         """Whether the calls ran among the connected nodes of one region."""
-        if region_of(one.host) != region_of(other.host) or not self.connected(one.host, other.host, begin, end):
+        if region_of(one.host) != region_of(other.host):
+            return False
+        if self._has_only_a_rolling_deploy(begin, end):
+            return True
+        if not self.connected(one.host, other.host, begin, end):
             return False
         return not (self.of_process(one, begin, end) or self.of_process(other, begin, end))
 
@@ -152,6 +170,8 @@ class Promises:
             return False
         if self.clock_error(read.ended) > 1:  # a write from the future is delayed or refused
             return False
+        if self._has_only_a_rolling_deploy(write.began, read.ended):
+            return self._without_troubles.must_see(read, write)
         if self._sees_at_once(read, write):
             return True
         if self._may_die_unsent(write) or self._may_trust_its_lease(read):
@@ -305,7 +325,7 @@ class _Spread:
     def _arrives(self, host: str, now: float, way_s: float) -> bool:
         promises = self._promises
         for source, since in self._has.items():
-            sent = now - (SPREAD_S if source == host else way_s) - promises.lag(now - way_s, now)
+            sent = now - (SPREAD_S if region_of(source) == region_of(host) else way_s) - promises.lag(now - way_s, now)
             if since <= sent and promises.connected(source, host, sent, now):
                 return True
         return False

@@ -41,13 +41,13 @@ UNLESS_CUT_OFF = {
     "an invalidation beats an older load": [call(1, 1, "change", result=1), call(2, 2, "load", result=(0, 0))],
     "a clear beats an older load": [call(1, 1, "clear", result=1), call(2, 2, "load", result=(0, 0))],
     "a lock has one holder": [hold(1, 1, takes=4), hold(2, 2)],
-    "fencing tokens rise": [hold(1, 1, token=7), hold(3, 2, token=7)],
     "a free lock is granted": [call(20, 2, "hold", 30, False, 0, 0)],
     "a code is redeemed once": [call(1, 1, "redeem", result=True), call(1, 2, "redeem", result=True)],
     "a code has a winner": [call(20, 1, "redeem", result=False), call(20, 2, "redeem", result=False)],
     "increments add up": [INCR, call(20, 2, "count", result=0)],
 }
 ALWAYS = {
+    "fencing tokens rise": [hold(1, 1, token=7), hold(3, 2, token=7)],
     "a revoked value ends in time": [call(1, 1, "revoke", result=1), call(5.6, 2, "authorize", result=(0, 0))],
     "a lock expires": [hold(1, 2, takes=31)],
     "an idle session ends": [LOG_IN, call(1900, 2, "visit", result=0)],
@@ -276,3 +276,10 @@ def test_only_a_fault_justifies_a_wait_and_none_a_longer_one_than_its_timeout():
     assert broken([call(1, 1, "delete", takes=1)]) == ["a change waits only for its region"]
     assert not broken([call(1, 1, "delete", takes=1)], cut)
     assert broken([call(1, 1, "delete", takes=2)], cut) == ["a wait ends at its timeout"]
+
+
+def test_a_deployed_host_must_have_a_log_out_as_soon_as_it_serves():
+    calls = [LOG_IN, call(5, 1, "log_out", False), call(5.1, 2, "visit", result=0)]
+    deploy = Trouble("deploy", "eu-2", 3, 5.05)
+    assert broken(calls, deploy) == ["a log-out is final"]
+    assert not broken(calls, deploy, Trouble("cut", "eu-2", 4, 9))

@@ -33,9 +33,8 @@ def checks(calls, promises):
             yield Check("a free lock is granted", call.result is not None, (call,))
         if call.result:
             yield from _of_a_holder(call, promises)
-            for other in others:
-                if other.result and other.result.entered > call.result.entered:
-                    yield from _of_a_successor(call, other, promises)
+            for other in answered(others, "hold"):
+                yield from _of_a_rival(call, other, promises)
 
 
 def _expiry(call, promises):
@@ -70,18 +69,25 @@ def _last_renewal(call, promises):
     return held.left
 
 
-def _of_a_successor(call, other, promises):
+
+
+def _of_a_rival(call, other, promises):
+    """The checks of another call, which was granted or refused after `call` had got the lock."""
     held = call.result
-    later = other.result
-    if promises.neighbours(call, other, call.began, later.entered):
-        expiry = _expiry(call, promises)
-    elif promises.must_see(other, replace(call, ended=held.entered)):  # the claim has arrived, but perhaps no renewal
-        expiry = call.began + call.args[1] - 2 * promises.clock_error(call.ended)
-    else:
+    decided = other.result.entered if other.result else other.ended
+    if decided < held.entered:
         return
-    yield Check("a lock has one holder", later.entered >= min(held.left, expiry), (call, other))
-    if held.token is not None and promises.clock_error(other.ended) < 1:
-        yield Check("fencing tokens rise", later.token > held.token, (call, other))
+    claim = replace(call, ended=held.entered)
+    expiry = None
+    if promises.neighbours(call, other, call.began, decided):
+        expiry = _expiry(call, promises)
+    elif promises.must_see(other, claim):  # the claim has arrived, but perhaps no renewal
+        expiry = call.began + call.args[1] - 2 * promises.clock_error(call.ended)
+    if expiry is not None and other.began <= held.left:
+        yield Check("a lock has one holder", not other.result or decided >= min(held.left, expiry), (call, other))
+    is_ordered = expiry is not None or promises.is_later(other, claim)  # clocks order holders that have not met
+    if other.result and held.token is not None and is_ordered and promises.clock_error(other.ended) < 1:
+        yield Check("fencing tokens rise", other.result.token > held.token, (call, other))
 
 
 def _is_over(other, call, promises):
