@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.swarm import patching, searching
 from tests.swarm.bugs import BUGS, planted
-from tests.swarm.drawing import draw
+from tests.swarm.drawing import draw, has_random_faults
 from tests.swarm.plan import Plan
 from tests.swarm.running import run, shrunk
 
@@ -85,7 +85,7 @@ def _checkout(text: str) -> Path:
 
 def _plans(given: argparse.Namespace, seeds: range) -> Iterator[Plan]:
     if given.suited:
-        candidates = map(draw, range(seeds.start, seeds.start + 1_000 * len(seeds)))
+        candidates = map(draw, filter(has_random_faults, range(seeds.start, seeds.start + 1_000 * len(seeds))))
         return islice(filter(BUGS[given.bug].suits, candidates), len(seeds))
     return (replace(draw(seed if given.plan is None else given.plan), seed=seed) for seed in seeds)
 

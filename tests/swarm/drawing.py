@@ -49,6 +49,10 @@ def draw(seed: int) -> Plan:
     return _TURNS.get(place, _under_random_faults)(seed)
 
 
+def has_random_faults(seed: int) -> bool:
+    return seed % _ROUND not in (*_TURNS, *_TOURS)
+
+
 def _under_random_faults(seed: int) -> Plan:
     random = Random(seed)
     set_up = _with_options(random, _production(random) if seed % 3 == 0 else _any_set_up(random))

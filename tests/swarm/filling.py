@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tests.swarm.clients import Clients, some
-from tests.swarm.plan import Request
+from tests.swarm.plan import OF_LINKS, Request
 
 _PAGES = 40  # in a second of steady reads
 
@@ -20,7 +20,8 @@ def requests(clients: Clients) -> Iterator[Request]:
         reads = 1 if clients.set_up.disk else 3  # without a disk, what they evict is gone
         [traffic] = clients.random.choices([_bursts, _steady_writes, _steady_reads], [3, 1, reads])
         yield from traffic(clients)
-    if clients.set_up.fills:
+    # Key GC keeps only a share of the keys that a cut-off host uses (docs/memory.md), and the pages exceed that.
+    if clients.set_up.maxsize or (clients.set_up.max_bytes and not any(map(clients.has_a, OF_LINKS))):
         yield from _favourites(clients)
 
 

@@ -17,7 +17,7 @@ from tests.swarm.running import run
 from tests.swarm.tally import MOST_EXEMPT, SUBJECTS, Tally
 
 _SEEDS_PER_REPEAT = 25
-_SEEDS_FOR_SHARES = 100  # fewer vary too much
+_SEEDS_FOR_SHARES = 200  # fewer vary too much
 
 
 class Report(NamedTuple):

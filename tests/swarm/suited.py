@@ -10,7 +10,7 @@ def _kinds(plan: Plan) -> list[str]:
 
 
 def _calls(plan: Plan, name: str, entry_point: str | None = None) -> bool:
-    requests = [step for step in plan.steps if isinstance(step, Request)]
+    requests = [step for step in plan.steps if isinstance(step, Request) and "-job-" not in step.key]
     return any(step.name == name and entry_point in (None, step.entry_point) for step in requests)
 
 

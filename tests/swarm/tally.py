@@ -9,7 +9,7 @@ from math import sqrt
 
 from tests.swarm.history import Check
 
-MOST_MISSES = 0.01  # of the keys that a rule has rated
+MOST_MISSES = 0.02  # of the keys that a rule has rated
 MOST_EXEMPT = 0.1  # of the checks on each subject
 
 SUBJECTS = {

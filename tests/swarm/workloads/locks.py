@@ -69,8 +69,6 @@ def _last_renewal(call, promises):
     return held.left
 
 
-
-
 def _of_a_rival(call, other, promises):
     """The checks of another call, which was granted or refused after `call` had got the lock."""
     held = call.result
