@@ -280,3 +280,58 @@ def the_clear_of_django_logs_nobody_out(tour):
     tour.here.task(lambda _: cache.clear())
     tour.expect(tour.there.task(lambda _: cache.get(tour.key)), None)
     tour.expect(tour.there.task(lambda service: django_cache.visit(service, tour.key)), 0)
+
+
+@_on(2, "eu", join_timeout=2, disk=False)
+def a_delete_holds_although_its_whole_side_has_restarted(tour):
+    tour.there.post(node.set(tour.key, 1))
+    tour.fault("cut", tour.here.host, 180)
+    tour.fault("crash", tour.here.host, 0.2)
+    tour.here.post(node.delete(tour.key))
+    sleep(190)
+    tour.expect(tour.at_once(node.get(tour.key), 2), [None, None])
+
+
+@_on(2, "eu")
+def a_result_from_a_partition_keeps_its_short_ttl(tour):
+    role = tour.cached(partition_ttl=4)
+    tour.fault("cut", tour.there.host, 5)
+    sleep(4.5)
+    tour.here.get(role(1))
+    tour.database.row = "new"
+    sleep(5)
+    tour.expect(tour.there.get(role(1)), "new")
+
+
+@_on(2, "eu")
+def a_host_catches_up_after_a_pause(tour):
+    token = tour.there.task(sessions.log_in("ada"))
+    tour.there.task(sessions.get(token))
+    tour.fault("pause", tour.there.host, 6)
+    sleep(4.5)
+    tour.here.task(sessions.log_out(token))
+    tour.expect(tour.there.task(sessions.get(token)), None)
+
+
+@_on(2, "eu", max_bytes=160_000)
+def no_older_value_of_a_forgotten_key_returns(tour):
+    tour.fault("cut", tour.there.host, 25)
+    tour.there.task(node.set(tour.key, "old"))
+    sleep(5)
+    tour.here.post(node.set(tour.key, "new"))
+    for second in range(18):
+        tour.here.post(node.set_many(_pages(second, 100)))
+        sleep(1)
+    sleep(8)
+    for worker in tour.here, tour.there:
+        tour.expect(worker.task(node.fetch(tour.key)) != "old")
+
+
+@_on(2, "eu", max_bytes=160_000, preset=False, one_copy_per_host=False)
+def neither_values_nor_keys_outgrow_max_bytes(tour):
+    for second in range(30):
+        tour.here.post(node.set_many(_pages(second, 60, size=500)))
+        sleep(1)
+    sleep(3)
+    for worker in tour.here, tour.there:
+        tour.expect(max(worker.task(node.stats())["bytes"], 160_000), 160_000)

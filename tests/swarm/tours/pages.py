@@ -84,7 +84,7 @@ def _two_users_by(*names):
 
 
 def each_visitor_gets_their_own_page(tour):
-    visitors = _two_users_by("Cookie", "Authorization", "Accept-Language", "X-Tenant")
+    visitors = _two_users_by("Cookie", "Authorization", "Accept-Language", "X-Shop")
     visitors += [({"Cookie": f"_ga=1; session={user}; _fbp=2"}, "") for user in ("ada", "bob")]
     visitors += [({}, ""), ({}, "q=1"), ({}, "q=2"), ({}, "q=1&q=2"), ({"Host": "other"}, "")]
     _expect_own_pages(tour, _showing_the_row(tour), visitors)
@@ -133,7 +133,7 @@ def a_browser_gets_304_until_the_page_changes(tour):
 def a_private_or_failed_page_is_not_stored(tour):
     page = _showing_the_row(tour, vary=["Accept"])
     cases = [("GET", 200, {"Cache-Control": each}) for each in ("private", "no-cache", "no-store", "s-maxage=0")]
-    cases += [("GET", 200, {"Set-Cookie": "id=ada"}), ("GET", 200, {"Vary": "X-Tenant"})]
+    cases += [("GET", 200, {"Set-Cookie": "id=ada"}), ("GET", 200, {"Vary": "X-Shop"})]
     cases += [("GET", 404, {}), ("GET", 302, {}), ("GET", 503, {}), ("POST", 200, {})]
     for number, (method, page.status, page.headers) in enumerate(cases):
         for tour.database.row in "old", "new":
