@@ -12,7 +12,7 @@ import pytest
 
 from tests.swarm.bugs import BUGS
 from tests.swarm.drawing import draw
-from tests.swarm.patching import ROOT, swarm
+from tests.swarm.patching import ROOT, swarm, try_tree
 from tests.swarm.plan import Tour
 from tests.swarm.tours import TOURS
 
@@ -129,3 +129,16 @@ with planted("close-gives-up-in-an-outage"):
 @pytest.mark.slow
 def test_a_closing_host_must_wait_for_a_new_one_that_it_has_met():
     subprocess.run([sys.executable, "-c", TWO_DEPLOYS_AND_A_CUT], cwd=ROOT, timeout=600, check=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [0, 2, 3, 4])
+def test_a_seed_repeats_under_another_hash_seed(seed):
+    first, second = (swarm(f"--seed={seed}", variables={"PYTHONHASHSEED": each}).stdout for each in "16")
+    assert re.search(r"fingerprint: \w+", first)[0] in second
+
+
+def test_the_package_of_another_tree_is_the_one_that_runs(tmp_path):
+    (tmp_path / "crdtcache").mkdir()
+    (tmp_path / "crdtcache/__init__.py").write_text("raise SystemExit(7)")
+    assert try_tree(tmp_path, []) == 7

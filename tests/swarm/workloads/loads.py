@@ -12,6 +12,8 @@ from tests.swarm.history import Check, answered, named
 from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
 from tests.swarm.promises import SPREAD_S
 
+_RULES = {"change": "an invalidation beats an older load", "clear": "a clear beats an older load"}
+
 
 def requests(clients):
     random = clients.random
@@ -48,8 +50,7 @@ def checks(calls, promises):
             # Clocks order a load and an invalidation of different processes, as they order two writes.
             is_a_tie = 0 <= change.began - queried <= 2 * promises.clock_error(change.ended)
             if promises.must_see(read, change) and not is_a_tie:
-                what = "a clear" if change.name == "clear" else "an invalidation"
-                yield Check(f"{what} beats an older load", revision >= change.result, (change, read))
+                yield Check(_RULES[change.name], revision >= change.result, (change, read))
 
 
 def reuses(read, calls, promises):
