@@ -210,8 +210,7 @@ class Admission:
                 # addresses.
                 admitted = _checked(link, own, hello._replace(at=address) if hello.at == there else hello, address)
         except Refused as refused:
-            who = "this node refused" if refused.here else "this node was refused by"
-            admitted = self.refused[address] = f"{who} {address}: {refused.reason}{advice()}"
+            admitted = self.refused[address] = refused.described(address, self._replica.profile.cluster) + advice()
             with self._lock:
                 self._replica.links.directory.book.refused(
                     address, self._clock.reading().mono_ns, foreign=refused.code in FOREIGN

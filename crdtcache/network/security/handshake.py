@@ -79,6 +79,13 @@ class Refused(JoinRefused):
         self.code = code
         self.is_expected = is_expected
 
+    def described(self, address: str, cluster: str) -> str:
+        """The log line of a node of `cluster` that has dialled `address`."""
+        who = "this node refused" if self.here else "this node was refused by"
+        text = f"{who} {address}: {self.reason}"
+        # The handshake cannot tell a wrong secret from a wrong name, but whoever reads the name can.
+        return f"{text}; this node has cluster={cluster!r}" if self.code == WRONG_SECRET else text
+
 
 def check_hello(own: Hello) -> None:
     """Raises `ConfigError` for names that no handshake can carry."""
