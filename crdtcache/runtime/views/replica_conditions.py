@@ -96,6 +96,22 @@ def slow_hosts_of(replica: Replica) -> list[Condition]:
     return [Condition("slow-host", name, f"{name} {text}") for name in replica.slow_hosts.names()]
 
 
+def misspelt_regions_of(replica: Replica) -> list[Condition]:
+    """The condition that a peer has this replica's region in another spelling. The caller holds the lock."""
+    own = replica.profile.region
+    others = {peer.region for peer in replica.report.peers(with_lag=False) if peer.connected} - {own}
+    text = "count as two regions, so a user may miss their own writes: spell region= alike on all hosts of a region"
+    return [
+        Condition("url", other, f"{own!r} and {other!r} {text}")
+        for other in sorted(others)
+        if _letters(other) == _letters(own)
+    ]
+
+
+def _letters(region: str) -> str:
+    return "".join(filter(str.isalnum, region.casefold()))
+
+
 def unreachable_regions(own: str, peers: list[Peer]) -> list[str]:
     """The other regions that have members, all of which are down."""
     alive = {peer.region for peer in peers if _is_heard(peer)}

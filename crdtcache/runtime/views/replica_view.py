@@ -27,7 +27,13 @@ from crdtcache.followers.protocol.upstream import Service, Upstream
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import Wakeable, now
 from crdtcache.runtime.views.link_conditions import bad_links_of
-from crdtcache.runtime.views.replica_conditions import isolation_of, pressure_of, search_of, slow_hosts_of
+from crdtcache.runtime.views.replica_conditions import (
+    isolation_of,
+    misspelt_regions_of,
+    pressure_of,
+    search_of,
+    slow_hosts_of,
+)
 from crdtcache.runtime.waits.confirmed_add import (
     Election,
     ForFollower,
@@ -187,6 +193,7 @@ class ReplicaView:
                 *search_of(self._replica, reading.mono_ns),
                 *isolation_of(self._replica, reading.mono_ns),
                 *bad_links_of(self._replica, reading.mono_ns),
+                *misspelt_regions_of(self._replica),
                 *slow_hosts_of(self._replica),
                 *pressure_of(self._replica, reading.wall_ms),
             ]

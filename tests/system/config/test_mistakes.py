@@ -86,6 +86,8 @@ MISTAKES = {
     "sed": (edited("&", "__URL__"), {}, "preset= inside its region"),
     "a misspelt parameter": (edited("$", "&maxbytes=2GB"), {}, "maxbytes= of the URL is not known"),
     "a second run of init": (edited("//:.*@", f"//:{new_secret()}@"), {}, "refused by .*wrong secret"),
+    "the name of staging": (edited("/shop", "/staging"), {}, "refused by .*this node has cluster='staging"),
+    "a region in capitals": (edited("=eu", "=EU"), {}, "'EU' and 'eu' count as two regions"),
     "a wrong port": (edited(r":\d+/", lambda _: f":{free_port()}/"), {}, "127.0.0.1:.*refused"),
     "an unusable folder": (edited("path=", "path=/dev/null"), {}, "/dev/null.*Not a directory"),
 }
