@@ -272,7 +272,8 @@ def decode_accounted(data: bytes) -> Accounted:
 def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:
     """The entries, up to `count` together. A portion ends once it has more than a megabyte."""
     for some in batches(entries, count):
-        starts = list(accumulate([wire_size(entry[VALUE]) if entry else 0 for _, entry in some], initial=0))
+        sizes = [wire_size(entry[VALUE]) if entry is not None else 0 for _, entry in some]
+        starts = list(accumulate(sizes, initial=0))
         first = 0
         while first < len(some):
             end = bisect_right(starts, starts[first] + _PORTION_BYTES)
