@@ -7,7 +7,7 @@ import pytest
 from crdtcache.core.clock import COUNTER_BITS, NEVER
 from crdtcache.core.entry import dead_entry, live_entry
 from crdtcache.core.events import PeerDown, PeerUp
-from crdtcache.core.wire.replica_calls import Request
+from crdtcache.core.wire.replica_calls import ReplicaCall
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.followers.protocol.messages import Broken, Identity, checked_entry
@@ -218,7 +218,7 @@ def test_a_bad_argument_of_a_call_is_answered_with_its_error():
     world = cluster("a")
     process = world.follower("a")
     world.upstream("a")._services["number"] = lambda _, text: int(text)
-    call = process.follower.call(Request("number", ("five",)), process.now.mono_ns + 10**9)
+    call = process.follower.call(ReplicaCall("number", ("five",)), process.now.mono_ns + 10**9)
     process.exchange()
     assert "five" in call.error
 

@@ -9,7 +9,7 @@ from crdtcache.core.wire import replica_calls
 CALLS = [
     each
     for _, each in inspect.getmembers(replica_calls, inspect.isfunction)
-    if each.__annotations__.get("return", "").startswith("Request")
+    if each.__annotations__.get("return", "").startswith("ReplicaCall")
 ]
 
 
@@ -17,7 +17,7 @@ CALLS = [
 def test_a_call_is_sent_under_its_name_with_its_arguments_in_order(call):
     arguments = tuple(inspect.signature(call).parameters)
     request = call(*arguments)
-    assert replica_calls.Answer(call).by(print) == {request.name: print}
+    assert replica_calls.Answered(call).by(print) == {request.name: print}
     assert request.arguments == arguments
 
 

@@ -18,7 +18,7 @@ from crdtcache.config.times_and_sizes import Missing
 from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import Entry, Key, Value, Version
 from crdtcache.core.table.table import Table
-from crdtcache.core.wire.replica_calls import Reply, Request
+from crdtcache.core.wire.replica_calls import ReplicaCall, Reply
 
 T = TypeVar("T")
 
@@ -173,6 +173,6 @@ class UpstreamLookups:
         """Keep a loaded value in this process alone, while the upstream is silent. None if it is not kept."""
         return None
 
-    def rpc(self, request: Request[Reply], *, full_wait: bool = False) -> Reply | None:
+    def rpc(self, request: ReplicaCall[Reply], *, full_wait: bool = False) -> Reply | None:
         """The upstream's answer to a call, or None. An event loop waits only briefly, except with `full_wait`."""
         return None

@@ -44,7 +44,7 @@ from crdtcache.core.table import new_table
 from crdtcache.core.table.budget import weight
 from crdtcache.core.table.table import Table
 from crdtcache.core.wire import replica_calls
-from crdtcache.core.wire.replica_calls import Reply, Request
+from crdtcache.core.wire.replica_calls import ReplicaCall, Reply
 from crdtcache.errors import CrdtCacheError, NoAnswer, StateError
 from crdtcache.native import compiled
 from crdtcache.process import own_writes
@@ -598,7 +598,7 @@ class NodeState:
         """The visible entry of a `key` that the backend lacks, if the shared memory of the host has it."""
         return None if self.disabled else self.remote.shared(key, with_value=with_value)
 
-    def rpc(self, request: Request[Reply]) -> Reply | None:
+    def rpc(self, request: ReplicaCall[Reply]) -> Reply | None:
         """The upstream's answer to a call. None without an upstream, and without an answer."""
         return None if self.disabled or self.interrupts() else self.remote.rpc(request, full_wait=True)
 

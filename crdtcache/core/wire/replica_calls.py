@@ -1,7 +1,7 @@
 """Declares each call of a worker (follower) to its replica (upstream), with the types of its arguments and its reply.
 
     connection.rpc(replica_calls.keys(below="", known=False))   # in the worker
-    Answer(replica_calls.keys).by(self._keys_for)               # in the replica's table of services
+    Answered(replica_calls.keys).by(self._keys_for)               # in the replica's table of services
 
 mypy checks both sides against the declaration. The replica still checks the values, which come from a socket.
 
@@ -29,7 +29,7 @@ WireVersion: TypeAlias = tuple[int, int]
 
 
 @dataclass(slots=True)
-class Request(Generic[Reply]):
+class ReplicaCall(Generic[Reply]):
     """One call with its arguments, as it is sent."""
 
     name: str
@@ -38,10 +38,10 @@ class Request(Generic[Reply]):
     scans: bool = False
 
 
-class Answer(Generic[P, Reply]):
+class Answered(Generic[P, Reply]):
     """Pairs a call with its service. It takes two steps, because in one mypy would not compare their parameters."""
 
-    def __init__(self, call: Callable[P, Request[Reply]]) -> None:
+    def __init__(self, call: Callable[P, ReplicaCall[Reply]]) -> None:
         self._name = call.__name__
 
     def by(self, service: Callable[Concatenate[Any, P], Wait[Reply]]) -> dict[str, Callable[..., Wait[object]]]:
@@ -52,143 +52,143 @@ class Answer(Generic[P, Reply]):
 # ---- entries --------------------------------------------------------------------------------------------------------
 
 
-def sync() -> Request[bool]:
+def sync() -> ReplicaCall[bool]:
     """Wait until the replica has applied this worker's writes, and has sent the pending events."""
-    return Request("sync")
+    return ReplicaCall("sync")
 
 
-def count() -> Request[int]:
+def count() -> ReplicaCall[int]:
     """The number of values in memory."""
-    return Request("count", scans=True)
+    return ReplicaCall("count", scans=True)
 
 
-def keys(below: str, known: bool) -> Request[Sequence[Key]]:
+def keys(below: str, known: bool) -> ReplicaCall[Sequence[Key]]:
     """The keys below a namespace, or all for "". With `known`, also those of evicted values."""
-    return Request("keys", (below, known), scans=True)
+    return ReplicaCall("keys", (below, known), scans=True)
 
 
-def keys_in(*prefixes: str) -> Request[Sequence[Key]]:
+def keys_in(*prefixes: str) -> ReplicaCall[Sequence[Key]]:
     """The keys that begin with one of `prefixes`."""
-    return Request("keys_in", prefixes, scans=True)
+    return ReplicaCall("keys_in", prefixes, scans=True)
 
 
-def scan(cursor: int, count: int, prefix: str) -> Request[tuple[int, Sequence[Key]]]:
+def scan(cursor: int, count: int, prefix: str) -> ReplicaCall[tuple[int, Sequence[Key]]]:
     """The next cursor, and about `count` keys that begin with `prefix`."""
-    return Request("scan", (cursor, count, prefix), scans=True)
+    return ReplicaCall("scan", (cursor, count, prefix), scans=True)
 
 
-def digest() -> Request[int]:
+def digest() -> ReplicaCall[int]:
     """A hash over all visible entries."""
-    return Request("digest")
+    return ReplicaCall("digest")
 
 
-def trace(key: Key) -> Request[Fields]:
+def trace(key: Key) -> ReplicaCall[Fields]:
     """The `Trace` by which `inspect` explains `key`."""
-    return Request("trace", (key,))
+    return ReplicaCall("trace", (key,))
 
 
-def conflicts() -> Request[Sequence[tuple[Key, WireVersion, WireVersion]]]:
+def conflicts() -> ReplicaCall[Sequence[tuple[Key, WireVersion, WireVersion]]]:
     """The latest concurrent writes: key, winner, loser."""
-    return Request("conflicts")
+    return ReplicaCall("conflicts")
 
 
-def fetch(key: Key, within_ms: int | None = None) -> Request[object]:
+def fetch(key: Key, within_ms: int | None = None) -> ReplicaCall[object]:
     """Get an evicted value back. An upstream that knows no regional values accepts no time limit."""
-    return Request("fetch", (key,) if within_ms is None else (key, within_ms))
+    return ReplicaCall("fetch", (key,) if within_ms is None else (key, within_ms))
 
 
 # ---- loads ----------------------------------------------------------------------------------------------------------
 
 
-def announce(key: Key, expires_at: int) -> Request[bool]:
+def announce(key: Key, expires_at: int) -> ReplicaCall[bool]:
     """Tell the region that this worker loads `key`. A time in the past withdraws the announcement."""
-    return Request("announce", (key, expires_at))
+    return ReplicaCall("announce", (key, expires_at))
 
 
-def ask_regions(within_ms: int) -> Request[bool]:
+def ask_regions(within_ms: int) -> ReplicaCall[bool]:
     """Wait until the regions that can answer in that time have the announcements."""
-    return Request("ask_regions", (within_ms,))
+    return ReplicaCall("ask_regions", (within_ms,))
 
 
 # ---- confirmed adds and locks ---------------------------------------------------------------------------------------
 
 
-def admits_pin(key: Key, size: int) -> Request[bool]:
+def admits_pin(key: Key, size: int) -> ReplicaCall[bool]:
     """Whether there is room to pin a value of `size` bytes."""
-    return Request("admits_pin", (key, size))
+    return ReplicaCall("admits_pin", (key, size))
 
 
-def elect(key: Key, value: object, expires_at: int, counter: bool | None) -> Request[int]:
+def elect(key: Key, value: object, expires_at: int, counter: bool | None) -> ReplicaCall[int]:
     """Run a confirmed `add`. The winner gets True, or the base of the fencing tokens. `counter=None`: no pin."""
-    return Request("elect", (key, value, expires_at, counter))
+    return ReplicaCall("elect", (key, value, expires_at, counter))
 
 
-def withdraw(key: Key, stamp: int, origin: int) -> Request[bool]:
+def withdraw(key: Key, stamp: int, origin: int) -> ReplicaCall[bool]:
     """Undo an `elect` of a plain value, whose caller has given up."""
-    return Request("withdraw", (key, stamp, origin))
+    return ReplicaCall("withdraw", (key, stamp, origin))
 
 
-def retract(key: Key, stamp: int, origin: int, counted: int, in_register: bool) -> Request[bool]:
+def retract(key: Key, stamp: int, origin: int, counted: int, in_register: bool) -> ReplicaCall[bool]:
     """Undo an `elect` that has begun a counter or is in a register."""
-    return Request("retract", (key, stamp, origin, counted, in_register))
+    return ReplicaCall("retract", (key, stamp, origin, counted, in_register))
 
 
-def reservations(key: Key) -> Request[Sequence[Fields]]:
+def reservations(key: Key) -> ReplicaCall[Sequence[Fields]]:
     """Each `Reservation` that keeps `key` taken."""
-    return Request("reservations", (key,))
+    return ReplicaCall("reservations", (key,))
 
 
-def touch_reservation(key: Key, stamp: int, origin: int, expires_at: int) -> Request[bool]:
+def touch_reservation(key: Key, stamp: int, origin: int, expires_at: int) -> ReplicaCall[bool]:
     """Give a reservation a new expiry. False if there is none."""
-    return Request("touch_reservation", (key, stamp, origin, expires_at))
+    return ReplicaCall("touch_reservation", (key, stamp, origin, expires_at))
 
 
 # ---- the cluster ----------------------------------------------------------------------------------------------------
 
 
-def peers() -> Request[Sequence[Fields]]:
+def peers() -> ReplicaCall[Sequence[Fields]]:
     """A `Peer` for the replica, for each member, and for each other follower of its host."""
-    return Request("peers")
+    return ReplicaCall("peers")
 
 
-def forget(name: str) -> Request[Sequence[str]]:
+def forget(name: str) -> ReplicaCall[Sequence[str]]:
     """Declare the members with this name or address gone. The reply has their names."""
-    return Request("forget", (name,))
+    return ReplicaCall("forget", (name,))
 
 
-def ignoring_gone_seeds() -> Request[Sequence[str]]:
+def ignoring_gone_seeds() -> ReplicaCall[Sequence[str]]:
     """The names of the members that do not learn of a forgotten seed."""
-    return Request("ignoring_gone_seeds")
+    return ReplicaCall("ignoring_gone_seeds")
 
 
-def replicated(version: WireVersion | None, logged: WireVersion, to: str | int, skips: int) -> Request[Fields]:
+def replicated(version: WireVersion | None, logged: WireVersion, to: str | int, skips: int) -> ReplicaCall[Fields]:
     """Collect the acks of `version`, or of all writes of this worker. The reply is a `Replicated`."""
-    return Request("replicated", (version, logged, to, skips))
+    return ReplicaCall("replicated", (version, logged, to, skips))
 
 
-def intake() -> Request[object]:
+def intake() -> ReplicaCall[object]:
     """Wait until the members have taken this worker's writes, by the rule "write window" (W13)."""
-    return Request("intake")
+    return ReplicaCall("intake")
 
 
-def seen(stamp: int, origin: int) -> Request[bool]:
+def seen(stamp: int, origin: int) -> ReplicaCall[bool]:
     """Wait until the replica has seen this version."""
-    return Request("seen", (stamp, origin))
+    return ReplicaCall("seen", (stamp, origin))
 
 
-def catch_up(election_key: Key | None) -> Request[bool]:
+def catch_up(election_key: Key | None) -> ReplicaCall[bool]:
     """Wait for the writes that were confirmed without the replica."""
-    return Request("catch_up", (election_key,))
+    return ReplicaCall("catch_up", (election_key,))
 
 
-def named_writes(call: int) -> Request[bool]:
+def named_writes(call: int) -> ReplicaCall[bool]:
     """Wait for the writes that were named in answer to the roll call with this stamp."""
-    return Request("named_writes", (call,))
+    return ReplicaCall("named_writes", (call,))
 
 
-def repair(peer: str | None) -> Request[Fields]:
+def repair(peer: str | None) -> ReplicaCall[Fields]:
     """Compare the entries with those of one peer, or of all. The reply is a `RepairReport`."""
-    return Request("repair", (peer,))
+    return ReplicaCall("repair", (peer,))
 
 
 # ---- the replica process of a host ----------------------------------------------------------------------------------
@@ -201,39 +201,39 @@ def join(
     supervisor: tuple[int, int] | None,
     venv: Mapping[str, str],
     /,
-) -> Request[bool]:
+) -> ReplicaCall[bool]:
     """Register a worker, with a hash of its settings and the `ProcessId` of itself and of its supervisor.
 
     `venv` is its `Installation`. Releases up to 0.10.0 neither send nor read that.
     """
-    return Request("join", (number, fingerprint, process, supervisor, venv))
+    return ReplicaCall("join", (number, fingerprint, process, supervisor, venv))
 
 
-def settings() -> Request[Fields | None]:
+def settings() -> ReplicaCall[Fields | None]:
     """The settings in force, and the processes that keep them so. None for a worker of another host."""
-    return Request("settings")
+    return ReplicaCall("settings")
 
 
-def seeds(seeds: list[str], error: str) -> Request[bool]:
+def seeds(seeds: list[str], error: str) -> ReplicaCall[bool]:
     """Pass on what the application's `peers=` function has returned or raised."""
-    return Request("seeds", (seeds, error))
+    return ReplicaCall("seeds", (seeds, error))
 
 
-def stopping() -> Request[bool]:
+def stopping() -> ReplicaCall[bool]:
     """Report that the server of this worker has begun to stop."""
-    return Request("stopping")
+    return ReplicaCall("stopping")
 
 
-def allow(seconds: float) -> Request[bool]:
+def allow(seconds: float) -> ReplicaCall[bool]:
     """Say how long this closing worker will wait for a handover."""
-    return Request("allow", (seconds,))
+    return ReplicaCall("allow", (seconds,))
 
 
-def leave() -> Request[bool | str | tuple[str, int, int]]:
+def leave() -> ReplicaCall[bool | str | tuple[str, int, int]]:
     """Remove this worker. A replica that ends replies "leaving", or "handing over" with its `ProcessId`."""
-    return Request("leave")
+    return ReplicaCall("leave")
 
 
-def succeed() -> Request[bool]:
+def succeed() -> ReplicaCall[bool]:
     """Ask the replica to hand over to the calling `crdtcache serve`."""
-    return Request("succeed")
+    return ReplicaCall("succeed")

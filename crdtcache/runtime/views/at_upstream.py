@@ -18,7 +18,7 @@ from crdtcache.core.clock import NEVER, Reading
 from crdtcache.core.entry import AS_OF, DEAD, LIVE, STAMP, STATE, Entry, Key, Value, Version
 from crdtcache.core.map.load_order import beginning
 from crdtcache.core.table.table import Table
-from crdtcache.core.wire.replica_calls import Reply, Request
+from crdtcache.core.wire.replica_calls import ReplicaCall, Reply
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.values.tag_envelope import tag_versions_in
@@ -274,7 +274,7 @@ class AtUpstream(UpstreamLookups):
         """Keep a loaded value in the follower's own cache, without sending it to the upstream."""
         return self._follower.keep_local_only(key, value, expires_at, as_of, reading)
 
-    def rpc(self, request: Request[Reply], *, full_wait: bool = False) -> Reply | None:
+    def rpc(self, request: ReplicaCall[Reply], *, full_wait: bool = False) -> Reply | None:
         """Call the upstream. None if it does not answer."""
         return self._connection.rpc(request, full_wait=full_wait)
 

@@ -25,7 +25,7 @@ from crdtcache.core.partitions import Cuts
 from crdtcache.core.report import Peer, peer_of
 from crdtcache.core.waits import Done, Until, Wait, cancel
 from crdtcache.core.wire import replica_calls
-from crdtcache.core.wire.replica_calls import Fields, Reply, Request
+from crdtcache.core.wire.replica_calls import Fields, ReplicaCall, Reply
 from crdtcache.errors import ConfigError, JoinRefused
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.protocol.messages import portable_value
@@ -378,7 +378,7 @@ class _Asking(Generic[Reply, T]):
     def __init__(
         self,
         cluster: FollowerView,
-        request: Request[Reply],
+        request: ReplicaCall[Reply],
         seconds: float,
         result: Callable[[Reply | None], T],
         again: Callable[[ClusterView], Wait[T]],

@@ -64,14 +64,14 @@ class DiskValues(EvictedValues):
         changed: Callable[[], object],
         *,
         save_soon: Callable[[], object],
-        has_overflow_store: bool,
+        is_beside_store: bool,
     ) -> None:
         super().__init__(replica, lock, clock, changed)
         self.fork_lock = threading.RLock()  # held during calls of SQLite, and while this process forks
         self.folder = folder
         self.most_bytes = most_bytes
         #: False also beside an overflow store. That gets the evictions, and calls `read` for the earlier ones.
-        self.keeps_evicted = most_bytes > 0 and not has_overflow_store
+        self.keeps_evicted = most_bytes > 0 and not is_beside_store
         self._save_soon = save_soon
         self.has_refused = False  # an evicted value has found the queue full
         self.old: OldValues | None = None

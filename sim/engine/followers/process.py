@@ -8,7 +8,7 @@ from typing import Protocol
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
 from crdtcache.core.members.clock_correction import Correction
-from crdtcache.core.wire.replica_calls import Request
+from crdtcache.core.wire.replica_calls import ReplicaCall
 from crdtcache.followers.protocol.calls import AnyCall
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
@@ -310,7 +310,9 @@ class Process:
         self.follower.delete(key, reading)
         entry = self.follower.table.entries.get(key)
         if entry is not None and entry[STATE] == DEAD:
-            self.follower.call(Request("replicated", (key, order_of(entry))), reading.mono_ns + 2_500 * MS, once=True)
+            self.follower.call(
+                ReplicaCall("replicated", (key, order_of(entry))), reading.mono_ns + 2_500 * MS, once=True
+            )
 
     def _made(self, code: int, stamp: int, key: Key | None, entry: Entry | None) -> QueuedWrite:
         """In the place of `Follower.enqueue`. Writes that are stamped again (N1) come here, too."""
