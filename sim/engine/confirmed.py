@@ -54,15 +54,14 @@ class ConfirmedCalls:
         if release in _VOTERS_ONLY:
             return
         call = Call((node.index, node.process), kind, key, node.engine.now / MS, 0, value, timeout_ms)
-        adds = released.module("cluster.confirmed_add", release) if release else confirmed_add
+        adds = _released_waits("confirmed_add", release) if release else confirmed_add
         propose_value = getattr(adds, "propose_value", None) or adds.bid_value  # its name up to 0.9.0
         with self._virtual_time(replica):
             if kind == "sync":
                 wait = self._acks(replica, value)
             elif proposal := propose_value(replica.operations, key, value, 0, node.reading(), pin=True):
-                wait = adds.Election(
-                    replica, proposal, lambda: self._acks(replica, "region"), self._change, lambda: True
-                )
+                newer: dict[str, Any] = {} if release else {"is_current": lambda: True}  # no release needs it
+                wait = adds.Election(replica, proposal, lambda: self._acks(replica, "region"), self._change, **newer)
             else:
                 self._returned(call._replace(end_ms=call.begin_ms, value=False))
                 return
@@ -96,4 +95,11 @@ class ConfirmedCalls:
 
 def _waits(replica: Replica) -> Any:
     release = released.release_of(replica)
-    return released.module("cluster.wait_replicated", release) if release else wait_replicated
+    return _released_waits("wait_replicated", release) if release else wait_replicated
+
+
+def _released_waits(name: str, release: str) -> Any:
+    try:
+        return released.module(f"runtime.waits.{name}", release)
+    except ModuleNotFoundError:
+        return released.module(f"cluster.{name}", release)  # its place up to 0.9.0
