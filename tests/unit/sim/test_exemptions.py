@@ -144,6 +144,7 @@ EXEMPTIONS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
 def test_a_bug_is_found_although(exemption):
     arguments, check, bug = EXEMPTIONS[exemption]
