@@ -20,9 +20,9 @@ from typing import Any
 
 from sqlalchemy.orm.exc import StaleDataError
 
-from crdtcache.contrib._sqlalchemy.locks import Lock
+from crdtcache.contrib._sqlalchemy.locks import RowLock
 from crdtcache.contrib._sqlalchemy.rereading import Reread, related_states, remember_containers
-from crdtcache.contrib._sqlalchemy.statements import Effect
+from crdtcache.contrib._sqlalchemy.statements import SqlEffect
 
 
 def is_async(session: Any) -> bool:
@@ -31,7 +31,7 @@ def is_async(session: Any) -> bool:
     return extension is not None and extension.async_session(session) is not None
 
 
-class Progress:
+class TransactionSoFar:
     """What one transaction has done so far."""
 
     def __init__(self, *, has_unseen_part: bool = False) -> None:
@@ -43,7 +43,7 @@ class Progress:
         self.is_committing = False
         #: The states to read again as soon as the session can run a query, and the locks that are the reason.
         self.due: set[Any] = set()
-        self.due_locks: list[Lock] = []
+        self.due_locks: list[RowLock] = []
         self.are_collections_due = False
         #: The states that have got other values. The rollback to a savepoint may outdate those.
         self.corrected: set[Any] = set()
@@ -62,7 +62,7 @@ class AttachedRows:
 
     def __init__(self, session: Any) -> None:
         self._session: Callable[[], Any] = weakref.ref(session)
-        self.progress = Progress()
+        self.progress = TransactionSoFar()
         #: Whether the statements that run now are those of a `Reread`.
         self.is_rereading = False
         self._postponements = 0
@@ -99,26 +99,26 @@ class AttachedRows:
                 waiting += related_states(state, relationship)
         return reached
 
-    def before_statement(self, effect: Effect) -> None:
+    def before_statement(self, effect: SqlEffect) -> None:
         """Refuse a write that may have been computed from an outdated row."""
-        is_write = effect in (Effect.WRITE, Effect.UPDATE) and not self.progress.is_flushing
+        is_write = effect in (SqlEffect.WRITE, SqlEffect.UPDATE) and not self.progress.is_flushing
         # A lock corrects the unchecked rows, which is too late if changes are waiting.
-        is_late_lock = effect is Effect.LOCK and self.progress.unchecked and self._session().dirty
+        is_late_lock = effect is SqlEffect.LOCK and self.progress.unchecked and self._session().dirty
         if is_write or is_late_lock:
             self.check()
 
-    def after_statement(self, effect: Effect) -> None:
+    def after_statement(self, effect: SqlEffect) -> None:
         """Note which rows must be read again because of a statement."""
         progress = self.progress
-        if effect is Effect.READ:
+        if effect is SqlEffect.READ:
             return
-        if effect is Effect.UNDO:
+        if effect is SqlEffect.UNDO:
             progress.due |= progress.corrected
             progress.are_collections_due = progress.has_locked
             return
         progress.only_reads = False
-        is_first_update = effect is Effect.UPDATE and not (progress.is_flushing or progress.has_locked)
-        if effect is Effect.LOCK or is_first_update:
+        is_first_update = effect is SqlEffect.UPDATE and not (progress.is_flushing or progress.has_locked)
+        if effect is SqlEffect.LOCK or is_first_update:
             progress.has_locked = True
             progress.are_collections_due = True
             progress.due.update(self._states)

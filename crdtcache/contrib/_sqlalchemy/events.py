@@ -13,9 +13,9 @@ from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 from sqlalchemy.orm import Session
 
-from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, Progress
-from crdtcache.contrib._sqlalchemy.locks import Lock
-from crdtcache.contrib._sqlalchemy.statements import Effect, effect_of
+from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
+from crdtcache.contrib._sqlalchemy.locks import RowLock
+from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
 
 _of_session: Final[weakref.WeakKeyDictionary[Any, AttachedRows]] = weakref.WeakKeyDictionary()
 _of_connection: Final[weakref.WeakKeyDictionary[Any, weakref.WeakSet[AttachedRows]]] = weakref.WeakKeyDictionary()
@@ -92,7 +92,7 @@ def _before_commit(session: Any) -> None:
 def _ended(session: Any, transaction: Any) -> None:
     rows = rows_of(session)
     if transaction.parent is None:
-        rows.progress = Progress()
+        rows.progress = TransactionSoFar()
     elif _is_flush(transaction):
         _after_flush(session, None)
 
@@ -119,8 +119,8 @@ def _after_statement(connection: Any, cursor: Any, sql: str, values: object, con
         # SQLAlchemy still needs the cursor of a write or a sequence, so those are left to `_after_result`.
         rereads_now = rows.can_reread() and _is_query(context)
         result = _fetch_all(cursor, context) if rereads_now else None
-        if effect is Effect.LOCK and rows.progress.due:
-            rows.progress.due_locks.append(Lock(sql, values, result))
+        if effect is SqlEffect.LOCK and rows.progress.due:
+            rows.progress.due_locks.append(RowLock(sql, values, result))
         if rereads_now:
             rows.reread_due()
 

@@ -14,7 +14,7 @@ _POSITIONAL: Final = re.compile(r"\$(\d+)|\?|%s")
 _PLAIN_SELECT: Final = re.compile(r"\s*select\s([^(*]*?)\sfrom\s")
 
 
-class Lock:
+class RowLock:
     """A statement that has locked rows, with the `parameters` that its driver has got, and its `rows` if known."""
 
     def __init__(self, sql: str, parameters: Any, rows: Sequence[Any] | None) -> None:

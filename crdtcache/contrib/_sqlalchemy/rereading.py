@@ -71,9 +71,9 @@ class Reread:
         rows = self._read_columns(states)
         confirmed = {state: self._correct_columns(state, row) for state, row in rows.items()}
         for relationship in states[0].mapper.relationships:
-            doubted = [state for state in rows if self._is_in_doubt(state, relationship, confirmed[state])]
-            if doubted:
-                self._correct_relationship(doubted, relationship)
+            to_compare = [state for state in rows if self._is_in_doubt(state, relationship, confirmed[state])]
+            if to_compare:
+                self._correct_relationship(to_compare, relationship)
 
     def _execute(self, query: Any, state: Any) -> Any:
         """Run `query` where the row of `state` is written, because a read replica may lag."""

@@ -20,7 +20,7 @@ _LOCKING: Final = re.compile(
 _asks_for_lock: Final[weakref.WeakKeyDictionary[object, bool]] = weakref.WeakKeyDictionary()
 
 
-class Effect(enum.Enum):
+class SqlEffect(enum.Enum):
     """What a statement does to its transaction."""
 
     READ = enum.auto()
@@ -33,25 +33,25 @@ class Effect(enum.Enum):
     WRITE = enum.auto()
 
 
-def effect_of(sql: str, context: Any) -> Effect:
+def effect_of(sql: str, context: Any) -> SqlEffect:
     """The effect of the statement that SQLAlchemy runs in the execution `context`."""
     # These dialects leave `with_for_update` out of the SQL.
     omits_lock = context is not None and context.dialect.name in ("sqlite", "mssql")
     if omits_lock and context.compiled is not None and _has_lock(context.compiled):
-        return Effect.LOCK
+        return SqlEffect.LOCK
     return _effect_of_text(sql)
 
 
 @functools.lru_cache(maxsize=256)
-def _effect_of_text(sql: str) -> Effect:
+def _effect_of_text(sql: str) -> SqlEffect:
     word = first_word(sql)
     if _LOCKING.search(sql):
-        return Effect.LOCK
+        return SqlEffect.LOCK
     if word == "UPDATE":
-        return Effect.UPDATE
+        return SqlEffect.UPDATE
     if word == "ROLLBACK":
-        return Effect.UNDO
-    return Effect.WRITE if may_write(sql) or calls_function(sql) else Effect.READ
+        return SqlEffect.UNDO
+    return SqlEffect.WRITE if may_write(sql) or calls_function(sql) else SqlEffect.READ
 
 
 def _has_lock(compiled: Any) -> bool:
