@@ -36,7 +36,10 @@ class RequestStart:
 
     def __init__(self) -> None:
         self._began_s = now()
-        self._stamps = {each: stamps.last_stamp() for each in _of_pages.copy() if (stamps := each()) is not None}
+        self._stamps: dict[weakref.ref[Stamps], int] = {}
+        for each in tuple(_of_pages):
+            if (stamps := each()) is not None:
+                self._stamps[each] = stamps.last_stamp()
 
     def stamp_of(self, stamps: Stamps) -> int:
         """That moment on the clock of one node. The changes that the node knew then do not exceed it."""

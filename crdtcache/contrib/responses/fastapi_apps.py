@@ -19,8 +19,8 @@ _KEY: Final = "crdtcache.answer"
 _DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
 
 
-class _Answer:
-    """The answer to one request."""
+class _PageSender:
+    """Sends the answer to one request."""
 
     __slots__ = ("_send", "is_page")
 
@@ -31,9 +31,12 @@ class _Answer:
     async def send(self, message: Message) -> None:
         if self.is_page and message["type"] == "http.response.start":
             headers = list(message.get("headers", ()))
-            if b"cache-control" not in [name.lower() for name, _ in headers]:
+            for name, _ in headers:
+                if name.lower() == b"cache-control":
+                    break
+            else:
                 headers.append(_DEFAULT)
-            message = {**message, "headers": headers}
+            message["headers"] = headers
         await self._send(message)
 
 
@@ -49,7 +52,7 @@ def follow_apps() -> None:
             await bound(scope, receive, send)
             return
         note_start(scope)
-        answer = scope[_KEY] = _Answer(send)
+        answer = scope[_KEY] = _PageSender(send)
         try:
             await bound(scope, receive, answer.send)
         finally:
