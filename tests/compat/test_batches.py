@@ -1,0 +1,28 @@
+"""A bulk write between a follower and an upstream of which only one knows batches."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.engine.releases import RELEASES
+from tests.compat.conftest import unpacked
+from tests.compat.release import TOP
+from tests.compat.service import running
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("earlier", ["follower", "upstream", "peer"])
+def test_all_values_of_a_job_reach_the_peer_of_its_upstream(earlier, tmp_path_factory):
+    trees = dict.fromkeys(("follower", "upstream", "peer"), TOP) | {
+        earlier: unpacked([*RELEASES][-1], tmp_path_factory)
+    }
+    with running(trees["upstream"]) as upstream:
+        seeds = [upstream("node.status()['address']")]
+        with running(trees["follower"], peers=seeds, follow=True, listen=None) as job:
+            assert job("node.wait_ready(20)")
+            with running(trees["peer"], peers=seeds) as peer:
+                assert peer("node.wait_ready(20)")
+                version = job("str(node.set_many({f'row:{number}': [number] for number in range(900)}))")
+                assert peer(f"node.wait_seen({version!r}, 20)")
+                assert peer("sum(node.get(f'row:{number}') == [number] for number in range(900))") == 900
