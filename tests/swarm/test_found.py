@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
+import fastapi
 import pytest
 import trio
 
+from crdtcache import Node
 from crdtcache.cache.partition_ttl import PartitionTtl
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
+from crdtcache.contrib.responses import cached_response
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.testing import Simulation, sleep
+from tests.swarm import web
 
 pytestmark = pytest.mark.slow
 
@@ -250,3 +254,15 @@ def test_a_new_session_of_django_outlasts_a_turnover_during_its_election(sharing
         assert log_in.result
         sim.call(crawl, at="node-2")
         assert sim.call("get", SESSION, at="node-2") == {"user": 7}
+
+
+def test_a_page_that_finds_an_ignored_credential_among_all_headers_is_not_stored():
+    app = fastapi.FastAPI()
+
+    @app.get("/")
+    @cached_response(Node(), ttl=60, ignore=["Authorization"])
+    async def page(request: fastapi.Request):
+        return fastapi.Response(dict(request.scope["headers"])[b"authorization"])
+
+    for user in "ada", "bob":
+        assert asyncio.run(web.afetch(app, "/", {"Authorization": user})).text == user

@@ -10,6 +10,7 @@ from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import Page
 from crdtcache.contrib.responses.request_keys import SESSION, Headers, KeyRule
+from crdtcache.loading.routes.request_reads import ALL_HEADERS
 from crdtcache.loading.routes.side_effects import State
 from crdtcache.loading.transactions import tracking
 
@@ -105,6 +106,8 @@ class Visit:
     def _note_reads(self, reads: InputReads) -> None:
         self.inputs = reads.names
         headers = reads.names | {_HEADER_OF[name] for name in reads.attributes & _HEADER_OF.keys()}
+        if ALL_HEADERS in headers:
+            headers.update(name.lower() for name in self.rule.ignore)
         for name in sorted(filter(is_credential_header, headers)):
             if not (self.obstacle or self.rule.holds(name)):
                 self.obstacle = f"reads the header {name!r}, which ignore= leaves out of its key"
