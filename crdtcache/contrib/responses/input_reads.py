@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from crdtcache.contrib.responses.known_names import is_neutral_header
+from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header, is_plain_entry
 from crdtcache.contrib.responses.request_keys import PEER, cookie_input
 from crdtcache.loading.routes.request_reads import ALL_HEADERS, RequestReads
 
@@ -64,6 +64,15 @@ class InputReads:
             self.names.add(_IN_SOURCE[key])
         elif key.startswith("HTTP_"):
             self.names.add(key.removeprefix("HTTP_").lower().replace("_", "-"))
+        elif not is_plain_entry(key):
+            self._note_unknown_entry(dict.get(vars(self._request)[self._source], key))
+
+    def _note_unknown_entry(self, value: object) -> None:
+        """A server may add text that follows from the address, such as a country, or a copy of the whole request."""
+        if isinstance(value, str | bytes | int | float):
+            self.names.update((PEER, *ADDRESS_HEADERS))
+        elif value is not None:
+            self._note_source(None)
 
     def _note_cookie(self, name: str | None) -> None:
         self.names.add("cookie" if name is None else cookie_input(name))

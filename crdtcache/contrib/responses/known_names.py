@@ -77,3 +77,13 @@ is_credential_header: Final = matcher(
         *("x-amzn-oidc-*", "x-goog-authenticated-user-*", "x-ms-client-principal*", "cf-access-*"),
     )
 )
+
+#: The entries of a WSGI environ or ASGI scope that are known to be no copy of a header or of the client's address.
+is_plain_entry: Final = matcher(
+    (
+        *("REQUEST_*", "SCRIPT_*", "PATH_INFO", "QUERY_STRING", "RAW_URI", "SERVER_*", "CONTENT_*", "REMOTE_USER"),
+        *("type", "asgi", "http_version", "method", "scheme", "server", "*path", "query_string", "extensions"),
+        *("app", "router", "route", "endpoint", "path_params", "state", "session", "user", "auth"),
+        *("wsgi.*", "werkzeug.request", "flask.*", "starlette.*", "fastapi*", "crdtcache*"),
+    )
+)
