@@ -6,10 +6,10 @@ underscores then count as they do in its release.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, get_args
 
-from fastapi.dependencies.utils import request_params_to_args
+from fastapi.dependencies.utils import get_dependant, request_params_to_args
 from fastapi.security import APIKeyCookie, APIKeyHeader
 from starlette.datastructures import Headers
 
@@ -42,11 +42,11 @@ class _NoHeaders(_NoValues, Headers):
     _list = ()
 
 
-def rule_for(rule: KeyRule, routes: Iterable[Any], ignored_query: list[str]) -> KeyRule:
+def rule_for(rule: KeyRule, routes: Iterable[Any], ignored_query: list[str], overrides: Mapping[Any, Any]) -> KeyRule:
     """`rule` with what `routes` declare. The header of a security scheme is a credential."""
     credentials = []
     declared: set[str] = set()
-    for dependant in (each for route in routes for each in _with_dependencies(route.dependant)):
+    for dependant in (each for route in routes for each in _with_dependencies(route.dependant, overrides)):
         if isinstance(dependant.call, APIKeyHeader):
             credentials.append(dependant.call.model.name.lower())
         elif isinstance(dependant.call, APIKeyCookie):
@@ -58,10 +58,13 @@ def rule_for(rule: KeyRule, routes: Iterable[Any], ignored_query: list[str]) -> 
     return KeyRule(rule.vary, rule.ignore, ignored_query, credentials, declared)
 
 
-def _with_dependencies(dependant: Any) -> Iterator[Any]:
+def _with_dependencies(dependant: Any, overrides: Mapping[Any, Any]) -> Iterator[Any]:
+    """`dependant` and all below it. `overrides` is the app's `dependency_overrides`."""
     yield dependant
     for dependency in dependant.dependencies:
-        yield from _with_dependencies(dependency)
+        override = overrides.get(dependency.call) if overrides else None
+        used = dependency if override is None else get_dependant(path=dependency.path, call=override)
+        yield from _with_dependencies(used, overrides)
 
 
 def _names(fields: list[Any], empty: _NoValues) -> set[str] | None:

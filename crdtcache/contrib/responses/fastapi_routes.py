@@ -135,7 +135,7 @@ class CachedRoute:
         app = scope.get("app")
         named = self._route.parameters.ignored
         query = [each.name for name, each in direct.items() if name in named and each.part == "query"]
-        rule = rule_for(self._route.rule, inclusions_of(app, route), query)
+        rule = rule_for(self._route.rule, inclusions_of(app, route), query, inputs.overrides)
         ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
         return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
 

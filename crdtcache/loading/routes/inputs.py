@@ -49,7 +49,7 @@ class RouteInputs:
     def __init__(self, route: Any, scope: Mapping[str, Any]) -> None:
         self._dependant = route.dependant
         self._in_path = scope.get("path_params", ())
-        self._overrides = getattr(scope.get("app"), "dependency_overrides", {})
+        self.overrides = getattr(scope.get("app"), "dependency_overrides", {})
 
     def direct(self) -> dict[str, Input]:
         """The input of each parameter that takes one without a dependency."""
@@ -113,7 +113,7 @@ class RouteInputs:
         yield from (each for _, each in self._fields(dependency))
         for inner in dependency.dependencies:
             yield from self._of_dependency(inner, known)
-        if self._overrides and (override := self._overrides.get(dependency.call)):
+        if self.overrides and (override := self._overrides.get(dependency.call)):
             describe = sys.modules["fastapi.dependencies.utils"].get_dependant
             yield from self._of_dependency(describe(path=dependency.path, call=override), [*known, dependency.call])
 

@@ -106,6 +106,29 @@ def test_what_a_hook_has_parsed_counts_and_a_write_reaches_the_environ():
     assert seen == ["yes", "yes", None, None]
 
 
+@pytest.mark.parametrize(
+    ("entry", "header", "expected"),
+    [("COUNTRY", "X-Real-IP", APART), ("COUNTRY", "Via", SHARED), ("event", "Via", APART), ("absent", "Via", SHARED)],
+)
+def test_an_unknown_entry_of_the_server_counts_for_what_it_may_hold(entry, header, expected):
+    web = flask_app(cached_view(Node())(lambda: str(flask.request.environ.get(entry)))).test_client()
+    web.environ_base.update(COUNTRY="NO", event={"headers": {}})
+    assert visits(web, header) == expected
+
+
+def test_what_the_override_of_a_dependency_declares_counts():
+    def placeholder():
+        pass
+
+    def shop(x_shop: Annotated[str, Header()]):
+        pass
+
+    app = FastAPI(dependencies=[Depends(placeholder)])
+    app.dependency_overrides[placeholder] = shop
+    app.get("/")(cached_response(Node(), vary=[])(counting()))
+    assert visits(TestClient(app), "X-Shop") == APART
+
+
 class Edge(BaseModel):
     x_real_ip: str = ""
     shop: str = Field("", alias="x-shop")
