@@ -14,7 +14,7 @@ from crdtcache import Node
 from crdtcache.cli.worker_reports import WorkerReports
 from crdtcache.core.waits import Done, Until, Wait
 from crdtcache.core.wire import replica_calls
-from crdtcache.core.wire.replica_calls import Answered, Fields
+from crdtcache.core.wire.replica_calls import Fields, ServiceFor
 from crdtcache.errors import ConfigError
 from crdtcache.followers.host_settings import answer_settings
 from crdtcache.followers.protocol.calls import UpstreamCall
@@ -39,9 +39,9 @@ class HostService:
         self._is_refused = False
         self._alone_since_s = inf
         services = {
-            **Answered(replica_calls.join).by(self._join),
-            **Answered(replica_calls.leave).by(self._leave),
-            **Answered(replica_calls.settings).by(self._settings),
+            **ServiceFor(replica_calls.join).by(self._join),
+            **ServiceFor(replica_calls.leave).by(self._leave),
+            **ServiceFor(replica_calls.settings).by(self._settings),
         }
         self._roles.serve_as_process(services, is_lasting=True)
 

@@ -23,8 +23,8 @@ from crdtcache.config.env_and_url import (
     PREFIX,
     from_url_variable,
     in_variables,
+    odd_characters_in_url,
     single_variables,
-    url_doubts,
     url_parts,
     variable_of,
 )
@@ -201,7 +201,7 @@ def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterat
 
 def _of_characters(source: str, url: str) -> Iterator[Slip]:
     """An editor may have folded the line, or changed a hyphen."""
-    for name, character in url_doubts(url).items():
+    for name, character in odd_characters_in_url(url).items():
         text = (
             f"{source} has {character!r} in its {name}, which is taken as it stands. If you mean that character, "
             f"write it as {quote(character)}"

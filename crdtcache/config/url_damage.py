@@ -96,7 +96,7 @@ def check_characters(secret: str, hosts: str, cluster: str, query: str) -> None:
         _refuse_strays(name, _PERHAPS_MEANT.sub("", text))
 
 
-def doubtful_characters(cluster: str, query: str) -> dict[str, str]:
+def odd_characters(cluster: str, query: str) -> dict[str, str]:
     """The names with a character that `check_characters` has let pass as perhaps meant, each with that character."""
     return {name: found[0][0] for name, text in _names(cluster, query) if (found := _PERHAPS_MEANT.search(text))}
 

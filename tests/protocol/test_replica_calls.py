@@ -17,7 +17,7 @@ CALLS = [
 def test_a_call_is_sent_under_its_name_with_its_arguments_in_order(call):
     arguments = tuple(inspect.signature(call).parameters)
     request = call(*arguments)
-    assert replica_calls.Answered(call).by(print) == {request.name: print}
+    assert replica_calls.ServiceFor(call).by(print) == {request.name: print}
     assert request.arguments == arguments
 
 

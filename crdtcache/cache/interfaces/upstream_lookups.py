@@ -124,16 +124,16 @@ class UpstreamLookups:
         """Add to a counter whose sum is in the shared memory of the host. None, and nothing is done, if it is not."""
         return None
 
-    def is_vacant(self, key: Key, since: int) -> bool:
+    def is_fillable(self, key: Key, since: int) -> bool:
         """Whether shared memory alone shows that `key` has no value, and no change after `since`. It needs no lock."""
         return False
 
     def begin_fill(self, key: Key, reading: Reading) -> int:
-        """The `as_of` of a load that begins now, if `key` is vacant; otherwise 0. Callers hold the lock."""
+        """The `as_of` of a load that begins now, if `key` is fillable; otherwise 0. Callers hold the lock."""
         return 0
 
     def fill(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:
-        """Store the result of a load if `key` is still vacant; otherwise return None. Callers hold the lock."""
+        """Store the result of a load if `key` is still fillable; otherwise return None. Callers hold the lock."""
         return None
 
     def ask(self, key: Key, *, full_wait: bool = False) -> Entry | None:

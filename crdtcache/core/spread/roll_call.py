@@ -6,7 +6,8 @@
 Each ack names the last write of its sender. It may overtake that write, which can travel through other members.
 
 Decision: ordinary writes and acks, which reach all members of a large region, also around a stalled one. Refused: the
-catch-up of a slow host (W8), which asks only linked members. It finds confirmed writes, but not those in transit.
+catch-up by which a slow host returns to the in-sync set (W8), which asks only linked members.
+It finds confirmed writes, but not those in transit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Declares each call of a worker (follower) to its replica (upstream), with the types of its arguments and its reply.
 
     connection.rpc(replica_calls.keys(below="", known=False))   # in the worker
-    Answered(replica_calls.keys).by(self._keys_for)               # in the replica's table of services
+    ServiceFor(replica_calls.keys).by(self._keys_for)               # in the replica's table of services
 
 mypy checks both sides against the declaration. The replica still checks the values, which come from a socket.
 
@@ -38,7 +38,7 @@ class ReplicaCall(Generic[Reply]):
     scans: bool = False
 
 
-class Answered(Generic[P, Reply]):
+class ServiceFor(Generic[P, Reply]):
     """Pairs a call with its service. It takes two steps, because in one mypy would not compare their parameters."""
 
     def __init__(self, call: Callable[P, ReplicaCall[Reply]]) -> None:

@@ -34,7 +34,7 @@ class RefreshedSource(Protocol):
     needs_caller: str
 
 
-class _Task(NamedTuple):
+class _RunningRefresh(NamedTuple):
     """The task of a refresh, in trio or asyncio."""
 
     cancel: Callable[[], object]
@@ -49,7 +49,7 @@ class Refresh:
         self.keys = frozenset(keys)
         self.ended = ended
         #: None until it has begun, and for a refresh in a thread.
-        self.task: _Task | None = None
+        self.task: _RunningRefresh | None = None
 
     def cancel(self) -> None:
         """Cancel the task, from any thread. A refresh in a thread cannot be stopped."""
@@ -193,16 +193,16 @@ def _in_task(
     return work
 
 
-def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _Task:
+def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
     import asyncio
 
     loop = asyncio.get_running_loop()
     task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
     task.add_done_callback(end)
-    return _Task(lambda: loop.call_soon_threadsafe(task.cancel), is_lost=lambda: not loop.is_running())
+    return _RunningRefresh(lambda: loop.call_soon_threadsafe(task.cancel), is_lost=lambda: not loop.is_running())
 
 
-def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _Task:
+def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
     import trio
 
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
@@ -215,4 +215,6 @@ def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., N
             end()
 
     trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=caller_state.variables())
-    return _Task(lambda: token.run_sync_soon(scope.cancel), is_lost=lambda: False)  # trio ends its tasks with its run
+    return _RunningRefresh(
+        lambda: token.run_sync_soon(scope.cancel), is_lost=lambda: False
+    )  # trio ends its tasks with its run

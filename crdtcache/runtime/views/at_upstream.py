@@ -209,15 +209,15 @@ class AtUpstream(UpstreamLookups):
         with self._lock:
             return self._follower.add_uncached(key, delta, expires_at, reading)
 
-    def is_vacant(self, key: Key, since: int) -> bool:
-        """Whether the follower finds a `vacancy` that is no newer than `since`."""
-        old = self._follower.vacancy(key, self._wall_ms())
+    def is_fillable(self, key: Key, since: int) -> bool:
+        """Whether the follower finds a `fillable_entry` that is no newer than `since`."""
+        old = self._follower.fillable_entry(key, self._wall_ms())
         return old is not None and old[AS_OF] <= since
 
     def begin_fill(self, key: Key, reading: Reading) -> int:
-        """Order a load after the follower's `vacancy`."""
+        """Order a load after the follower's `fillable_entry`."""
         follower = self._follower
-        old = follower.vacancy(key, reading.wall_ms)
+        old = follower.fillable_entry(key, reading.wall_ms)
         return 0 if old is None else beginning(follower.clock, follower.tuning, old[AS_OF], reading, writes=False)
 
     def fill(self, key: Key, value: Value, expires_at: int, as_of: int, reading: Reading) -> Version | None:

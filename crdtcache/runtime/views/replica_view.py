@@ -20,7 +20,7 @@ from crdtcache.core.report import Peer, peer_fields
 from crdtcache.core.spread.slow_hosts import ElectionSubject
 from crdtcache.core.waits import Done, Until, Wait
 from crdtcache.core.wire import replica_calls
-from crdtcache.core.wire.replica_calls import Answered, Fields
+from crdtcache.core.wire.replica_calls import Fields, ServiceFor
 from crdtcache.followers.protocol.messages import check_numbers, checked_key, checked_value, portable
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.followers.protocol.upstream import Service, Upstream
@@ -417,29 +417,33 @@ class ReplicaView:
         """The remote calls that this replica answers for its followers, by the name that a follower sends."""
         replica = self._replica
         return {
-            **Answered(replica_calls.sync).by(
+            **ServiceFor(replica_calls.sync).by(
                 lambda _: self._swept(lambda: True, lambda: not replica.report.is_clearing)
             ),
-            **Answered(replica_calls.count).by(lambda _: self._swept(self.count)),
-            **Answered(replica_calls.keys).by(self._keys_for),
-            **Answered(replica_calls.keys_in).by(self._keys_in_for),
-            **Answered(replica_calls.scan).by(self._scan_for),
-            **Answered(replica_calls.digest).by(lambda _: Done(self.digest())),
-            **Answered(replica_calls.peers).by(self._peers_for),
-            **Answered(replica_calls.conflicts).by(lambda _: Done(self.conflicts())),
-            **Answered(replica_calls.forget).by(self._forget_for),
-            **Answered(replica_calls.ignoring_gone_seeds).by(lambda _: Done(replica.partitions.ignoring_gone_seeds())),
-            **Answered(replica_calls.trace).by(self._trace_for),
-            **Answered(replica_calls.repair).by(lambda _, peer: self.repair(peer if peer != replica.name else None, 0)),
-            **Answered(replica_calls.replicated).by(self._replicated_for),
-            **Answered(replica_calls.intake).by(self._intake_for),
-            **Answered(replica_calls.catch_up).by(self._catch_up_for),
-            **Answered(replica_calls.named_writes).by(self._named_writes_for),
-            **Answered(replica_calls.elect).by(self._elect_for),
-            **Answered(replica_calls.retract).by(self._retract_for),
-            **Answered(replica_calls.reservations).by(self._reservations_for),
-            **Answered(replica_calls.touch_reservation).by(self._touch_reservation_for),
-            **Answered(replica_calls.admits_pin).by(self._admits_pin_for),
+            **ServiceFor(replica_calls.count).by(lambda _: self._swept(self.count)),
+            **ServiceFor(replica_calls.keys).by(self._keys_for),
+            **ServiceFor(replica_calls.keys_in).by(self._keys_in_for),
+            **ServiceFor(replica_calls.scan).by(self._scan_for),
+            **ServiceFor(replica_calls.digest).by(lambda _: Done(self.digest())),
+            **ServiceFor(replica_calls.peers).by(self._peers_for),
+            **ServiceFor(replica_calls.conflicts).by(lambda _: Done(self.conflicts())),
+            **ServiceFor(replica_calls.forget).by(self._forget_for),
+            **ServiceFor(replica_calls.ignoring_gone_seeds).by(
+                lambda _: Done(replica.partitions.ignoring_gone_seeds())
+            ),
+            **ServiceFor(replica_calls.trace).by(self._trace_for),
+            **ServiceFor(replica_calls.repair).by(
+                lambda _, peer: self.repair(peer if peer != replica.name else None, 0)
+            ),
+            **ServiceFor(replica_calls.replicated).by(self._replicated_for),
+            **ServiceFor(replica_calls.intake).by(self._intake_for),
+            **ServiceFor(replica_calls.catch_up).by(self._catch_up_for),
+            **ServiceFor(replica_calls.named_writes).by(self._named_writes_for),
+            **ServiceFor(replica_calls.elect).by(self._elect_for),
+            **ServiceFor(replica_calls.retract).by(self._retract_for),
+            **ServiceFor(replica_calls.reservations).by(self._reservations_for),
+            **ServiceFor(replica_calls.touch_reservation).by(self._touch_reservation_for),
+            **ServiceFor(replica_calls.admits_pin).by(self._admits_pin_for),
         }
 
     def _swept(self, result: Callable[[], T], is_ready: Callable[[], bool] = lambda: True) -> Wait[T]:
