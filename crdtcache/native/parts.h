@@ -151,6 +151,7 @@ PyObject *new_records(PyObject *module, PyObject *arguments);
 PyObject *index_records(PyObject *module, PyObject *arguments);
 PyObject *note_uses(PyObject *module, PyObject *arguments);
 PyObject *held_id(PyObject *module, PyObject *arguments);
+PyObject *remove_outdated(PyObject *module, PyObject *arguments);
 PyObject *outdating(PyObject *module, PyObject *arguments);
 
 /* views.c: an object that shows one part of a table. */

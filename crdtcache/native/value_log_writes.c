@@ -164,18 +164,20 @@ PyObject *held_id(PyObject *module, PyObject *arguments)
     return PyBytes_FromStringAndSize((const char *)id, find_item(buckets, id) != NULL ? ID_BYTES : 0);
 }
 
+static bool outdates(const Change *change, const char *item)
+{
+    bool is_of_key = memcmp(item, change->id, ID_BYTES / 2) == 0;
+    return is_of_key && (change->entry.state == DEAD || memcmp(item, change->id, ID_BYTES) != 0);
+}
+
 static bool may_outdate(PyObject *buckets, const Change *change)
 {
     PyObject *bucket = bucket_of(buckets, change->id);
     if (!change->has_id || !PyBytes_Check(bucket))
         return true;
-    bool has_value = change->entry.state == LIVE || change->entry.state == GHOST;
-    for (Py_ssize_t at = 0; at + ITEM_BYTES <= PyBytes_GET_SIZE(bucket); at += ITEM_BYTES) {
-        const char *item = PyBytes_AS_STRING(bucket) + at;
-        bool is_of_key = memcmp(item, change->id, ID_BYTES / 2) == 0;
-        if (is_of_key && !(has_value && memcmp(item, change->id, ID_BYTES) == 0))
+    for (Py_ssize_t at = 0; at + ITEM_BYTES <= PyBytes_GET_SIZE(bucket); at += ITEM_BYTES)
+        if (outdates(change, PyBytes_AS_STRING(bucket) + at))
             return true;
-    }
     return false;
 }
 
@@ -192,4 +194,32 @@ PyObject *outdating(PyObject *module, PyObject *arguments)
             Py_CLEAR(found);
     PyMem_Free(changes);
     return found;
+}
+
+/* remove_outdated(buckets, key, entry or None) -> (segment, size): `ValueIndex.remove_outdated`, or None to decline */
+PyObject *remove_outdated(PyObject *module, PyObject *arguments)
+{
+    PyObject *buckets, *entry;
+    Change change = {.entry.state = DEAD};
+    if (!PyArg_ParseTuple(arguments, "O!OO:remove_outdated", &PyList_Type, &buckets, &change.key, &entry)
+        || (entry != Py_None && entry_parse(entry, &change.entry) < 0))
+        return NULL;
+    PyObject *old = identify(change.key, &change.entry, change.id) ? bucket_of(buckets, change.id) : Py_None;
+    Py_ssize_t size = PyBytes_Check(old) ? PyBytes_GET_SIZE(old) : 0, found = 0, count = 0;
+    for (Py_ssize_t at = 0; at + ITEM_BYTES <= size; at += ITEM_BYTES)
+        if (outdates(&change, PyBytes_AS_STRING(old) + at)) {
+            found = at;
+            count++;
+        }
+    if (count != 1)
+        Py_RETURN_NONE;
+    PyObject *shrunk = PyBytes_FromStringAndSize(NULL, size - ITEM_BYTES);
+    if (shrunk == NULL)
+        return NULL;
+    const unsigned char *item = (const unsigned char *)PyBytes_AS_STRING(old) + found;
+    unsigned long long segment = get_number(item + SEGMENT_AT, 4), record_size = get_number(item + SIZE_AT, 4);
+    memcpy(PyBytes_AS_STRING(shrunk), PyBytes_AS_STRING(old), found);
+    memcpy(PyBytes_AS_STRING(shrunk) + found, item + ITEM_BYTES, size - found - ITEM_BYTES);
+    replace_bucket(buckets, change.id, shrunk);
+    return Py_BuildValue("KK", segment, record_size);
 }

@@ -23,7 +23,7 @@ from itertools import chain
 from math import inf
 from typing import Final
 
-from crdtcache.core.entry import DEAD, GHOST, STATE, Entry, Key
+from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.disk_format import batches
@@ -88,9 +88,13 @@ class Cleaner:
         entries = self._replica.table.entries
         with values.lock:
             for key, entry in values.index.outdating(saved.items()):
-                needed = _record_id(key, entry)
-                for position in values.index.versions(key_id(key), but=needed):
-                    current = entries.get(key)
+                current = entries.get(key)
+                is_current = (current and current[:VALUE]) == (entry and entry[:VALUE])
+                if is_current and (removed := values.index.remove_outdated(key, entry)):
+                    segment, size = removed
+                    values.segments[segment].held_bytes -= size
+                    continue
+                for position in values.index.versions(key_id(key), but=_record_id(key, entry)):
                     if current is entry or position.id != _record_id(key, current):
                         values.discard(values.segments[position.segment], position)
 

@@ -128,6 +128,12 @@ class ValueIndex:
         self.count -= found
         return found
 
+    def remove_outdated(self, key: Key, entry: Entry | None) -> tuple[int, int] | None:
+        """The short path if `entry` outdates one record: remove it, and return its segment and size. Else None."""
+        removed = None if native.extension is None else native.compiled.remove_outdated(self.buckets, key, entry)
+        self.count -= removed is not None
+        return removed
+
     def remove_segment(self, segment: int) -> None:
         """Remove all records of `segment`, by a search of the whole index."""
         for bucket in self.buckets:

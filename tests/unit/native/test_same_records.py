@@ -9,6 +9,7 @@ import os
 import random
 import shutil
 from contextlib import closing
+from types import SimpleNamespace
 
 import msgpack
 import pytest
@@ -18,12 +19,14 @@ from crdtcache import Node, native
 from crdtcache.core import value_bytes
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Packed, live_entry
 from crdtcache.core.map import checkpoint
-from crdtcache.core.table import budget
+from crdtcache.core.table import budget, new_table
+from crdtcache.core.table.table import Table
 from crdtcache.node import assembly_of
 from crdtcache.storage.value_log import bulk_reader
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.segment_file import SLOT, Segment, id_of, key_id, segments_in
+from crdtcache.storage.value_log.value_cleaner import Cleaner
 from tests.tables import needs_native
 
 pytestmark = needs_native
@@ -218,6 +221,37 @@ def test_only_changes_that_outdate_no_record_are_skipped(tmp_path):
             outdates = bool(log.index.versions(key_id(key), but=needed))
             is_left_to_python = len(repr(key)) > 800 and key not in USUAL_KEYS
             assert any(log.index.outdating([(key, entry)])) == (outdates or is_left_to_python)
+
+
+def test_both_retire_the_same_records(tmp_path, monkeypatch):
+    def outcome(folder):
+        folder.mkdir()
+        rng = random.Random(1)
+        entries = {}
+        with closing(ValueLog(folder, 0)) as log:
+            cleaner = Cleaner(log, SimpleNamespace(table=SimpleNamespace(entries=entries)), None, None, 0, None)
+            for _ in range(6):
+                saved = dict(random_writes(rng))
+                later = random_writes(rng)[:5]
+                log.add([*saved.items(), *later])
+                saved |= dict.fromkeys(rng.sample(KEYS, 8))
+                entries |= saved | dict(later)
+                cleaner.retire(saved)
+            assert log.held_bytes < log.size / 2
+            return log.index.buckets, log.index.count, [segment.held_bytes for segment in log.segments.values()]
+
+    in_c = outcome(tmp_path / "c")
+    monkeypatch.setattr(native, "extension", None)
+    assert outcome(tmp_path / "python") == in_c
+
+
+def test_both_tables_find_the_same_untouched_keys():
+    rng = random.Random(1)
+    table = new_table(None, None, seed=1)
+    for key in KEYS[::2]:
+        table.replace(key, (64, 7, rng.choice([64, 128, 192]), 7, 0, 64, rng.randrange(4), None), None)
+    table.expect(KEYS)
+    assert table.untouched_since(KEYS, 128) == Table.untouched_since(table, KEYS, 128) != []
 
 
 def test_both_measure_the_same_sizes():
