@@ -36,13 +36,14 @@ def test_any_hundred_seeds_have_each_tour_and_mostly_the_set_up_of_the_manual(fi
 
 #: Where the search for a bug begins, if the suited seeds before that do not find it. A wrong hint only costs time.
 HINTS = {
-    "release-frees-successor": 111,
-    "other-region-ends-lock": 2,
+    "release-frees-successor": 139,
+    "other-region-ends-lock": 38,
+    "load-survives-clear": 44,
     "dogpile-stores-invalidated-load": 3,
     "close-gives-up-in-an-outage": 443,
-    "replaced-host-ends-distrust": 184,
+    "replaced-host-ends-distrust": 347,
     "slow-host-does-not-catch-up": 47,
-    "choked-link-unnoticed": 65,
+    "choked-link-unnoticed": 583,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
 }
