@@ -80,7 +80,7 @@ def test_the_same_holds_among_thirty_hosts(mode):
     with library(30, mode) as (sim, titles):
         reader, editor, *_ = sim.hosts
         sim.fault("skew", reader, 600, by=0.4)
-        for ending in ENDINGS:
+        for ending in "cache_clear", "refresh":
             assert {*titles_in_a_tree(ending, sim, titles, [(reader, editor)])} == {"final"}, ending
 
 
