@@ -138,15 +138,19 @@ class Shortcuts:
         The node's lock calls this when it is next acquired after such writes.
         """
         assert self._batches is not None
+        state = self._state
         batch = NativeWrites(*self._fast_path.batch())
-        ledger = self._state.ledger
-        ledger.update()
-        self._batches.flush(batch)
-        ledger.enter(WriteKind.RESULT if len(batch.loads) == len(batch.keys) else WriteKind.CHANGE, self._holder)
-        self._state.writes += len(batch.keys)
+        are_results = len(batch.loads) == len(batch.keys)
+        if are_results or self._holder is not None:
+            state.ledger.update()
+            self._batches.flush(batch)
+            state.ledger.enter(WriteKind.RESULT if are_results else WriteKind.CHANGE, self._holder)
+        else:  # the ledger finds unassigned changes by itself
+            self._batches.flush(batch)
+        state.writes += len(batch.keys)
         # The last value stands for all, because weighing each would take as long as its write.
-        last = self._state.table.entries.get(batch.keys[-1])
-        self._state.window.written += len(batch.keys) * (WRITE_COST + weight(last and last[VALUE]))
+        last = state.table.entries.get(batch.keys[-1])
+        state.window.written += len(batch.keys) * (WRITE_COST + weight(last and last[VALUE]))
         self._fast_path.end_batch()
 
     def _make_room(self) -> None:

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from crdtcache.cache.interfaces.cluster_view import ClusterView
 from crdtcache.core.entry import Key, Value
 from crdtcache.core.table.budget import weights
-from crdtcache.core.waits import Wait, cancel
+from crdtcache.core.waits import Done, Wait, cancel
 from crdtcache.process import request_scope
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.exit_hooks import at_exit, not_at_exit
@@ -88,6 +88,11 @@ class WriteWindow:
         """Whether `room` has anything to do."""
         return self.written >= self.due_at
 
+    @property
+    def writes_in_step(self) -> int:
+        """How many small writes a bulk call may make before it has to `pace`."""
+        return self.step // WRITE_COST + 1
+
     def reset(self, queue_bytes: int | None) -> None:
         """Begin anew, after a start, a stop, a fork or a change of role. `queue_bytes` limits a follower's queue."""
         self._open.clear()
@@ -101,7 +106,7 @@ class WriteWindow:
 
     def parts(self, pairs: list[tuple[Key, Value]], most: int) -> Iterator[list[tuple[Key, Value]]]:
         """Yield `pairs` in parts of up to `most`. The caller writes each, and is then paced."""
-        most = min(most, self.step // WRITE_COST + 1)
+        most = min(most, self.writes_in_step)
         start = 0
         while part := pairs[start : start + most]:
             while (cost := _cost_of(part)) > 2 * self.step and len(part) > 1:
@@ -138,12 +143,19 @@ class WriteWindow:
 
     def _pass_marker(self) -> StepsTo[None]:
         is_bystander = self._is_bystander()
-        self._add_marker(is_last=False)
+        if not self._add_marker(is_last=False):
+            self._go_on_alone()
+            return
         goal = self._marked - (_MOST_STEPS * self.step if is_bystander else self._size())
         if not self._is_confirmed(goal):
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
             self._steady_until_s = now() + _STEADY_S
         self._bulk_until_s = now() + _STEADY_S
+
+    def _go_on_alone(self) -> None:
+        """Look for a region again only after a whole burst. Looking at each step slowed a flood of `set`s by 5 %."""
+        self._is_confirmed(self._marked)
+        self.due_at = self._marked + _BURST_STEPS * self.step
 
     def _is_bystander(self) -> bool:
         """Whether the caller is a web request that has not filled the window itself."""
@@ -161,16 +173,20 @@ class WriteWindow:
         rate = (self._confirmed - earlier) / max(at_s - since_s, _BACKLOG_S)
         return min(most, max(_LEAST_STEPS * self.step, int(rate * _BACKLOG_S)))
 
-    def _add_marker(self, *, is_last: bool) -> None:
+    def _add_marker(self, *, is_last: bool) -> bool:
+        """Ask whether the region has the writes so far. Returns False if there is nobody to ask."""
         position = self._marked = self.written
         if (cluster := self._cluster()) is None:
-            return
+            return False
         intake = cluster.intake(is_last=is_last)
+        if isinstance(intake, Done):
+            return False
         self._open.append(_Marker(position, intake, request_scope.current()))
         intake.step()  # sends the request
         if not self._has_exit_hook:
             self._has_exit_hook = True
             at_exit(self._at_exit)  # it runs before the hooks of the node's start
+        return True
 
     def _is_confirmed(self, position: int) -> bool:
         """Drop the markers that need no more waiting, and return whether they reach `position`."""
