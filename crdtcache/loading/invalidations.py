@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeAlias
 
 from crdtcache.cache import tags as tagging
@@ -95,11 +96,20 @@ class Invalidations:
         self._invalidate(keys, keep_stale=keep_stale)
 
     def _invalidate(self, keys: list[Key], *, keep_stale: bool) -> None:
-        if keys:
-            state = self._state
+        state = self._state
+
+        def invalidate(part: list[Key], reading: Reading) -> None:
+            tagging.invalidate(state.backend, part, reading, keep_stale=keep_stale)
+
+        step = state.window.writes_in_step
+        for start in range(0, len(keys), step):
+            part = keys[start : start + step]
             state.check_room(is_removal=True)
-            state.window.written += len(keys) * WRITE_COST
-            state.change(lambda now: tagging.invalidate(state.backend, keys, now, keep_stale=keep_stale), None, keys)
+            state.window.written += len(part) * WRITE_COST
+            state.change_now(partial(invalidate, part), None, part)
+            state.window.pace()
+        if keys:
+            state.save()
 
     def tag_versions_now(self, tags: Sequence[Key], lasting_ms: int | None = 0) -> TagVersions:
         """The versions that the tags with these keys have now; a void one if no value can be stored with them."""

@@ -87,6 +87,28 @@ def test_a_mass_delete_stays_close_to_the_other_host() -> None:
         assert sim.call(len, at="eu-2") <= 10 * STEP
 
 
+def test_a_mass_invalidation_outgrows_no_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    tagged = KEYS[::100]
+    monkeypatch.setattr(near_cache, "_NEAR_BYTES", 400_000)
+    with hosts(max_bytes=400_000) as sim:
+        sim.call(lambda cache: [cache.set(key, "old", tags=[key]) for key in tagged], at="eu-2")
+        sim.settle()
+        sim.call(lambda cache: cache.invalidate_tags(KEYS), at="eu-1")
+        assert sim.call(lambda cache: cache.wait_replicated(to="region").ok, at="eu-1")
+        assert sim.call(lambda cache: cache.get_many(tagged), at="eu-2") == {}
+
+
+def test_a_node_that_has_written_alone_keeps_the_pace_of_a_peer_that_returns() -> None:
+    with hosts(one_copy_per_host=False) as sim:
+        sim.fault("cut", "eu-2", 10)
+        sleep(6)
+        sim.call(lambda cache: cache.set_many(dict.fromkeys(KEYS[: 3 * STEP], 1)), at="eu-1")
+        sim.settle()
+        sim.fault("throttle", "eu-2", 100, by=SLOW_LINK)
+        sim.call(set_many, at="eu-1")
+        assert sim.call(len, at="eu-2") >= len(KEYS) - 10 * STEP
+
+
 def test_a_burst_of_a_request_waits_for_nobody() -> None:
     with hosts() as sim:
         sim.fault("pause", "eu-2", 10)
