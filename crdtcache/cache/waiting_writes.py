@@ -450,6 +450,7 @@ class BlockingCalls:
         # this `add` as a lock, which would otherwise get a second holder.
         if not (counter or self.lookups.is_sure(strict=True)):
             return Done(False)
+        state.check_room()
         pin = pin and state.rpc(replica_calls.admits_pin(key, weight(stored))) is not False
 
         def add(at: Reading) -> Version | None:

@@ -293,6 +293,10 @@ class NodeState:
         if self.remote.refuses(is_removal=is_removal) and not self.disabled:
             raise NoAnswer("this node has no replica that answers, and its queue of writes is full: a write is refused")
 
+    def change_if_room(self, change: Callable[[Reading], T], instead: T) -> T:
+        """`change_now`, for `unawaited` upkeep that may be left out. It takes no room in a follower's full queue."""
+        return instead if self.remote.refuses() else self.change_now(partial(self.unawaited, change), instead)
+
     def _after_interruption(self, error: BaseException) -> None:
         """A signal handler may have raised between a write and its event. Tell the subscribers, and send the write."""
         if not isinstance(error, CrdtCacheError):

@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from crdtcache.core.entry import Key
+from crdtcache.process.steps import await_
 from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
@@ -298,6 +299,7 @@ async def _delete_in_steps(client: Client, keys: list[Key]) -> bytes:
         await trio.lowlevel.checkpoint()
         if not client.server.under_lock(partial(client.keyspace.delete_keys, keys[start : start + _STEP])):
             return DISABLED
+        await await_(client.keyspace.window.room())
     client.server.cleared()
     return OK
 

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 
 import pytest
 
@@ -87,6 +88,44 @@ def test_a_full_queue_refuses_further_writes_and_keeps_the_earlier_ones(replica,
         assert node.wait_replicated(timeout=30)
         assert replica("sorted(cache)") == sorted(accepted)
         assert len(accepted) > 250
+
+
+@pytest.mark.parametrize("how", ["writes", "refresh", "put"])
+def test_each_save_of_a_function_is_refused_or_ends_the_old_value(replica, monkeypatch, how):
+    monkeypatch.setattr(TIMEOUTS, "full_queue_s", 0)
+    accepted = []
+    replica("bool(cache.set_many({f'row:{number}': 'old' for number in range(1_000)}))")
+    with following(replica.address, max_bytes=QUEUE_BYTES) as node:
+        row = node.cached(key="row:{number}")(lambda number: "new")
+        saves = {
+            "writes": node.writes(key="row:{number}")(lambda number: "new"),
+            "refresh": row.refresh,
+            "put": lambda number: row.put("new", number),
+        }
+        replica.freeze()
+        for number, key in enumerate(KEYS):
+            with suppress(NoAnswer):
+                saves[how](number)
+                accepted.append(key)
+        replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_replicated(timeout=30)
+        assert replica(f"[key for key in {accepted} if cache.get(key) == 'old']") == []
+        assert 100 < len(accepted) < len(KEYS)
+
+
+def test_no_redis_command_pushes_a_write_out_of_a_full_queue(replica, monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "full_queue_s", 0)
+    with following(replica.address, resp="127.0.0.1:0", max_bytes=QUEUE_BYTES) as node, Peer(port_of(node)) as client:
+        replica.freeze()
+        with pytest.raises(NoAnswer):
+            node.set_many(dict.fromkeys(KEYS, "new"))
+        assert "LOADING" in str(client.ask("EXPIRE", "row:250", 100))
+        client.ask("SELECT", 1)
+        replies = client.ask_all([[b"FLUSHDB"]] * 200)
+        assert "LOADING" in str(replies[-1])
+        replica.process.send_signal(signal.SIGCONT)
+        assert node.wait_replicated(timeout=30)
+        assert replica("cache.get('row:0')") == "new"
 
 
 def test_the_exit_of_a_job_waits_for_a_slow_link(replica, host):
