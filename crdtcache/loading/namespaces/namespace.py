@@ -441,7 +441,7 @@ class Namespace(MutableMapping[K, V]):
         `local=True`, nothing is deleted, and this node only evicts the values, as `Node.evict` does.
         """
         if local:
-            for key in self:
+            for key in self._listed():
                 self.evict(key)
         else:
             self._cache.writer.clear_namespace(self.name)
@@ -471,6 +471,10 @@ class Namespace(MutableMapping[K, V]):
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
+
+    def __bool__(self) -> bool:
+        """Whether a key is found. In an outage, this misses as a lookup does, where `len` would raise."""
+        return any(True for _ in self._listed())
 
     def values(self) -> ValuesView[V]:
         """As `Node.values`: without keys that are removed meanwhile, and without a call of the loader."""

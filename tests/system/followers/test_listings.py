@@ -56,6 +56,19 @@ def test_in_a_long_outage_all_listings_raise_after_one_wait():
         assert sim.call(list_in_vain, at="node-1").startswith("<Namespace cart")
 
 
+def test_calls_that_return_no_list_do_not_raise_in_an_outage():
+    def use(cache):
+        cart = cache.namespace("cart")
+        cart.clear(local=True)
+        cart["tea"] = 1
+        return bool(cart), bool(cache.namespace("empty"))
+
+    with hosts_with_items() as sim:
+        sim.fault("stall", "node-1", 27, process="replica")
+        sleep(4)
+        assert sim.call(use, at="node-1") == (True, False)
+
+
 @pytest.mark.parametrize("stall_s", [0.3, 8])
 def test_a_value_without_an_answer_does_not_pass_for_a_removed_one(stall_s):
     async def list_slowly(cache):
