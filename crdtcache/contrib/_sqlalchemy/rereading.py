@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import sqlalchemy
 from sqlalchemy.orm import aliased, attributes, selectinload
+from sqlalchemy.orm.collections import collection_adapter
 
 from crdtcache.values.libraries.sqlalchemy_rows import members_of
 
@@ -145,8 +146,17 @@ class Reread:
             if set(own) != set(stored) or (is_ordered and not state.modified and own != stored):
                 differing.append(state)
         self.outdated.update(differing)
-        if unchanged := [state for state in differing if relationship.key not in state.committed_state]:
-            self._load_relationship(unchanged, relationship)
+        self._replace_members(differing, relationship)
+
+    def _replace_members(self, states: list[Any], relationship: Any) -> None:
+        """Load `relationship`, and keep the changes that are not flushed. An object that was assigned to it stays."""
+        name = relationship.key
+        replaced = [state for state in states if relationship.uselist or name not in state.committed_state]
+        changes = {state: state.attrs[name].history for state in replaced if name in state.committed_state}
+        if replaced:
+            self._load_relationship(replaced, relationship)
+        for state, history in changes.items():
+            _repeat_changes(state, name, history)
 
     def _read_members(self, states: list[Any], relationship: Any) -> dict[object, list[object]]:
         """The primary keys of the related rows, by that of their parent."""
@@ -170,6 +180,19 @@ class Reread:
             self._session.expire(state.object, [relationship.key])
         query = sqlalchemy.select(model).where(_among(_key_attributes(model), states))
         self._execute(query.options(*loaders), states[0]).unique().all()
+
+
+def _repeat_changes(state: Any, name: str, history: Any) -> None:
+    """Apply `history` to a collection that was loaded again. Its validators and backrefs have run already."""
+    collection = collection_adapter(getattr(state.object, name))
+    stored = list(collection)
+    state.committed_state[name] = stored
+    for member in history.deleted:
+        if member in stored:
+            collection.remove_without_event(member)
+    for member in history.added:
+        if member not in stored:
+            collection.append_without_event(member)
 
 
 def set_loaded(state: Any, values: dict[str, object]) -> None:

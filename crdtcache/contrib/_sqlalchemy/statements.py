@@ -13,10 +13,12 @@ from sqlalchemy.sql import visitors
 from crdtcache.loading.transactions.sql import calls_function, first_word, may_write
 
 _LOCKING: Final = re.compile(
-    r"\bFOR\s+(?:UPDATE|SHARE|NO|KEY)\b|\b(?:UPD|X|HOLD|TAB)?LOCKX?\b"
+    r"\bFOR\s*(?:/\*|--)|\bFOR\s+(?:UPDATE|SHARE|NO|KEY)\b|\b(?:UPD|X|HOLD|TAB)?LOCKX?\b"
     r"|(?<![BC])LOCK\w*\s*\(|\bBEGIN\s+(?:IMMEDIATE|EXCLUSIVE)",
     re.IGNORECASE,
 )
+_UPDATING: Final = re.compile(r"\bUPDATE\b", re.IGNORECASE)
+_FROM_TABLE: Final = re.compile(r"\bFROM\s++(?![^\s(]+\s*\()", re.IGNORECASE)
 _asks_for_lock: Final[weakref.WeakKeyDictionary[object, bool]] = weakref.WeakKeyDictionary()
 
 
@@ -25,11 +27,11 @@ class SqlEffect(enum.Enum):
 
     READ = enum.auto()
     LOCK = enum.auto()
-    #: A write that is also used as a lock.
+    #: A write that is also used as a lock, and all that may contain one, such as an upsert or a procedure.
     UPDATE = enum.auto()
     #: The rollback to a savepoint.
     UNDO = enum.auto()
-    #: Any other write, and all that is not recognized.
+    #: A plain INSERT or DELETE, or a query of tables that calls an unknown function.
     WRITE = enum.auto()
 
 
@@ -47,11 +49,12 @@ def _effect_of_text(sql: str) -> SqlEffect:
     word = first_word(sql)
     if _LOCKING.search(sql):
         return SqlEffect.LOCK
-    if word == "UPDATE":
-        return SqlEffect.UPDATE
     if word == "ROLLBACK":
         return SqlEffect.UNDO
-    return SqlEffect.WRITE if may_write(sql) or calls_function(sql) else SqlEffect.READ
+    if not (may_write(sql) or calls_function(sql)):
+        return SqlEffect.READ
+    is_known = word in ("INSERT", "DELETE") or (word in ("SELECT", "WITH") and _FROM_TABLE.search(sql))
+    return SqlEffect.WRITE if is_known and not _UPDATING.search(sql) else SqlEffect.UPDATE
 
 
 def _has_lock(compiled: Any) -> bool:

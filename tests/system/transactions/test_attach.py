@@ -148,6 +148,45 @@ def test_a_collection_gets_the_objects_of_the_session(session, post):
     assert saved(session, "select title, credits from post, user where post.id = 2 and user.id = 2") == [("new", 0)]
 
 
+@pytest.fixture
+def third_post(engine, post):
+    """A post that the cached author lacks."""
+    with engine.begin() as connection:
+        connection.execute(sa.text("insert into post (id, title, author_id) values (3, 'c', 1)"))
+
+
+@pytest.mark.usefixtures("third_post")
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "insert into user (id) values (1) on conflict (id) do update set story = ''",
+        "with due as (select id from user) update user set story = '' where id in due",
+        "select reserve(1)",
+    ],
+)
+def test_a_statement_that_may_hide_a_lock_corrects_the_collections(session, post, statement):
+    ada = attach(session, post.author)
+    session.connection().connection.create_function("reserve", 1, abs)
+    session.execute(sa.text(statement))
+    assert [each.id for each in ada.posts] == [1, 2, 3]
+
+
+@pytest.mark.usefixtures("third_post")
+def test_a_lock_corrects_a_collection_and_keeps_its_waiting_changes(session, post):
+    session.autoflush = False
+    ada = attach(session, post.author)
+    ada.posts[0].fans.add(ada)
+    ada.posts.pop()
+    ada.posts.append(Post(id=4))
+    with session.bind.begin() as connection:
+        connection.execute(likes.delete())
+    session.get(User, 1, with_for_update=True)
+    assert [each.id for each in ada.posts] == [1, 3, 4]
+    assert ada.posts[0].fans == {ada}
+    assert saved(session, "select id from post where author_id = 1") == [(1,), (3,), (4,)]
+    assert saved(session, "select * from likes") == [(1, 1)]
+
+
 def test_a_pending_row_wins(session, post):
     session.execute(sa.text("delete from post where id = 1"))
     session.add(pending := Post(id=1, title="again"))
