@@ -83,6 +83,11 @@ class AttachedRows:
             return self._reread(from_cache, with_collections=True, takes_version=lambda _: True).gone
         return set()
 
+    def adopt(self, state: Any) -> None:
+        """Note an object that was attached to an earlier session, and may still have its cached values."""
+        self._states.add(state)
+        self._unread.add(state)
+
     def _follow(self, states: Iterable[Any]) -> set[Any]:
         """Add `states` and all that they reach, and return those."""
         reached = set()

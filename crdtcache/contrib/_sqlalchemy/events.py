@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 
 from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
 from crdtcache.contrib._sqlalchemy.locks import RowLock
+from crdtcache.contrib._sqlalchemy.rereading import was_attached
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
 
 _of_session: Final[weakref.WeakKeyDictionary[Any, AttachedRows]] = weakref.WeakKeyDictionary()
@@ -26,6 +27,7 @@ def listen() -> None:
     """Watch all sessions. The first `attach` of a session must know what its transaction has done before."""
     event.listen(Session, "after_transaction_create", _created)
     event.listen(Session, "after_begin", _connected)
+    event.listen(Session, "detached_to_persistent", _added, raw=True)
     event.listen(Session, "before_flush", _before_flush)
     event.listen(Session, "after_flush_postexec", _after_flush)
     event.listen(Session, "before_commit", _before_commit)
@@ -73,6 +75,11 @@ def _created(session: Any, transaction: Any) -> None:
 
 def _connected(session: Any, _transaction: object, connection: Any) -> None:
     _of_connection.setdefault(connection, weakref.WeakSet()).add(rows_of(session))
+
+
+def _added(session: Any, state: Any) -> None:
+    if was_attached(state):
+        prepare_to_attach(session).adopt(state)
 
 
 def _before_flush(session: Any, *_: object) -> None:

@@ -29,6 +29,11 @@ def remember_containers(state: Any) -> None:
     state.info[_AS_READ] = copy.deepcopy(containers)
 
 
+def was_attached(state: Any) -> bool:
+    """Whether `attach` has returned or reached the object, in any session."""
+    return _AS_READ in state.info
+
+
 def related_states(state: Any, relationship: Any) -> list[Any]:
     """The states of the objects that `relationship` has loaded."""
     value = state.dict.get(relationship.key)

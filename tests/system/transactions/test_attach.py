@@ -187,6 +187,14 @@ def test_a_lock_corrects_a_collection_and_keeps_its_waiting_changes(session, pos
     assert saved(session, "select * from likes") == [(1, 1)]
 
 
+def test_a_lock_corrects_an_object_that_has_moved_to_another_session(engine, session, post):
+    with orm.Session(engine) as earlier:
+        own = attach(earlier, post)
+    session.add(own)
+    session.get(User, 1, with_for_update=True).credits -= 1
+    assert saved(session, "select credits from user where id = 1") == [(109,)]
+
+
 def test_a_pending_row_wins(session, post):
     session.execute(sa.text("delete from post where id = 1"))
     session.add(pending := Post(id=1, title="again"))
