@@ -113,7 +113,7 @@ class RouteInputs:
         yield from (each for _, each in self._fields(dependency))
         for inner in dependency.dependencies:
             yield from self._of_dependency(inner, known)
-        if self.overrides and (override := self._overrides.get(dependency.call)):
+        if self.overrides and (override := self.overrides.get(dependency.call)):
             describe = sys.modules["fastapi.dependencies.utils"].get_dependant
             yield from self._of_dependency(describe(path=dependency.path, call=override), [*known, dependency.call])
 
