@@ -124,7 +124,7 @@ class UpstreamLookups:
         """Add to a counter whose sum is in the shared memory of the host. None, and nothing is done, if it is not."""
         return None
 
-    def is_vacant(self, key: Key, since: int) -> bool:
+    def is_fillable(self, key: Key, since: int) -> bool:
         """Whether shared memory alone shows that `key` has no value, and no change after `since`. It needs no lock."""
         return False
 

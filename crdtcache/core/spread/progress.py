@@ -17,7 +17,7 @@ from crdtcache.core.spread.acks import AckBook
 _MOST_POSITIONS: Final = 4_096
 
 
-class _Reached(NamedTuple):
+class _LastAdvance(NamedTuple):
     """Up to which stamp a member had the writes of one origin, and when that was first seen."""
 
     stamp: int
@@ -30,7 +30,7 @@ class MemberProgress:
     def __init__(self, state: ReplicaState, acks: AckBook) -> None:
         self._state = state
         self._acks = acks
-        self._positions: dict[tuple[int, int], _Reached] = {}  # by member and origin
+        self._positions: dict[tuple[int, int], _LastAdvance] = {}  # by member and origin
 
     def is_approaching(self, member: int, versions: Iterable[Version], now_ns: int) -> bool:
         """Whether `member` lacks one of `versions`, is connected, and has come closer within `silent_ms`."""
@@ -48,7 +48,7 @@ class MemberProgress:
         position = self._positions.get(name)
         if position is not None and reached <= position.stamp and not link.values.is_taking(version.origin, reached):
             return now_ns - position.since_ns
-        self._positions[name] = _Reached(reached, now_ns)
+        self._positions[name] = _LastAdvance(reached, now_ns)
         if len(self._positions) > _MOST_POSITIONS:
             del self._positions[next(iter(self._positions))]
         return 0

@@ -215,6 +215,5 @@ def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., N
             end()
 
     trio.lowlevel.spawn_system_task(cancellable, name="crdtcache renewal", context=caller_state.variables())
-    return _RunningRefresh(
-        lambda: token.run_sync_soon(scope.cancel), is_lost=lambda: False
-    )  # trio ends its tasks with its run
+    # It is never lost, because trio ends its tasks with its run.
+    return _RunningRefresh(lambda: token.run_sync_soon(scope.cancel), is_lost=lambda: False)

@@ -209,7 +209,7 @@ class AtUpstream(UpstreamLookups):
         with self._lock:
             return self._follower.add_uncached(key, delta, expires_at, reading)
 
-    def is_vacant(self, key: Key, since: int) -> bool:
+    def is_fillable(self, key: Key, since: int) -> bool:
         """Whether the follower finds a `fillable_entry` that is no newer than `since`."""
         old = self._follower.fillable_entry(key, self._wall_ms())
         return old is not None and old[AS_OF] <= since
