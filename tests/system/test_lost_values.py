@@ -47,6 +47,8 @@ def key(cluster, request):
     """A key whose value only the second replica has."""
     cluster[0].set(request.node.name, "old", ttl="1h")
     assert cluster.converged(60)
+    for node in cluster:
+        node.repair(timeout=60)  # one that began during the write would bring the evicted value back
     assert cluster[0].evict(request.node.name)
     return request.node.name
 
