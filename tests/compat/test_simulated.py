@@ -51,7 +51,8 @@ def test_the_processes_of_a_plan_change_their_version():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, len(releases.RELEASES)))  # the sweep of all scenarios has seed 0
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(len(releases.RELEASES) - 1, 0, -1))  # the sweep of all scenarios has seed 0
 def test_a_rolling_upgrade_from_each_release_breaks_no_check(seed):
     assert run(find("rolling-upgrade").draw(seed, None)).violation is None
 

@@ -23,11 +23,13 @@ def test_partition_ttl_ends_soon_after_a_pod_is_killed():
     assert not costs_of("killed", 36).after(25).abnormal()
 
 
+@pytest.mark.long
 def test_a_pod_that_has_not_started_costs_nothing():
     costs = costs_of("listed", 20)
     assert (costs.abnormal(), costs.warnings) == ([], [])
 
 
+@pytest.mark.long
 def test_a_region_that_returns_logs_nobody_out_and_has_kept_no_new_value_out():
     costs = costs_of("return", 75)
     assert costs.after(67).loads("roles") < 50 < costs.loads("roles"), "the cut has begun and ended"
@@ -36,6 +38,7 @@ def test_a_region_that_returns_logs_nobody_out_and_has_kept_no_new_value_out():
     assert costs.loads("rows") <= 6
 
 
+@pytest.mark.long
 def test_a_full_cache_keeps_new_values_after_a_crash():
     assert costs_of("crash", 30).after(15).loads("rows") <= 5
 

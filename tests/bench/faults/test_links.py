@@ -8,6 +8,7 @@ from tests.bench.faults.links import DETOUR_MS, LINK_EVENTS, measure_link, perce
 
 
 @pytest.mark.parametrize("name", [name for name in LINK_EVENTS if name != "link-calm"])
+@pytest.mark.sampled
 def test_deletes_waits_and_partition_ttl_take_the_detour_after_five_seconds(name):
     costs = measure_link(LINK_EVENTS[name], seconds=11)
     assert percentile(costs.deletes_ms, 50) <= 1.5 * DETOUR_MS

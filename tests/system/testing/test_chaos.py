@@ -71,6 +71,7 @@ def test_the_repaired_cart_passes_and_gets_fixtures(sim, tmp_path):
 
 
 @pytest.mark.parametrize("bug", classic_bugs.BUGS)
+@pytest.mark.sampled
 def test_the_defaults_find_a_classic_bug_and_pass_its_correction(bug):
     test = classic_bugs.BUGS[bug]
     seed = next(classic_bugs.failing_seeds(bug, test, 20))
