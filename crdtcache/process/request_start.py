@@ -37,7 +37,7 @@ class RequestStart:
     def __init__(self) -> None:
         self._began_s = now()
         self._stamps: dict[weakref.ref[Stamps], int] = {}
-        for each in tuple(_of_pages):
+        for each in _of_pages.copy():  # unlike `tuple`, it is safe from a garbage collection that drops a node
             if (stamps := each()) is not None:
                 self._stamps[each] = stamps.last_stamp()
 
