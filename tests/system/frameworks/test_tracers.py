@@ -9,7 +9,7 @@ import os
 import shutil
 import subprocess
 import sys
-import sysconfig
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -18,6 +18,7 @@ pytestmark = pytest.mark.long
 
 HERE = Path(__file__).resolve().parent
 PACKAGES = (
+    *("fastapi", "uvicorn", "flask", "gunicorn"),
     *("ddtrace", "newrelic", "sentry-sdk", "opentelemetry-distro", "opentelemetry-exporter-otlp-proto-http"),
     *(f"opentelemetry-instrumentation-{each}" for each in ("fastapi", "flask", "threading", "asyncio")),
 )
@@ -37,9 +38,12 @@ def python():
     venv = Path(os.environ["TRACERS_VENV"]).resolve()
     if not (venv / "bin/ddtrace-run").exists():
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
-        [packages] = venv.glob("lib/*/site-packages")
-        (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-        subprocess.run([venv / "bin/python", "-m", "pip", "install", "-q", *PACKAGES], check=True, timeout=900)
+        # It sees no package of the outer environment. The tracers pin opentelemetry-api, whose versions do not mix.
+        project = tomllib.loads((HERE.parents[2] / "pyproject.toml").read_text())["project"]
+        pip = [sys.executable, "-m", "pip", "--python", venv / "bin/python"]
+        subprocess.run(
+            [*pip, "install", "-q", "--no-compile", *project["dependencies"], *PACKAGES], check=True, timeout=900
+        )
     return venv / "bin/python"
 
 
