@@ -7,6 +7,7 @@ Starlette has no hook there, and a decorator learns its app only during the firs
 from __future__ import annotations
 
 import functools
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from starlette.applications import Starlette
@@ -25,19 +26,19 @@ class _PageSender:
     __slots__ = ("_send", "is_page")
 
     def __init__(self, send: Send) -> None:
-        self._send = send
+        self._send: Callable[[Message], Awaitable[None]] = send
         self.is_page = False
 
-    async def send(self, message: Message) -> None:
+    def send(self, message: Message) -> Awaitable[None]:
         if self.is_page and message["type"] == "http.response.start":
-            headers = list(message.get("headers", ()))
+            headers = [*message.get("headers", ())]
             for name, _ in headers:
                 if name.lower() == b"cache-control":
                     break
             else:
                 headers.append(_DEFAULT)
             message["headers"] = headers
-        await self._send(message)
+        return self._send(message)
 
 
 @functools.cache

@@ -8,7 +8,8 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, get_args, get_origin
 
 from fastapi import Request, Response, params
 from fastapi.dependencies.utils import get_typed_return_annotation, get_typed_signature
@@ -36,7 +37,8 @@ _URL: Final = ("method", "scheme", "root_path", "path")
 _SIGNED_COOKIE: Final = re.compile(r"([^=]+=(ey[\w+/]+=*))\.[\w-]+\.[\w-]+")
 
 
-class _RouteFacts(NamedTuple):
+@dataclass(slots=True)
+class _RouteFacts:
     """What is known of one route that leads to the function."""
 
     app: object
@@ -44,11 +46,12 @@ class _RouteFacts(NamedTuple):
     rule: KeyRule
     #: The parameters whose dependencies take nothing from the request.
     plain: set[str]
-    #: The parameters that take a header, cookie or query parameter which `ignore=` names.
+    #: The parameters that take one of `_NEEDED`, or a header, cookie or query parameter which `ignore=` names.
     ignored: set[str]
 
 
-class _Lookup(NamedTuple):
+@dataclass(slots=True)
+class _Lookup:
     """A request that may use the cache."""
 
     key: RequestKey
@@ -97,17 +100,18 @@ class CachedRoute:
 
     def _lookup(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _Lookup | None:
         """Take the added parameters out of `kwargs`. Returns None if the call must run without the cache."""
-        needed: list[Any] = [kwargs.get(name) for name in self._needed]
-        request, additions, tasks = needed
+        request, additions, tasks = map(kwargs.get, self._needed)
         for name in self._added:
             kwargs.pop(name, None)
-        is_direct_call = request is None or additions is None or tasks is None
-        placement = None if is_direct_call else self._placement(request.scope)
+        if request is None or additions is None or tasks is None:  # a direct call
+            return None
+        scope = request.scope
+        placement = self._placement(scope)
         if placement is None or additions.status_code:
             return None
-        headers = decoded(request.scope["headers"])
+        headers = decoded(scope["headers"])
         by_name = dict(headers)
-        if not may_use_cache(request.scope["method"], by_name):
+        if not may_use_cache(scope["method"], by_name):
             return None
         if (items := self._pages.argument_items(self._arguments(placement, args, kwargs))) is None:
             return None
@@ -121,12 +125,13 @@ class CachedRoute:
             return None
         known: dict[CachedRoute, _RouteFacts] = vars(route).setdefault("_crdtcache_placements", {})
         app = scope.get("app")
-        if self not in known or known[self].app is not app:
+        facts = known.get(self)
+        if facts is None or facts.app is not app:
             if self._function not in layers_of(route.endpoint):
                 self._warn_if_hidden(app)
                 return None
-            known[self] = self._place(route, scope)
-        return known[self]
+            facts = known[self] = self._place(route, scope)
+        return facts
 
     def _place(self, route: Any, scope: Scope) -> _RouteFacts:
         inputs = RouteInputs(route, scope)
@@ -137,6 +142,7 @@ class CachedRoute:
         query = [each.name for name, each in direct.items() if name in named and each.part == "query"]
         rule = rule_for(self._route.rule, inclusions_of(app, route), query, inputs.overrides)
         ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
+        ignored |= self._needed.keys() - self._added.keys()
         return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
 
     def _warn_if_hidden(self, app: object) -> None:
@@ -148,8 +154,10 @@ class CachedRoute:
 
     def _arguments(self, placement: _RouteFacts, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """The arguments that the answer may depend on."""
+        if not (args or placement.ignored or placement.plain):
+            return kwargs
         arguments = dict(self._route.parameters.bound(args, kwargs) if args else kwargs)
-        for name in (*self._needed, *placement.ignored):
+        for name in placement.ignored:
             arguments.pop(name, None)
         for name in placement.plain.intersection(arguments):
             if isinstance(arguments[name], Node) or is_connection(arguments[name]):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 from fastapi import Request, Response
 from starlette.background import BackgroundTasks
@@ -23,7 +25,8 @@ from crdtcache.loading.routes.side_effects import State
 _LEFT_BY_OTHERS: Final = frozenset({"state", "user", "auth"})
 
 
-class RequestObjects(NamedTuple):
+@dataclass(slots=True)
+class RequestObjects:
     """The objects that FastAPI gives to a route and to all of its dependencies."""
 
     request: Request
@@ -84,11 +87,11 @@ class RouteVisit(Visit):
 
     def state(self) -> State:
         """The session, the background tasks, and the headers of the dependencies."""
-        request, additions, tasks = self._exchange
+        exchange = self._exchange
         return {
-            "changes the session": repr(request.scope.get("session")),
-            "adds a background task": len(tasks.tasks),
-            "changes a header that a dependency has set": additions.raw_headers[: len(self._of_dependencies)],
+            "changes the session": repr(exchange.request.scope.get("session")),
+            "adds a background task": len(exchange.tasks.tasks),
+            "changes a header that a dependency has set": exchange.additions.raw_headers[: len(self._of_dependencies)],
         }
 
     def is_refusal(self, error: Exception) -> bool:
@@ -119,22 +122,29 @@ class RouteVisit(Visit):
             self._response.headers.setdefault(*self.cache_headers()[0])
             return self._response
         page = page.answering(if_none_match)
-        headers = page.headers + self.cache_headers()
+        headers = [*map(_encoded, page.headers + self.cache_headers())]
         if page.is_from_data and self._of_dependencies:
-            headers = decoded(self._of_dependencies) + headers
-        if not (add_default_later(self._scope) or "cache-control" in dict(headers)):
-            headers.append(ASK_EACH_TIME)
+            headers = [(name.lower(), value) for name, value in self._of_dependencies] + headers
+        if not (add_default_later(self._scope) or b"cache-control" in dict(headers)):
+            headers.append(_encoded(ASK_EACH_TIME))
         return _PageResponse(page, headers)
 
 
 class _PageResponse(Response):
     """A response that is complete. The constructor of `Response` would work out headers, only to have them replaced."""
 
-    def __init__(self, page: Page, headers: Headers) -> None:
+    def __init__(self, page: Page, headers: list[tuple[bytes, bytes]]) -> None:
         self.status_code = page.status
         self.body = page.body
         self.background = None
-        self.raw_headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
+        self.raw_headers = headers
+
+
+@functools.lru_cache(maxsize=1024)
+def _encoded(header: tuple[str, str]) -> tuple[bytes, bytes]:
+    """A header of a page as ASGI takes it. Most are alike for all pages."""
+    name, value = header
+    return name.encode("latin-1"), value.encode("latin-1")
 
 
 def decoded(headers: Iterable[tuple[bytes, bytes]]) -> Headers:

@@ -78,7 +78,9 @@ class PageCache:
     def argument_items(self, arguments: Mapping[str, object]) -> list[tuple[str, object]] | None:
         """What stands for the route's `arguments` in a key, or None if one of them cannot be part of a key."""
         items = []
-        for name in sorted(arguments.keys() - self._route.parameters.ignored):
+        for name in sorted(arguments):
+            if name in self._route.parameters.ignored:
+                continue
             try:
                 items.append((name, argument_item(arguments[name])))
             except EncodeError as error:

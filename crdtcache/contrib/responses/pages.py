@@ -76,11 +76,16 @@ class Page(NamedTuple):
         """This page, or a 304 if the client has it."""
         if not if_none_match or len(if_none_match) > _LONGEST_IF_NONE_MATCH:
             return self
-        etag, _ = unquote_etag(self.header("etag"))
-        if not parse_etags(if_none_match).contains_weak(etag or ""):
+        if not self._is_named_by(if_none_match):
             return self
         headers = [header for header in self.headers if header[0] not in _ABOUT_THE_BODY]
         return Page(304, headers, b"", self.is_from_data)
+
+    def _is_named_by(self, if_none_match: str) -> bool:
+        if ("etag", if_none_match) in self.headers:  # as browsers send it
+            return True
+        etag, _ = unquote_etag(self.header("etag"))
+        return bool(parse_etags(if_none_match).contains_weak(etag or ""))
 
     def stored(self) -> list[object]:
         """The page as plain data, which any process can read."""
@@ -89,8 +94,9 @@ class Page(NamedTuple):
     @classmethod
     def from_stored(cls, stored: list[Any]) -> Page:
         """The reverse of `stored`."""
-        status, texts, *rest = stored
-        return cls(status, list(zip(texts[::2], texts[1::2], strict=True)), *rest)
+        texts = iter(stored[1])
+        headers = [*zip(texts, texts)]  # noqa: B905 - a keyword doubles the time of this call
+        return cls(stored[0], headers, *stored[2:])
 
 
 def may_use_cache(method: str, headers: Mapping[str, str]) -> bool:

@@ -42,6 +42,7 @@ _IGNORED_NAME: Final = re.compile(r"(?!\*+$)[^\s,;=&]+")
 _PLAIN_COOKIE: Final = re.compile(r'[^\s",\\]+')
 _ADDRESS_IN_FORWARDED: Final = re.compile(r"(?<![^;, ])(?:for|by)=[^;,]*[;,]? *", re.IGNORECASE)
 _MOST_HEADER_NAMES: Final = 256
+_NAME: Final = itemgetter(0)
 
 
 class RequestKey(NamedTuple):
@@ -75,7 +76,7 @@ class RequestKey(NamedTuple):
         return self._replace(headers=[*self.headers, ("", ""), *inputs])
 
     def _inputs(self, names: Collection[str]) -> Headers:
-        return sorted((each for each in self.left_out if _is_among(each[0], names)), key=itemgetter(0))
+        return sorted((each for each in self.left_out if _is_among(each[0], names)), key=_NAME)
 
 
 def cookie_input(name: str) -> str:
@@ -172,7 +173,8 @@ class KeyRule:
             if not self.holds(name):
                 if name not in ("cookie", "baggage") and self.counts_if_read(name):
                     left_out.append((name, value))
-                    held += _host_and_scheme(value) if name == "forwarded" else ()
+                    if name == "forwarded":
+                        held += _host_and_scheme(value)
             elif name == "cookie":
                 self._sort_cookies(value, session_cookie, held, left_out)
             elif name == "baggage" and not _is_among(name, self._named):
@@ -180,7 +182,7 @@ class KeyRule:
                 left_out.append((name, value))
             else:
                 held.append((name, value))
-        held.sort(key=itemgetter(0))  # only the values of one name keep their order
+        held.sort(key=_NAME)  # only the values of one name keep their order
         return held, left_out
 
     def _sort_cookies(self, header: str, session_cookie: str, held: Headers, left_out: Headers) -> None:

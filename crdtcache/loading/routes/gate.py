@@ -31,6 +31,7 @@ from crdtcache.native import compiled
 from crdtcache.process import request_scope
 
 _READING: Final = ("GET", "HEAD")
+_REPORTED: Final = "crdtcache.route"  # a key in the ASGI scope
 _FIELD: Final = re.compile(r"\{.*?}")
 
 
@@ -265,7 +266,10 @@ def _follow_routes(kind: Any) -> None:
     @functools.wraps(handle)
     async def reporting(route: Any, scope: dict[str, Any], receive: object, send: object) -> Any:
         bound = handle.__get__(route, type(route))  # a tracer's wrapper learns its instance only by binding
+        if scope.get(_REPORTED) is route:  # `APIRoute.handle` calls `Route.handle`
+            return await bound(scope, receive, send)
         of_request = request_scope.begin(scope, reporting)
+        scope[_REPORTED] = route
         try:
             if not (gates := _gates_of(route)):
                 return await bound(scope, receive, send)
@@ -274,6 +278,7 @@ def _follow_routes(kind: Any) -> None:
             with assigned(_routed, _Routed(gates, route, scope)):
                 return await bound(scope, receive, send)
         finally:
+            scope.pop(_REPORTED, None)
             request_scope.end(of_request, reporting)
 
     kind.handle = reporting
