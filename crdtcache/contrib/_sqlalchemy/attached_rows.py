@@ -7,7 +7,8 @@
 Decision: only a lock of its row gives an object a new `version_id_col`. The caller may have computed from the old
 values, and the old version then makes the flush fail, as it does without the cache.
 
-Decision: a flush does not read collections again, because that would undo a filter with which they were loaded.
+Decision: collections are read before the first flush, and not after it. As without the cache, they then do not show
+what that flush writes. One that may have a filter is left to a lock, because the reading undoes the filter.
 """
 
 from __future__ import annotations
@@ -16,13 +17,26 @@ import sys
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
+from sqlalchemy.orm import object_mapper
 from sqlalchemy.orm.exc import StaleDataError
 
+from crdtcache.contrib._sqlalchemy.filters import mark_objects_of
 from crdtcache.contrib._sqlalchemy.locks import RowLock
-from crdtcache.contrib._sqlalchemy.rereading import Reread, related_states, remember_containers
+from crdtcache.contrib._sqlalchemy.rereading import (
+    Reread,
+    has_collections,
+    reassigned,
+    related_states,
+    remember_containers,
+    row_of,
+)
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect
+from crdtcache.values.libraries.sqlalchemy_rows import MAY_BE_FILTERED
+
+attached_mappers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""The mappers of all objects that this process has attached."""
 
 
 def is_async(session: Any) -> bool:
@@ -47,6 +61,8 @@ class TransactionSoFar:
         self.are_collections_due = False
         #: The states that have got other values. The rollback to a savepoint may outdate those.
         self.corrected: set[Any] = set()
+        #: The base class and primary key of each row that a flush has inserted or deleted since the first `attach`.
+        self.flushed: set[object] = set()
         #: The objects that an `AsyncSession` has attached after a lock or write, by their states.
         self.unchecked: dict[Any, object] = {}
         #: The class of such an object that has proved outdated, or "".
@@ -88,6 +104,14 @@ class AttachedRows:
         self._states.add(state)
         self._unread.add(state)
 
+    def adopt_merged(self, state: Any) -> None:
+        """Note an object to which `merge` may have copied cached values. It can run a query in any session."""
+        remember_containers(state)
+        state.info[MAY_BE_FILTERED] = True
+        self.adopt(state)
+        if not self.progress.takes_cached_rows():
+            self._reread([state], with_collections=self.progress.has_locked, takes_version=lambda _: True)
+
     def _follow(self, states: Iterable[Any]) -> set[Any]:
         """Add `states` and all that they reach, and return those."""
         reached = set()
@@ -99,6 +123,7 @@ class AttachedRows:
             reached.add(state)
             if state not in self._states:
                 self._states.add(state)
+                attached_mappers.add(state.mapper)
                 remember_containers(state)
             for relationship in state.mapper.relationships:
                 waiting += related_states(state, relationship)
@@ -130,10 +155,32 @@ class AttachedRows:
         elif not (progress.is_flushing and progress.is_committing):
             progress.due.update(self._unread)
 
+    def note_filter(self) -> None:
+        """Note a query that may fill collections in part."""
+        if (session := self._session()) is not None:
+            mark_objects_of(session)
+
+    def before_flush(self) -> None:
+        """Read collections again, and each row that was assigned a cached value, which the flush would not save."""
+        self.check()
+        unread = set(self._unread)
+        if assigned := list(filter(reassigned, unread)):
+            self._reread(assigned, with_collections=False, takes_version=lambda _: False)
+        parents = [state for state in unread if has_collections(state) and MAY_BE_FILTERED not in state.info]
+        if parents and not self.progress.is_committing:
+            self._reread(parents, with_collections=True, takes_version=lambda _: False)
+        self._unread.update(unread)  # the flush may wait for another transaction that changes them
+
+    def note_flushed_rows(self) -> None:
+        """Note the rows that a flush has just inserted or deleted."""
+        if self._states and not self.progress.is_committing:
+            session = self._session()
+            self.progress.flushed.update(object_mapper(obj).identity_key_from_instance(obj)[:2] for obj in session.new)
+            self.progress.flushed.update(map(row_of, session.deleted))
+
     def before_delete(self, state: Any) -> None:
         """Read the collections again through which the delete of an attached object cascades."""
-        children = [each for each in state.mapper.relationships if each.direction.name != "MANYTOONE"]
-        if state in self._states and not self.progress.is_flushing and any(each.key in state.dict for each in children):
+        if state in self._states and not self.progress.is_flushing and has_collections(state):
             self.check()
             self._reread(self._follow([state]), with_collections=True, takes_version=lambda _: False)
 
@@ -175,13 +222,19 @@ class AttachedRows:
             list(progress.due),
             with_collections=progress.are_collections_due,
             takes_version=lambda state: any(lock.may_cover(state) for lock in progress.due_locks),
+            flushed=progress.flushed,
         )
         progress.due.clear()
         progress.due_locks.clear()
         progress.are_collections_due = False
 
     def _reread(
-        self, states: Collection[Any], *, with_collections: bool, takes_version: Callable[[Any], bool]
+        self,
+        states: Collection[Any],
+        *,
+        with_collections: bool,
+        takes_version: Callable[[Any], bool],
+        flushed: Collection[object] = (),
     ) -> Reread:
         progress = self.progress
         reread = Reread(
@@ -189,6 +242,7 @@ class AttachedRows:
             with_collections=with_collections,
             is_under_lock=progress.has_locked,
             takes_version=takes_version,
+            flushed=flushed,
         )
         self.is_rereading = True
         try:

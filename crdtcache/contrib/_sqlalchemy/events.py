@@ -11,13 +11,15 @@ from typing import Any, Final
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import InstanceEvents, Mapper, Session
 
-from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
+from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar, attached_mappers
+from crdtcache.contrib._sqlalchemy.filters import has_filter
 from crdtcache.contrib._sqlalchemy.locks import RowLock
 from crdtcache.contrib._sqlalchemy.rereading import was_attached
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
 
+_MERGED: Final = "_sa_event_merge_wo_load"
 _of_session: Final[weakref.WeakKeyDictionary[Any, AttachedRows]] = weakref.WeakKeyDictionary()
 _of_connection: Final[weakref.WeakKeyDictionary[Any, weakref.WeakSet[AttachedRows]]] = weakref.WeakKeyDictionary()
 _attaching: Final[weakref.WeakSet[Any]] = weakref.WeakSet()  # the sessions that `attach` has got
@@ -29,6 +31,7 @@ def listen() -> None:
     event.listen(Session, "after_begin", _connected)
     event.listen(Session, "detached_to_persistent", _added, raw=True)
     event.listen(Session, "before_flush", _before_flush)
+    event.listen(Session, "after_flush", _flushed)
     event.listen(Session, "after_flush_postexec", _after_flush)
     event.listen(Session, "before_commit", _before_commit)
     event.listen(Session, "after_transaction_end", _ended)
@@ -36,6 +39,8 @@ def listen() -> None:
     event.listen(Engine, "before_cursor_execute", _before_statement)
     event.listen(Engine, "after_cursor_execute", _after_statement)
     event.listen(Engine, "after_execute", _after_result)
+    if hasattr(InstanceEvents, _MERGED):  # early releases of SQLAlchemy 1.4 lack it
+        event.listen(Mapper, _MERGED, _merged, raw=True)
 
 
 def rows_of(session: Any) -> AttachedRows:
@@ -82,8 +87,18 @@ def _added(session: Any, state: Any) -> None:
         prepare_to_attach(session).adopt(state)
 
 
+def _merged(state: Any, _context: object) -> None:
+    """Follow the result of `merge(load=False)`. The event does not name the original, so its class must do."""
+    if state.mapper in attached_mappers:
+        prepare_to_attach(state.session).adopt_merged(state)
+
+
 def _before_flush(session: Any, *_: object) -> None:
-    rows_of(session).check()
+    rows_of(session).before_flush()
+
+
+def _flushed(session: Any, _context: object) -> None:
+    rows_of(session).note_flushed_rows()
 
 
 def _after_flush(session: Any, _context: object) -> None:
@@ -142,8 +157,10 @@ def _fetch_all(cursor: Any, context: Any) -> list[Any] | None:
     return result
 
 
-def _after_result(connection: Any, *_: object) -> None:
+def _after_result(connection: Any, statement: object, *_: object) -> None:
     for rows in _watchers(connection):
+        if has_filter(statement):
+            rows.note_filter()
         rows.reread_due()
 
 

@@ -9,16 +9,22 @@ from __future__ import annotations
 
 import copy
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 import sqlalchemy
+from sqlalchemy.ext.mutable import MutableDict, MutableList, MutableSet
 from sqlalchemy.orm import aliased, attributes, selectinload
 from sqlalchemy.orm.collections import collection_adapter
 
 from crdtcache.values.libraries.sqlalchemy_rows import members_of
 
 _ROWS_PER_QUERY: Final = 500
+_CONTAINERS: Final[tuple[Any, ...]] = (
+    (dict, MutableDict, dict.update),
+    (list, MutableList, list.extend),
+    (set, MutableSet, set.update),
+)
 _AS_READ: Final = "crdtcache.as_read"  # the key in `InstanceState.info` for copies of the plain dicts and lists
 
 
@@ -42,19 +48,42 @@ def related_states(state: Any, relationship: Any) -> list[Any]:
     return [sqlalchemy.inspect(each) for each in (members_of(value) if relationship.uselist else [value])]
 
 
+def has_collections(state: Any) -> bool:
+    """Whether the object has loaded a relationship that its own columns do not decide."""
+    return any(each.key in state.dict and each.direction.name != "MANYTOONE" for each in state.mapper.relationships)
+
+
+def reassigned(state: Any) -> list[str]:
+    """The attributes that were assigned the value which they had. SQLAlchemy does not save those."""
+    return [name for name in state.committed_state if not state.attrs[name].history.has_changes()]
+
+
+def row_of(obj: object) -> object:
+    """The base class and primary key of an object that has or had a row."""
+    return attributes.instance_state(obj).key[:2]
+
+
 class Reread:
     """One reading. It costs a query for each class, and with `with_collections` one for each loaded collection of it.
 
-    `takes_version` says whether an object may get the database's `version_id_col`.
+    `takes_version` says whether an object may get the database's `version_id_col`. The rows in `flushed` neither
+    join nor leave a collection: SQLAlchemy leaves that to the caller who has inserted or deleted them.
     """
 
     def __init__(
-        self, session: Any, *, with_collections: bool, is_under_lock: bool, takes_version: Callable[[Any], bool]
+        self,
+        session: Any,
+        *,
+        with_collections: bool,
+        is_under_lock: bool,
+        takes_version: Callable[[Any], bool],
+        flushed: Collection[object],
     ) -> None:
         self._session = session
         self._with_collections = with_collections
         self._is_under_lock = is_under_lock
         self._takes_version = takes_version
+        self._flushed = flushed
         #: The states of the objects that differed from the database.
         self.outdated: set[Any] = set()
         #: Those of them whose row no longer exists.
@@ -118,13 +147,16 @@ class Reread:
         if differing:
             self.outdated.add(state)
         if replaced := [name for name in differing if self._may_replace(state, name)]:
-            set_loaded(state, {name: row[name] for name in replaced})
+            _replace_columns(state, {name: row[name] for name in replaced})
+        for name in set(reassigned(state)).intersection(differing):
+            if not _is_version(state, name):
+                attributes.flag_modified(state.object, name)
         as_read = state.info[_AS_READ]
         as_read.update({name: copy.deepcopy(row[name]) for name in loaded if type(state.dict[name]) in (dict, list)})
         return {column for name in loaded if name not in differing for column in columns[name].columns}
 
     def _may_replace(self, state: Any, name: str) -> bool:
-        if any(column is state.mapper.version_id_col for column in state.mapper.column_attrs[name].columns):
+        if _is_version(state, name):
             is_changed = state.modified or state.object in self._session.deleted
             return not is_changed and self._takes_version(state)
         return name not in state.committed_state
@@ -140,13 +172,16 @@ class Reread:
         """Load `relationship` again for those of `states` that have other members in the database."""
         members = self._read_members(states, relationship)
         # The session may be moving or deleting these, which the database does not know yet.
-        changing = {sqlalchemy.inspect(obj).key[:2] for obj in (*self._session.dirty, *self._session.deleted)}
+        changing = {row_of(obj) for obj in (*self._session.dirty, *self._session.deleted)}
         target = relationship.mapper.base_mapper.class_
         differing = []
         for state in states:
             before = state.attrs[relationship.key].history.non_added()
             own = [sqlalchemy.inspect(obj).identity for obj in before if obj is not None]
             stored = [key for key in members[state.identity] if (target, key) not in changing or key in own]
+            if relationship.uselist:
+                own = [key for key in own if (target, key) not in self._flushed]
+                stored = [key for key in stored if (target, key) not in self._flushed]
             is_ordered = _order_of(relationship) and isinstance(state.dict[relationship.key], list)
             if set(own) != set(stored) or (is_ordered and not state.modified and own != stored):
                 differing.append(state)
@@ -158,10 +193,29 @@ class Reread:
         name = relationship.key
         replaced = [state for state in states if relationship.uselist or name not in state.committed_state]
         changes = {state: state.attrs[name].history for state in replaced if name in state.committed_state}
+        former = {state: state.attrs[name].history.non_added() for state in replaced if relationship.uselist}
         if replaced:
             self._load_relationship(replaced, relationship)
+        for state, members in former.items():
+            self._restore_flushed(state, name, members)
         for state, history in changes.items():
             _repeat_changes(state, name, history)
+        for state in states:
+            if relationship.direction.name == "MANYTOONE" and name in reassigned(state):
+                attributes.flag_modified(state.object, name)
+
+    def _restore_flushed(self, state: Any, name: str, former: Collection[object]) -> None:
+        """Let a collection that was loaded again have those rows of `flushed` that it had before."""
+        if not self._flushed or name not in state.dict:
+            return
+        collection = collection_adapter(state.dict[name])
+        stored = list(collection)
+        for member in stored:
+            if row_of(member) in self._flushed and member not in former:
+                collection.remove_without_event(member)
+        for member in former:
+            if attributes.instance_state(member).deleted:
+                collection.append_without_event(member)
 
     def _read_members(self, states: list[Any], relationship: Any) -> dict[object, list[object]]:
         """The primary keys of the related rows, by that of their parent."""
@@ -205,6 +259,23 @@ def set_loaded(state: Any, values: dict[str, object]) -> None:
     for name, value in values.items():
         attributes.set_committed_value(state.object, name, value)
     state.manager.dispatch.refresh(state, None, set(values))
+
+
+def _replace_columns(state: Any, values: dict[str, object]) -> None:
+    """As `set_loaded`. A dict, list or set stays the same object, because the caller may hold it and change it."""
+    former = {name: state.dict[name] for name in values}
+    set_loaded(state, values)
+    for name, held in former.items():
+        new = state.dict[name]
+        for plain, mutable, fill in _CONTAINERS:
+            if type(held) is type(new) and (type(held) is plain or isinstance(held, mutable)):
+                plain.clear(held)  # the methods of the plain class report no change
+                fill(held, new)
+                state.dict[name] = held
+
+
+def _is_version(state: Any, name: str) -> bool:
+    return any(column is state.mapper.version_id_col for column in state.mapper.column_attrs[name].columns)
 
 
 def is_equal(one: Any, other: Any) -> bool:

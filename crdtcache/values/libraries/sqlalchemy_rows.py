@@ -24,6 +24,12 @@ from crdtcache.values.object_graphs import ObjectNumbers, position_of, resolve
 IS_COPY: Final = "crdtcache.is_copy"
 """The key in `InstanceState.info` that marks an object from the cache."""
 
+MAY_BE_FILTERED: Final = "_sa_crdtcache_filtered"
+"""The key in `InstanceState.info` that marks an object whose collections may lack members on purpose.
+
+It is stored among the attributes, where releases up to 0.10.0 take it for one of SQLAlchemy's own.
+"""
+
 # The mapped classes that this process has stored, by name. This also finds classes that are local to a function.
 _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 
@@ -96,6 +102,8 @@ def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
                 related[name] = None if value is None else position(value)
         elif not _is_derived(mapper, name):
             values[name] = value
+    if related and MAY_BE_FILTERED in state.info:
+        values[MAY_BE_FILTERED] = True
     unloaded = [column.key for column in columns if column.key not in values]
     return [name_of(kind), state.has_identity, values, unloaded, related, _model_of(obj)]
 
@@ -133,7 +141,7 @@ def without_relationships(obj: object) -> object:
     given = inspect(obj)
     mapper = given.mapper
     values = {
-        name: _plain(value)
+        name: value.copy() if type(value) in (dict, list, set) else _plain(value)
         for name, value in given.dict.items()
         if name not in mapper.relationships and not _is_derived(mapper, name)
     }
@@ -146,6 +154,8 @@ def without_relationships(obj: object) -> object:
     loaded("sqlalchemy.orm").make_transient_to_detached(new)
     state.manager.dispatch.load(state, None)
     state.info[IS_ATTACHED] = True
+    if MAY_BE_FILTERED in given.info:
+        state.info[MAY_BE_FILTERED] = True
     return new
 
 
@@ -189,6 +199,8 @@ def _read_objects(written: list[list[Any]]) -> list[object]:
     ]
     # Fire SQLAlchemy's load event as a query would. It runs `@reconstructor` methods and sets up `Mutable` columns.
     for state in states:
+        if state.dict.pop(MAY_BE_FILTERED, False):
+            state.info[MAY_BE_FILTERED] = True
         state.manager.dispatch.load(state, None)
         state.info[IS_COPY] = True
     return objects

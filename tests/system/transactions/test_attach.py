@@ -24,6 +24,7 @@ class User(Base):
     credits = sa.Column(sa.Integer)
     options = sa.Column(mutable.MutableDict.as_mutable(sa.JSON))
     labels = sa.Column(sa.JSON, default=list)
+    rank = orm.query_expression()
     story = orm.deferred(sa.Column(sa.String))
     posts = orm.relationship("Post", back_populates="author", order_by="Post.id", cascade="all")
     by_title = orm.relationship(
@@ -438,6 +439,101 @@ def test_a_changed_copy_is_refused(session, post, has_row):
     with pytest.raises(ConfigError, match=r"User that was changed outside this session: write obj = attach"):
         attach(session, post)
     assert list(session) == held
+
+
+def change(engine, statement):
+    with engine.begin() as connection:
+        connection.exec_driver_sql(statement)
+
+
+@pytest.mark.parametrize("autoflush", [False, True])
+@pytest.mark.parametrize("locks", [False, True])
+def test_assigning_the_cached_value_saves_it(engine, session, post, locks, autoflush):
+    change(engine, "update post set author_id = 2 where id = 1")
+    session.autoflush = autoflush
+    own = attach(session, post)
+    ada = own.author
+    ada.credits = 10
+    own.author = ada
+    if locks:
+        session.get(User, 1, with_for_update=True)
+    assert saved(session, "select credits from user where id = 1") == [(10,)]
+    assert saved(session, "select author_id from post where id = 1") == [(1,)]
+
+
+def test_assigning_the_current_value_writes_nothing(session, post, statements):
+    attach(session, post).title = "a"
+    session.commit()
+    assert [text.split()[0] for text in statements] == ["SELECT"]
+
+
+def test_a_container_that_is_held_across_a_lock_stays_that_of_its_object(engine, session, post):
+    change(engine, """update user set options = '{"a": 1}', labels = '[1]'""")
+    ada = attach(session, post.author)
+    options = ada.options
+    labels = ada.labels
+    session.get(User, 1, with_for_update=True)
+    assert not session.dirty
+    options["b"] = 2
+    labels.append(2)
+    orm.attributes.flag_modified(ada, "labels")
+    assert saved(session, "select options, labels from user where id = 1") == [('{"a": 1, "b": 2}', "[1, 2]")]
+    assert post.author.labels == []
+
+
+def test_a_flush_corrects_collections(engine, session):
+    with orm.Session(engine) as first:
+        unfiltered = [orm.selectinload(User.posts), orm.with_expression(User.rank, User.id + 1)]
+        cached = copied(first.get(User, 1, options=unfiltered))
+    change(engine, "insert into post (id, title, author_id) values (3, 'c', 1)")
+    ada = attach(session, cached)
+    ada.story = "busy"
+    session.flush()
+    assert [each.id for each in ada.posts] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("is_hit", [False, True])
+@pytest.mark.parametrize("form", ["and_", "contains_eager", "criteria"])
+def test_a_flush_keeps_the_filter_of_a_collection(session, form, is_hit):
+    options = {
+        "and_": [orm.selectinload(User.posts.and_(Post.id == 2))],
+        "contains_eager": [orm.contains_eager(User.posts)],
+        "criteria": [orm.selectinload(User.posts), orm.with_loader_criteria(Post, Post.id == 2)],
+    }
+    [loaded] = session.query(User).join(User.posts).filter(Post.id == 2).options(*options[form]).all()
+    if is_hit:
+        session.close()
+        loaded = copied(loaded)
+    ada = attach(session, loaded)
+    ada.story = "busy"
+    session.flush()
+    assert [each.id for each in ada.posts] == [2]
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_a_lock_leaves_inserted_and_deleted_members_to_the_caller(session, post, is_overtaken):
+    ada = attach(session, post.author)
+    second = ada.posts[1]
+    session.delete(second)
+    session.add(Post(id=4, title="d", author_id=1))
+    session.flush()
+    if is_overtaken:
+        session.execute(sa.text("insert into post (id, title, author_id) values (3, 'c', 1)"))
+    session.get(User, 1, with_for_update=True)
+    ada.posts.remove(second)
+    assert [each.id for each in ada.posts] == ([1, 3] if is_overtaken else [1])
+
+
+@pytest.mark.skipif(not hasattr(orm.InstanceEvents, "_sa_event_merge_wo_load"), reason="needs a later SQLAlchemy")
+@pytest.mark.parametrize("locks_first", [False, True])
+def test_an_object_that_is_merged_into_another_session_is_read_again(engine, session, post, locks_first):
+    with orm.Session(engine) as first:
+        attached = attach(first, post.author)
+    locked = session.get(User, 1, with_for_update=True) if locks_first else None
+    ada = session.merge(attached, load=False)
+    assert ada is (locked or session.get(User, 1, with_for_update=True))
+    ada.credits -= 1
+    assert saved(session, "select credits from user where id = 1") == [(109,)]
 
 
 def test_wrong_arguments_are_named(session, post):

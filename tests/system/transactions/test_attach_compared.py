@@ -22,6 +22,8 @@ shop = needed("tests.system.transactions.shop")
 SEEDS = int(os.environ.get("ATTACH_SEEDS", "12"))
 COMPUTING = ["charge", "charge", "note", "annotate", "update", "undo"]
 OTHERS = ["get", "get", "lock", "lock", "flush", "drop", "commit", "rollback", "bonus", "race"]
+#: These need no lock before them. Each gets a transaction of its own.
+UNLOCKED = ["reset", "annotate", "flush_as_lock", "merge", "add_order"]
 
 
 def plan(seed):
@@ -37,6 +39,8 @@ def plan(seed):
             before = draw.choice([["get", "lock"], ["lock"], ["get", "drop", "lock"], ["lock_between"]])
             names = [*before, draw.choice([*COMPUTING, "bonus"])]
         steps += [(name, row, draw.choice(sorted(shop.LOCKS))) for name in names]
+    for name in draw.sample(UNLOCKED, draw.randint(0, 2)):
+        steps[:0] = [(name, draw.choice(rows), draw.choice(sorted(shop.LOCKS))), ("close", None, None)]
     options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.5}
     return is_stale, [row for row in rows if draw.random() < 0.85], options, steps
 
@@ -108,6 +112,34 @@ class Program:
             notes = own.notes
             await self.lock(row)
             notes[str(len(notes))] = own.amount
+
+    async def reset(self, row):
+        """Assign the amount with which the row began, and which a stale cache still has."""
+        if row[0] is not shop.Wallet:  # its outdated version would be refused
+            (await self.own(row)).amount = row[1] if row[0] is shop.Order else 10 * row[1]
+
+    async def flush_as_lock(self, row):
+        if isinstance(own := await self.own(row), shop.Account):
+            own.notes = {"busy": 1}
+            await self.flush(row)
+            await self.note(row)
+
+    async def merge(self, row):
+        own = await self.own(row)
+        await self.call(orm.Session.close)
+        self.held[row] = await self.call(lambda session: session.merge(own, load=False))
+        await self.lock(row)
+        await self.charge(row)
+
+    async def add_order(self, row):
+        if isinstance(own := await self.own(row), shop.Account):
+            self.session.add(shop.Order(id=9, amount=6, account_id=own.id))
+            await self.lock(row)
+            await self.note(row)
+
+    async def close(self, row):
+        await self.commit(row)
+        await self.call(orm.Session.close)
 
     async def bonus(self, row):
         """Change the row in a function that keeps no reference to it."""

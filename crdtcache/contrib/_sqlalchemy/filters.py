@@ -1,0 +1,43 @@
+"""Marks the objects whose collections a query may have filtered. Such a collection looks like an outdated one."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlalchemy import event
+from sqlalchemy.orm import Load
+from sqlalchemy.orm.util import LoaderCriteriaOption
+
+from crdtcache.values.libraries.sqlalchemy_rows import MAY_BE_FILTERED
+
+_NO_LOAD: Final = (("lazy", "noload"),)
+_EXPRESSION: Final = (("query_expression", True),)  # `with_expression` keeps its argument among the criteria
+
+
+def has_filter(statement: object) -> bool:
+    """Whether `statement` uses `contains_eager`, `and_()`, `noload` or `with_loader_criteria`."""
+    return any(map(_is_filter, getattr(statement, "_with_options", ())))  # a string has no options
+
+
+def _is_filter(option: Any) -> bool:
+    if not isinstance(option, Load):
+        return isinstance(option, LoaderCriteriaOption)
+    steps = getattr(option, "_to_bind", None) or getattr(option, "context", None) or ()  # SQLAlchemy 1.4, or later
+    return any(
+        step._extra_criteria or "eager_from_alias" in step.local_opts or step.strategy == _NO_LOAD  # noqa: SLF001
+        for step in (steps.values() if isinstance(steps, dict) else steps)
+        if step.strategy != _EXPRESSION
+    )
+
+
+def mark_objects_of(session: Any) -> None:
+    """Mark the objects that `session` has, and those that it loads from now on."""
+    if MAY_BE_FILTERED not in session.info:
+        session.info[MAY_BE_FILTERED] = True
+        event.listen(session, "loaded_as_persistent", _mark, raw=True)
+        for state in session.identity_map.all_states():
+            _mark(session, state)
+
+
+def _mark(_session: object, state: Any) -> None:
+    state.info[MAY_BE_FILTERED] = True
