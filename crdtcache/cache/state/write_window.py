@@ -118,13 +118,14 @@ class WriteWindow:
 
     def pace(self) -> None:
         """After a write, and without the lock: block while this process is too far ahead."""
-        if self.written < self.due_at or not self._can_wait():
+        if self.written < self.due_at:
             return
         if event_loop() is not None:
             self._put_off_at = self._put_off_at or self.written
             if self.written - self._put_off_at < _LOOP_STEPS * self.step:
                 return
-        block(self.room())
+        if self._can_wait():
+            block(self.room())
 
     def room(self) -> StepsTo[None]:
         """Wait while this process is too far ahead.

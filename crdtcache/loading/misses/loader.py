@@ -136,7 +136,10 @@ class Loader(Source):
     def _must_prefetch(self, loads: list[Load], run: Run) -> bool:
         if run.learned or self.rule.lag_ms:
             return True
-        return any(self.cache.must_prefetch(load.key, load.as_of) for load in loads)
+        for load in loads:  # noqa: SIM110 - `any` needs a generator, which is dearer
+            if self.cache.must_prefetch(load.key, load.as_of):
+                return True
+        return False
 
     def _begin_uncontended(self, loads: list[Load], produce: Callable[[], Any], *, plain: bool) -> Run | None:
         """Begin the short path, if none of `loads` needs any coordination, and return their run.
