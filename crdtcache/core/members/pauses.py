@@ -104,7 +104,7 @@ class Pauses:
         """
         now = reading.mono_ns
         pause_ns = now - self._ran_ns if now - self._ran_ns >= PAUSE_NS else 0
-        if self._is_in_a_series(now):
+        if pause_ns and self._is_in_a_series(now):
             gap_ns = self._ran_ns - self._resumed_ns
             self._series_ms = pause_ns // MS
             self._series_ends_ns = now + max(_SERIES_NS, 2 * gap_ns)  # by then the next pause is overdue
