@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.bench.faults.costs import Costs, measure
 from tests.bench.faults.events import EVENTS, TIMEOUT_S
 from tests.bench.faults.fleet import SMALL

@@ -134,6 +134,7 @@ def test_a_write_is_safe_as_long_as_each_process_had_time_to_hand_it_on():
     ],
 )
 @pytest.mark.slow
+@pytest.mark.long
 def test_the_judge_alone_finds_what_a_partition_used_to_break(bug, seed, guarantees):
     with bugs.planted(bug):
         found = run(find("deploy-in-a-cut").draw(seed, None), (Clients,)).violation
@@ -181,6 +182,7 @@ def test_a_later_wrong_clock_exempts_only_a_write_that_may_still_be_queued(follo
         ("i18-an-expiry-ends-the-whole-counter", "windows", 0),
     ],
 )
+@pytest.mark.long
 def test_the_judge_alone_tells_a_run_with_a_bug_from_one_without(bug, scenario, seed):
     plan = find(scenario).draw(seed, None)
     assert run(plan, (Clients,)).violation is None

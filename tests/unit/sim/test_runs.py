@@ -112,6 +112,7 @@ def test_a_broken_rule_about_unequal_members_is_noticed(bug, scenario):
         ("forgotten-keys-stay-in-the-wheel", "I21"),
     ],
 )
+@pytest.mark.long
 def test_a_full_cache_that_is_useless_or_grows_is_noticed(bug, invariant):
     with bugs.planted(bug):
         assert run(find("full-cache").draw(0, None)).violation.invariant == invariant
@@ -126,6 +127,7 @@ def test_a_full_cache_that_is_useless_or_grows_is_noticed(bug, invariant):
         ("rounds-never-stop", Quiet),
     ],
 )
+@pytest.mark.long
 def test_a_check_with_exceptions_still_finds_its_fault(bug, check):
     with bugs.planted(bug):
         results = (run(find(bugs.BUGS[bug].scenarios[0]).draw(seed, None), [check]) for seed in range(12))

@@ -24,6 +24,7 @@ def test_a_joiner_becomes_ready_although_steady_writes_outrun_the_log():
 
 
 @pytest.mark.parametrize("bug", ["r1-any-peer-fills", "r2-one-answer-settles-a-seed", "r4-refusal-ignored"])
+@pytest.mark.long
 def test_a_broken_rule_is_found(bug):
     with bugs.planted(bug):
         found = next(filter(None, (run(find("rolling-deploy").draw(seed, None)).violation for seed in range(20))))
