@@ -33,7 +33,7 @@ class UnconfirmedWaits:
 
     def conditions(self) -> list[Condition]:
         """A condition for a minute after the latest."""
-        if now() - self._at_s > _SHOWN_S:
+        if not self.count or now() - self._at_s > _SHOWN_S:
             return []
         text = f"a wait for the region timed out ({self._why}), {self.count} so far: a host may have served old values"
         return [Condition("unconfirmed", "", text)]
