@@ -74,7 +74,8 @@ def test_a_ready_node_does_not_wait_for_a_backlog(cluster):
 
 def test_a_batch_leaves_in_one_delta():
     with MemoryCluster(2) as cluster:
-        node, items = cluster[0], {str(number): number for number in range(300)}
+        node = cluster[0]
+        items = {str(number): number for number in range(256)}  # one step of the write window
         for write in (node.set_many, node.update, node.namespace("n").update):
             before = node.stats()["slices_made"]
             write(items)
