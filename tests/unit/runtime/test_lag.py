@@ -23,7 +23,8 @@ def cluster(monkeypatch):
 
 def test_a_backlog_is_a_condition_on_both_sides_until_it_ends(cluster, monkeypatch):
     eu, ap = cluster
-    eu.update({number: os.urandom(3_000) for number in range(400)})
+    with cluster.clock.exact():  # the write window reads the time
+        eu.update({number: os.urandom(3_000) for number in range(400)})
     cluster.advance("9s")
     assert eu.status()["conditions"] == ap.status()["conditions"] == []
     cluster.advance("3s")
@@ -75,7 +76,7 @@ def test_a_ready_node_does_not_wait_for_a_backlog(cluster):
 def test_a_batch_leaves_in_one_delta():
     with MemoryCluster(2) as cluster:
         node = cluster[0]
-        items = {str(number): number for number in range(256)}  # one step of the write window
+        items = {str(number): number for number in range(80)}  # a marker of the write window would add a delta
         for write in (node.set_many, node.update, node.namespace("n").update):
             before = node.stats()["slices_made"]
             write(items)
