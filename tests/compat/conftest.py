@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sim.engine.releases import RELEASES, NoHistory, archive
-from tests.compat.choice import ends_in_ci
+from tests.compat.choice import newest_in_ci
 
 
 def unpacked(release: str, tmp_path_factory) -> Path:
@@ -27,6 +27,6 @@ def released(tmp_path_factory) -> Path:
     return unpacked("0.2.0", tmp_path_factory)
 
 
-@pytest.fixture(params=ends_in_ci(*RELEASES))
+@pytest.fixture(params=newest_in_ci(*RELEASES))
 def each_release(request, tmp_path_factory) -> Path:
     return unpacked(request.param, tmp_path_factory)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from crdtcache import LockError, Node
-from tests.compat.choice import ends_in_ci
+from tests.compat.choice import newest_in_ci
 from tests.compat.service import running
 from tests.ports import free_port
 from tests.waiting import LIMIT_S, eventually
@@ -28,7 +28,7 @@ node.take, node.release = take, blocks.close
 
 
 @pytest.mark.parametrize(
-    "each_release", ends_in_ci("0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"), indirect=True
+    "each_release", newest_in_ci("0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"), indirect=True
 )
 def test_each_waits_for_the_lock_of_the_other_also_after_a_renewal(each_release):
     with running(each_release) as old:

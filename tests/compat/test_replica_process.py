@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.compat.choice import ends_in_ci
+from tests.compat.choice import newest_in_ci
 from tests.compat.release import TOP
 from tests.compat.service import running
 from tests.system.followers.conftest import host  # noqa: F401 - a fixture
@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the test finds replicas in /proc"),
     pytest.mark.parametrize(
-        "each_release", ends_in_ci("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"), indirect=True
+        "each_release", newest_in_ci("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"), indirect=True
     ),
 ]
 

@@ -33,7 +33,7 @@ def test_each_set_up_behaves_as_the_model(set_up):
     assert_no_difference(compared(set_up, 200, native.TABLE))
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.slow
 @needs_native  # otherwise the test above has used the Python table
 @pytest.mark.parametrize("set_up", ["replicas", "process"])  # .ci/search runs all

@@ -63,6 +63,7 @@ def seconds_of(sim: Simulation, job, at: str = "eu-1", worker: int = 0) -> float
     return sim.now - began
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("job", [set_many, single_sets, loads, increments, plain_sets_in_a_loop])
 def test_a_job_stays_close_to_the_other_host(job) -> None:
     with hosts() as sim:

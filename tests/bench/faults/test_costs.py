@@ -15,12 +15,14 @@ def costs_of(name: str, seconds: int) -> Costs:
     return costs
 
 
+@pytest.mark.long
 def test_log_ins_do_not_wait_for_a_slow_host_after_ten_seconds():
     costs = costs_of("slow", 16)
     assert costs.ms(100, "log_in") > 250
     assert costs.after(10).ms(50, "log_in") < 10
 
 
+@pytest.mark.long
 def test_partition_ttl_ends_soon_after_a_pod_is_killed():
     assert not costs_of("killed", 36).after(25).abnormal()
 
@@ -45,6 +47,7 @@ def test_a_full_cache_keeps_new_values_after_a_crash():
     assert costs_of("crash", 30).after(15).loads("rows") <= 5
 
 
+@pytest.mark.long
 def test_no_caller_waits_for_more_than_one_other_run_that_times_out():
     assert TIMEOUT_S <= costs_of("timeouts", 1).ms(100, "menu") / 1_000 < 2 * TIMEOUT_S + 0.5
 

@@ -191,6 +191,7 @@ class TestABrokenRuntimeIsNoticed:
         monkeypatch.setattr(FrameMover, "wake", lambda self: None)
         assert reads_apart(MIXED, simulated(MIXED), really(MIXED)) != []
 
+    @pytest.mark.long
     def test_a_lost_link_is_not_reported(self, monkeypatch):
         one = simulated(SPLIT)
         monkeypatch.setattr(Links, "disconnected", lambda *_: None)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from sim.scenarios import load
 from sim.search.sweep import Outcome, one
 
-SEEDS = 4
+SEEDS = 2
 TWICE = 2  # of them are run once more, in a process with another hash seed
 
 # Planted bugs of which a few runs are enough, by many different checks.

@@ -124,6 +124,7 @@ def test_a_container_that_grows(world):
     expect("I21", check(world, Flat).final)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("bug", "kind", "seed"),
     [

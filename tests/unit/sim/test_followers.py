@@ -30,6 +30,7 @@ FOUND_BY = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(("bug", "check"), FOUND_BY.items())
 def test_a_planted_bug_is_found(bug, check):

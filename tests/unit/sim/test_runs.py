@@ -79,6 +79,7 @@ def test_a_planted_bug_is_found_shrunk_and_gone_again():
     assert run(small.plan.but()).violation is None
 
 
+@pytest.mark.long
 def test_a_context_without_its_entries_is_noticed():
     with bugs.planted("context-without-its-entries"):
         assert any(one("power-cut", seed).violation for seed in range(12))
@@ -89,6 +90,7 @@ def test_an_evicted_value_of_an_earlier_version_is_noticed():
         assert any(one("evicted-to-disk", seed).violation for seed in range(12))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("bug", "scenario"),
     [
@@ -134,6 +136,7 @@ def test_a_check_with_exceptions_still_finds_its_fault(bug, check):
         assert next(result.violation.invariant for result in results if result.violation) == check.name
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_queue_of_writes_may_displace_a_value_in_use_but_a_fault_in_that_plan_may_not():
     plan = find("kitchen-sink").draw(27_091_039_114, None)

@@ -48,6 +48,7 @@ def test_a_replica_narrows_the_spans_of_the_plan_and_never_widens_them():
     assert errors.unexplained == (250, 60)
 
 
+@pytest.mark.long
 def test_a_fault_of_the_correction_does_not_exempt_itself(monkeypatch):
     plan = find("rogue-clock").draw(5, None)
     with bugs.planted("t3-slowest-clock-followed"):
