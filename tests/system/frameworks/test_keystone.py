@@ -1,6 +1,6 @@
 """OpenStack on two hosts with the manual's configuration: revocations hold, and a token is validated once.
 
-`.ci/search` installs Keystone for it. Elsewhere, KEYSTONE_VENV names a folder for that environment, which is then kept.
+KEYSTONE_VENV names a folder for an environment with Keystone, which is then kept.
 KEYSTONE_ROUNDS repeats each race.
 """
 
@@ -72,10 +72,10 @@ class Cloud:
 
 
 @pytest.fixture
-def cloud(tmp_path):
-    if not (os.environ.get("KEYSTONE_VENV") or os.environ.get("TEST_DATA_INSTALLED")):
+def cloud():
+    if not os.environ.get("KEYSTONE_VENV"):
         pytest.skip("installs Keystone: set KEYSTONE_VENV to a folder for it")
-    venv = Path(os.environ.get("KEYSTONE_VENV") or tmp_path / "venv").resolve()
+    venv = Path(os.environ["KEYSTONE_VENV"]).resolve()
     if not (venv / "bin/placement-manage").exists():
         install(venv)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:  # the paths of Unix sockets must be short

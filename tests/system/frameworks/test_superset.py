@@ -15,6 +15,8 @@ import pytest
 from crdtcache import Node
 from tests.pages import TOP, examples
 
+pytestmark = pytest.mark.long
+
 # Superset imports two packages without requiring them, and overrides a private method of Flask-Caching.
 PACKAGES = ("apache-superset==6.1.0", "rich", "cachetools", "flask-caching==2.3.1")
 
@@ -57,8 +59,10 @@ def venv():
         pytest.skip("installs Superset: set SUPERSET_VENV to a folder for it")
     folder = Path(os.environ["SUPERSET_VENV"]).resolve()
     if not (folder / "bin/superset").exists():
-        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-        subprocess.run([folder / "bin/pip", "install", "-q", *PACKAGES, "-e", TOP], check=True)
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True)
+        install = [sys.executable, "-m", "pip", "--python", folder / "bin/python", "install", "-q", "--no-compile"]
+        no_build = {**os.environ, "HATCH_BUILD_NO_HOOKS": "1"}  # other tests are using the extension
+        subprocess.run([*install, *PACKAGES, "-e", TOP], env=no_build, check=True, timeout=900)
     return folder
 
 
