@@ -148,14 +148,6 @@ EXEMPTIONS = {
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
 def test_a_bug_is_found_although(exemption):
     arguments, check, bug = EXEMPTIONS[exemption]
-    found = run_that_finds(plan_of(**arguments), check, bug)
-    assert found.violation.invariant.startswith(check.name)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("exemption", EXEMPTIONS)
-def test_that_run_passes_without_the_bug(exemption):
-    arguments, check, bug = EXEMPTIONS[exemption]
     assert_found(plan_of(**arguments), check, bug)
 
 
