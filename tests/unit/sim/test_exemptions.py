@@ -54,7 +54,7 @@ EXPIRING = [Op(2_000_000, 0, "put", f"brief{second}", "v", second * 1_000) for s
 
 #: For each exemption: a plan with its circumstance, the check, and the bug.
 EXEMPTIONS = {
-    "a refetch is making progress": ({"scenario": "counting", "seed": 2}, Refetched, "refetch-stops-half-way"),
+    "a refetch is making progress": ({"scenario": "counting"}, Refetched, "refetch-stops-half-way"),
     "an expired value is not refetched": (
         {"scenario": "counting", "seed": 2, "ops": EXPIRING},
         Refetched,
