@@ -39,6 +39,7 @@ def test_mypy_agrees():
     assert "typed_use" not in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("pyright") is None, reason="pyright is not installed here")
 def test_pyright_agrees(tmp_path):
