@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header, is_plain_entry
 from crdtcache.contrib.responses.request_keys import PEER, cookie_input
-from crdtcache.loading.routes.request_reads import ALL_HEADERS, RequestReads
+from crdtcache.loading.routes.request_reads import ALL_ATTRIBUTES, ALL_HEADERS, RequestReads, uncounted_vars
 
 _BY_NAME: Final = ("__getitem__", "__contains__", "get", "getlist", "pop", "setdefault")
 _NOT_READING: Final = frozenset({"__class__", "__dict__", "update", *_BY_NAME})
@@ -23,6 +23,7 @@ _BEHIND_ATTRIBUTE: Final = {
     "remote_addr": (PEER,),
     "access_route": (PEER, "x-forwarded-for"),
     "accept_encodings": ("accept-encoding",),
+    ALL_ATTRIBUTES: (PEER, "x-forwarded-for", "accept-encoding"),
 }
 _IN_SOURCE: Final = {"REMOTE_ADDR": PEER, "REMOTE_HOST": PEER, "client": PEER, "headers": ALL_HEADERS}
 
@@ -65,7 +66,7 @@ class InputReads:
         elif key.startswith("HTTP_"):
             self.names.add(key.removeprefix("HTTP_").lower().replace("_", "-"))
         elif not is_plain_entry(key):
-            self._note_unknown_entry(dict.get(vars(self._request)[self._source], key))
+            self._note_unknown_entry(dict.get(uncounted_vars(self._request)[self._source], key))
 
     def _note_unknown_entry(self, value: object) -> None:
         """A server may add text that follows from the address, such as a country, or a copy of the whole request."""
@@ -81,7 +82,8 @@ class InputReads:
 @contextmanager
 def _watched(request: object, attribute: str, note: Callable[[str | None], None]) -> Iterator[None]:
     """Replace a dict of `request` by a copy that calls `note` with each key that is read, or with None for all."""
-    original = vars(request).get(attribute)
+    attributes = uncounted_vars(request)
+    original = attributes.get(attribute)
     if not isinstance(original, dict):
         note(None)
         yield
@@ -90,11 +92,11 @@ def _watched(request: object, attribute: str, note: Callable[[str | None], None]
     watched: dict[str, object] = dict.__new__(_watching(original.__class__))
     dict.update(watched, before)
     vars(watched).update(_note=note)
-    vars(request)[attribute] = watched
+    attributes[attribute] = watched
     try:
         yield
     finally:
-        vars(request)[attribute] = original
+        attributes[attribute] = original
         after = dict(dict.items(watched))
         dict.update(original, {key: value for key, value in after.items() if before.get(key, before) is not value})
         for key in before.keys() - after.keys():

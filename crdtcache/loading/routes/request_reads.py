@@ -22,6 +22,9 @@ PARTS: Final = (
 ALL_HEADERS: Final = "*"
 """Stands for the name of a header if code has read them in another way than by name."""
 
+ALL_ATTRIBUTES: Final = "__dict__"
+"""Stands for the name of an attribute if code has read them through `vars`."""
+
 _READS: Final = "_crdtcache_reads"
 
 
@@ -48,22 +51,41 @@ def reads_of(request: Any) -> Counter[str]:
     return _counts_of(request, _counting)
 
 
+def uncounted_vars(target: object) -> dict[str, Any]:
+    """As `vars`, but it does not count as a read."""
+    attributes: dict[str, Any] = object.__getattribute__(target, "__dict__")
+    return attributes
+
+
 def _counts_of(target: Any, subclass_of: Callable[[type], type]) -> Counter[str]:
-    if _READS not in vars(target):
-        vars(target)[_READS] = Counter()
+    attributes = uncounted_vars(target)
+    if _READS not in attributes:
+        attributes[_READS] = Counter()
         object.__setattr__(target, "__class__", subclass_of(type(target)))
-    reads: Counter[str] = vars(target)[_READS]
+    reads: Counter[str] = attributes[_READS]
     return reads
 
 
 @functools.lru_cache(maxsize=64)
 def _counting(kind: Any) -> type:
-    def read(request: object, name: str) -> Any:
-        if not name.startswith("__") and _READS in vars(request):
-            vars(request)[_READS][name] += 1
-        return kind.__getattribute__(request, name)
+    def by_name(method: str, *, is_read: bool) -> Callable[..., Any]:
+        def access(request: object, name: str, *value: object) -> Any:
+            reads = uncounted_vars(request).get(_READS)
+            if reads is None:
+                return getattr(kind, method)(request, name, *value)
+            if is_read and (name == ALL_ATTRIBUTES or not name.startswith("__")):
+                reads[name] += 1
+            reads_of_all = reads[ALL_ATTRIBUTES]
+            try:
+                return getattr(kind, method)(request, name, *value)
+            finally:
+                reads[ALL_ATTRIBUTES] = reads_of_all  # a cached property or a setter uses the dict for one name
 
-    return type(kind.__name__, (kind,), {"__getattribute__": read, "__slots__": ()})
+        return access
+
+    read = by_name("__getattribute__", is_read=True)
+    write = by_name("__setattr__", is_read=False)
+    return type(kind.__name__, (kind,), {"__getattribute__": read, "__setattr__": write, "__slots__": ()})
 
 
 @functools.lru_cache(maxsize=64)

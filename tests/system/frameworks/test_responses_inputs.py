@@ -93,6 +93,39 @@ def test_the_address_of_the_connection_counts_if_it_is_read(ignore, expected):
     assert "".join(TestClient(api, client=(each, 1)).get("/").json()[0] for each in "aba") == expected
 
 
+@pytest.mark.parametrize(
+    ("read", "expected"),
+    [
+        (lambda request: vars(request)["remote_addr"], APART),
+        (lambda request: (request.args, request.form, request.url, request.environ.get("absent")), SHARED),
+    ],
+)
+@pytest.mark.parametrize("ignore", [[], ["session"]])
+def test_the_dict_of_a_request_counts_for_its_address(read, ignore, expected):
+    web = flask_app(cached_view(Node(), ignore=ignore)(lambda: str(read(flask.request)))).test_client()
+    assert [web.get("/", environ_base={"REMOTE_ADDR": each}).headers["cache-status"] for each in "abab"] == expected
+
+
+@pytest.mark.parametrize(
+    ("view", "expected"),
+    [
+        (lambda: flask.render_template_string("{{ user }}", **vars(flask.g)), [("a", False), ("b", False)]),
+        (lambda: setattr(flask.g, "title", "shop") or "", [("", False), ("", True)]),
+    ],
+)
+def test_the_dict_of_g_counts_for_a_session_that_a_hook_has_read(view, expected):
+    app = flask_app(cached_view(Node(), ignore=["session"])(view))
+    app.secret_key = "of the test"
+    app.before_request(lambda: setattr(flask.g, "user", flask.session["user"]))
+    answers = []
+    for user in "ab":
+        web = app.test_client()
+        with web.session_transaction() as session:
+            session["user"] = user
+        answers.append(web.get("/"))
+    assert [(each.text, each.headers.get("cache-status") == HIT) for each in answers] == expected
+
+
 def test_what_a_hook_has_parsed_counts_and_a_write_reaches_the_environ():
     def view():
         flask.request.environ["seen"] = "yes"
