@@ -22,7 +22,7 @@ from crdtcache.contrib._sqlalchemy.attached_rows import is_async
 from crdtcache.contrib._sqlalchemy.rereading import is_equal, set_loaded
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.values.libraries import IS_ATTACHED, is_mapped
-from crdtcache.values.libraries.sqlalchemy_rows import has_changes, members_of, without_relationships
+from crdtcache.values.libraries.sqlalchemy_rows import has_changes, has_loaded, members_of, without_relationships
 
 _CONTAINERS: Final = (list, set, frozenset, tuple, dict, Row)
 _MOST_PARTS: Final = 32
@@ -122,7 +122,7 @@ class _AttachedGraph:
             (obj, relationship.key, self._related(cached, relationship))
             for cached, obj in self._to_fill
             for relationship in cached.mapper.relationships
-            if relationship.key in cached.dict and relationship.key not in vars(obj)
+            if has_loaded(cached, relationship.key) and relationship.key not in vars(obj)
         ]
         # The objects are added before they are linked. Otherwise `add` would cascade to the session's own.
         for cached, obj in self._to_fill:

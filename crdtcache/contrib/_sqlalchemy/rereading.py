@@ -17,7 +17,7 @@ from sqlalchemy.ext.mutable import MutableDict, MutableList, MutableSet
 from sqlalchemy.orm import aliased, attributes, selectinload
 from sqlalchemy.orm.collections import collection_adapter
 
-from crdtcache.values.libraries.sqlalchemy_rows import members_of
+from crdtcache.values.libraries.sqlalchemy_rows import has_loaded, members_of
 
 _ROWS_PER_QUERY: Final = 500
 _CONTAINERS: Final[tuple[Any, ...]] = (
@@ -43,14 +43,14 @@ def was_attached(state: Any) -> bool:
 def related_states(state: Any, relationship: Any) -> list[Any]:
     """The states of the objects that `relationship` has loaded."""
     value = state.dict.get(relationship.key)
-    if value is None:
+    if value is None or not has_loaded(state, relationship.key):
         return []
     return [sqlalchemy.inspect(each) for each in (members_of(value) if relationship.uselist else [value])]
 
 
 def has_collections(state: Any) -> bool:
     """Whether the object has loaded a relationship that its own columns do not decide."""
-    return any(each.key in state.dict and each.direction.name != "MANYTOONE" for each in state.mapper.relationships)
+    return any(has_loaded(state, each.key) for each in state.mapper.relationships if each.direction.name != "MANYTOONE")
 
 
 def reassigned(state: Any) -> list[str]:
@@ -162,7 +162,7 @@ class Reread:
         return name not in state.committed_state
 
     def _is_in_doubt(self, state: Any, relationship: Any, confirmed: set[object]) -> bool:
-        if relationship.key not in state.dict or relationship.lazy in ("noload", None):
+        if not has_loaded(state, relationship.key) or relationship.lazy in ("noload", None):
             return False
         if relationship.direction.name == "MANYTOONE":
             return not confirmed.issuperset(relationship.local_columns)
@@ -231,7 +231,8 @@ class Reread:
     def _load_relationship(self, states: list[Any], relationship: Any) -> None:
         """Load `relationship`. New members get the relationships that the former ones had loaded."""
         model = states[0].class_
-        loaded = {name for state in states for member in related_states(state, relationship) for name in member.dict}
+        members = [member for state in states for member in related_states(state, relationship)]
+        loaded = {name for member in members for name in member.dict if has_loaded(member, name)}
         nested = [each.key for each in relationship.mapper.relationships if each.key in loaded]
         loader = selectinload(getattr(model, relationship.key))
         loaders = [loader, *(loader.selectinload(getattr(relationship.entity.entity, name)) for name in nested)]

@@ -96,6 +96,8 @@ def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
         if name in columns:
             values[name] = value.name if _enum_of(columns[name]) and isinstance(value, enum.Enum) else _plain(value)
         elif name in mapper.relationships:
+            if not has_loaded(state, name):
+                continue
             if mapper.relationships[name].uselist:
                 related[name] = [position(each) for each in members_of(value)]
             else:
@@ -106,6 +108,11 @@ def _take_apart(obj: object, position: Callable[[object], int]) -> list[object]:
         values[MAY_BE_FILTERED] = True
     unloaded = [column.key for column in columns if column.key not in values]
     return [name_of(kind), state.has_identity, values, unloaded, related, _model_of(obj)]
+
+
+def has_loaded(state: Any, name: str) -> bool:
+    """Whether an object holds the relationship `name`. A dynamic or write-only one has only True, after a change."""
+    return state.dict.get(name, True) is not True
 
 
 def members_of(collection: Any) -> Iterable[object]:

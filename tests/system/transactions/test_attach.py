@@ -49,6 +49,13 @@ class Post(Base):
     fans = orm.relationship(User, secondary=likes, collection_class=set)
     reply_to_id = sa.Column(sa.ForeignKey("post.id"))
     reply_to = orm.relationship("Post", remote_side="Post.id")
+    votes = orm.relationship("Vote", lazy="dynamic")
+
+
+class Vote(Base):
+    __tablename__ = "vote"
+    id = sa.Column(sa.Integer, primary_key=True)
+    post_id = sa.Column(sa.ForeignKey("post.id"))
 
 
 def copied(value):
@@ -597,3 +604,24 @@ def test_sqlmodel(engine):
         assert (own.model_dump(), copy.name) == ({"id": 1, "name": "Bob"}, "Ada")
         session.commit()
         assert session.exec(sqlmodel.select(Hero.name)).all() == ["Bob"]
+
+
+def test_a_dynamic_relationship_of_an_attached_object_can_be_changed(engine, post):
+    with orm.Session(engine) as session:
+        own = attach(session, post)
+        own.votes.append(Vote())
+        assert attach(session, post) is own
+        session.flush()
+        session.execute(sa.insert(Post).values(id=3, title="c", author_id=1))
+        session.get(User, 1, with_for_update=True)
+        assert own.votes.count() == 1
+        assert [each.id for each in own.author.posts] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("passed", [copied, lambda post: post])
+def test_an_object_is_attached_after_a_change_of_its_dynamic_relationship(engine, passed):
+    with orm.Session(engine, expire_on_commit=False) as session, session.begin():
+        post = session.get(Post, 1)
+        post.votes.append(Vote())
+    with orm.Session(engine) as session:
+        assert attach(session, passed(post)).votes.count() == 1
