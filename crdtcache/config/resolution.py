@@ -41,8 +41,9 @@ from crdtcache.errors import ConfigError
 N = TypeVar("N")
 
 _URL_IN_CODE: Final = "the URL in the code"
+_ADMITTING: Final = ("secret", "tls", "insecure")
 # With one of these, a node without peers waits for the calls of other machines.
-_OF_A_SEED: Final = ("secret", "tls", "insecure", "advertise")
+_OF_A_SEED: Final = (*_ADMITTING, "advertise")
 
 _log = logging.getLogger("crdtcache")
 _said: Final[set[str]] = set()  # the missing variables that this process has logged
@@ -119,7 +120,7 @@ def resolve(
             slips += _of_url(url_source, chosen, is_local=is_local)
             slips += _of_characters(url_source, url or os.environ[url_source])
         else:
-            slips += _of_no_url(url_source, chosen)
+            slips += _of_no_url(url_source, chosen, given)
         if url is not None or not is_second_cache:
             slips += _losses(assignments)
         if url is not None and is_local and not is_second_cache:
@@ -176,13 +177,23 @@ def _is_of_one_machine(chosen: Mapping[str, Any]) -> bool:
 # ---- slips ----------------------------------------------------------------------------------------------------------
 
 
-def _of_no_url(variable: str, chosen: Mapping[str, Any]) -> Iterator[Slip]:
+def _of_no_url(variable: str, chosen: Mapping[str, Any], given: Mapping[str, Any]) -> Iterator[Slip]:
     if _names_no_place(chosen):
         text = (
             f"{variable} is not set, so only the processes of this machine can share this cache. In production, "
             f"export the URL that `crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT"
         )
         yield Slip(NO_URL, variable, text)
+    elif "listen" not in given and _has_only_an_address(chosen):
+        text = f"{variable} is not set, so this node has an address but no cluster to call: export it on this host too"
+        yield Slip("url", "peers", text)  # with NO_URL, `connect()` would choose another address
+
+
+def _has_only_an_address(chosen: Mapping[str, Any]) -> bool:
+    """Whether the node listens at a fixed port, but has neither peers nor a way to admit other machines."""
+    listen = chosen.get("listen")
+    has_fixed_port = listen is not None and not listen.endswith(":0")
+    return has_fixed_port and "peers" not in chosen and not any(map(chosen.get, _ADMITTING))
 
 
 def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterator[Slip]:

@@ -61,6 +61,7 @@ def test_each_setting_has_its_source(variables, make, caplog):
     [
         ({}, {}, "CRDTCACHE_URL is not set"),
         ({"ADVERTISE": "10.0.0.2"}, {"cluster": "shop"}, "CRDTCACHE_URL is not set"),
+        ({"LISTEN": "127.0.0.2:7000"}, {}, "CRDTCACHE_URL is not set"),
         ({"URL": URL}, {"max_bytes": "1GB"}, "900MB from CRDTCACHE_URL is overridden by max_bytes=1GB from the code"),
         ({"URL": URL, "MAX_BYTES": "1GB"}, {}, "is overridden by max_bytes=1GB from CRDTCACHE_MAX_BYTES"),
         ({"URL": f"{URL}&region=us"}, {}, "region=eu from CRDTCACHE_URL is overridden by region=us"),
@@ -80,6 +81,12 @@ def test_a_slip_is_in_the_log_and_in_the_status(variables, caplog, make, texts, 
 @pytest.mark.parametrize("texts", [{"PEERS": "localhost"}, {"LISTEN": "none"}, {"PRIVATE": "1", "URL": URL}])
 def test_a_deliberate_set_up_has_no_slip(variables, texts):
     variables(**texts)
+    assert slips_of(Node.from_env()) == []
+
+
+def test_a_seed_needs_no_url(variables):
+    assert slips_of(Node.from_env(listen="127.0.0.1:7000")) == []
+    variables(LISTEN="127.0.0.1:7000", SECRET=SECRET)
     assert slips_of(Node.from_env()) == []
 
 
