@@ -180,3 +180,8 @@ def test_mistakes_in_a_url(url):
     with pytest.raises(ConfigError) as caught:
         Node.from_url(url)
     assert "hush" not in str(caught.value)
+
+
+def test_the_name_of_a_load_balancer_is_not_taken_for_a_secret():
+    host = "shop-prod-CacheLoa-1K7QW2ZX9BDEF-1234567890.eu-west-1.elb.example"
+    assert configuring.from_url(f"crdtcache://{host}/shop?preset=production")["peers"] == host
