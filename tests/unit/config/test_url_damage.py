@@ -98,6 +98,13 @@ class Printed:
         result = self.read(text)
         return result == self.meaning or isinstance(result, str)
 
+    def is_warned_of(self, text):
+        """Whether `text` differs only by spaces and dashes, and each part that they change has a warning."""
+        intact = from_url(self.url)
+        changed = {name for name, value in from_url(text).items() if value != intact[name]}
+        warned = {slip.subject for slip in self.read(text).setup.slips if "taken as it stands" in slip.text}
+        return changed == warned and text.replace(" ", "").replace("\u2013", "-") == self.url
+
 
 @pytest.fixture(params=SEEDS)
 def printed(request, monkeypatch, capsys):
@@ -125,10 +132,25 @@ def test_an_encoded_or_wrapped_url_never_means_something_else_in_silence(printed
     for wrap in WRAPS:
         texts += [url[:at] + wrap + url[at:] for at in printed.random.sample(range(len(url)), 4)]
     for text in texts:
-        if not printed.is_same_or_refused(text):
-            assert text.replace(" ", "").replace("\u2013", "-") == url
-            slips = printed.read(text).setup.slips
-            assert any("taken as it stands" in slip.text for slip in slips), text
+        assert printed.is_same_or_refused(text) or printed.is_warned_of(text), text
+
+
+@pytest.mark.parametrize(
+    ("target", "bug", "inserted"),
+    [
+        ("resolution.odd_characters_in_url", lambda _: {}, " "),
+        ("resolution.odd_characters_in_url", lambda _: {"path": " "}, " "),
+        ("url_damage._PERHAPS_MEANT", re.compile(r"\\"), "\\"),
+    ],
+    ids=["no-warning", "warning-of-another-name", "backslash-passes"],
+)
+def test_the_exemption_of_a_warned_name_hides_no_planted_bug(monkeypatch, capsys, target, bug, inserted):
+    printed = Printed(0, monkeypatch, capsys)
+    text = printed.url.replace("/shop?", f"/sh{inserted}op?")
+    assert printed.is_same_or_refused(text) or printed.is_warned_of(text)
+    monkeypatch.setattr(f"crdtcache.config.{target}", bug)
+    assert not printed.is_same_or_refused(text)
+    assert not printed.is_warned_of(text)
 
 
 def test_a_url_that_has_lost_characters_is_refused_or_well_formed(printed):
