@@ -128,7 +128,7 @@ class NodeState:
         self.backend = backend
         #: The replica behind the backend. It is None in a follower.
         self.replica: Replica | None = None
-        #: The other nodes, as the current role sees them. `Roles` sets it, and callers read it without the lock.
+        #: The other nodes, as the current role sees them. `use_role` sets it, and callers read it without the lock.
         self.cluster: ClusterView
         self.clock: Final = clock
         self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
@@ -226,10 +226,25 @@ class NodeState:
             self.young = {}  # so that hits reach the `Reader`, too
         self._show_table()
 
-    def use_backend(self, backend: Backend, replica: Replica | None, remote: UpstreamLookups) -> None:
-        """Switch to the backend of `replica`, or without one to that of a follower. The caller holds the lock."""
-        self.replica, self.batches = replica, replica.batches if replica is not None else None
-        self.backend, self.remote = backend, remote
+    def use_role(
+        self,
+        backend: Backend,
+        *,
+        replica: Replica | None,
+        cluster: ClusterView,
+        remote: UpstreamLookups,
+        evicted_values: EvictedValueLookup | None,
+        read_now: Callable[[Key], bool] | None,
+    ) -> None:
+        """Replace all parts that depend on the node's role. A follower has no `replica`. The caller holds the lock."""
+        backend.emit = self.subscriptions.emit
+        self.cluster = cluster
+        self.evicted_values = evicted_values
+        self.read_now = read_now
+        self.replica = replica
+        self.batches = replica.batches if replica is not None else None
+        self.backend = backend
+        self.remote = remote
         self.ledger.use_backend(backend)
         self._note_join()
         self.window.reset(remote.queue_bytes())

@@ -12,6 +12,7 @@ from crdtcache.cache.listing import Listing
 from crdtcache.cache.local_add import Proposal, propose_value
 from crdtcache.core.clock import PIN, STEP, Reading
 from crdtcache.core.entry import ORIGIN, Entry, Key, Value, Version, version_of
+from crdtcache.core.events import Event
 from crdtcache.core.key_listing import keys_in, scan
 from crdtcache.core.map.reservations import Reservation
 from crdtcache.core.partitions import Cuts
@@ -92,6 +93,11 @@ class ReplicaView:
     def upstream(self) -> Upstream | None:
         """The object that serves this replica's followers; None until it has begun to serve them."""
         return self.tracker.upstream
+
+    def use_upstream(self, upstream: Upstream | None, emit: Callable[[list[Event]], None]) -> None:
+        """Begin to serve followers, or cease to with None. From now on, `emit` gets the replica's events."""
+        self.tracker.upstream = upstream
+        self._replica.operations.emit = emit
 
     def knows(self, key: Key) -> bool:  # noqa: ARG002
         """A replica knows every key."""
