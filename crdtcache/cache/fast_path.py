@@ -70,7 +70,7 @@ class Shortcuts:
         self, state: NodeState, converter: ArgumentConverter, reader: Reader, *, has_system_clock: bool
     ) -> None:
         self._state, self._converter = state, converter
-        #: The part of the replica that gave the last permit. `_flush` reports the C code's writes to it.
+        #: The part of the replica that gave the last permit. `flush` reports the C code's writes to it.
         self._batches: Batches | None = None
         #: The request that has asked for that permit. The C code lets no other use it.
         self._holder: own_writes.OwnWrites | None = None
@@ -100,7 +100,7 @@ class Shortcuts:
             has_system_clock=has_system_clock,
             python_writes=PYTHON_WRITES,
         )
-        state.use_fast_path(self._fast_path, self._flush)
+        state.use_fast_path(self._fast_path)
 
     def _read_clock(self) -> tuple[int, int, int]:
         """The corrected time, its correction, and the end of a follower's lease."""
@@ -132,7 +132,7 @@ class Shortcuts:
         if state.postponed:
             state.postponed.catch_up()
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         """Report the C code's recent writes to the replica, which logs them so that they reach the peers.
 
         The node's lock calls this when it is next acquired after such writes.

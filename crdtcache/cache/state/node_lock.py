@@ -18,7 +18,7 @@ _ASIDE_S: Final = 0.002  # the longest time for which a lookup steps aside
 log = logging.getLogger("crdtcache")
 
 
-def new_lock(flush: Callable[[], None], catch_up: Callable[[], None] = lambda: None) -> threading.RLock:
+def new_lock(flush: Callable[[], None], catch_up: Callable[[], None]) -> threading.RLock:
     """A reentrant lock. If writes were made without it (`cache.fast_path`), the next holder first calls `flush`.
 
     A lookup that has held it to apply frames (`followers.connection`) calls `catch_up` afterwards.

@@ -73,10 +73,11 @@ class NodeState:
 
     The fields are read by `Node.get` directly, because a method call would slow each hit. It looks first in `young`,
     the dict of the table's recently used entries. In a follower, `young` is a wrapper that also checks the lease.
+
+    `flush` accounts for the writes that the `fast_path` has made without the lock.
     """
 
     __slots__ = (
-        "_flush",
         "_unsaved",
         "backend",
         "batches",
@@ -121,6 +122,7 @@ class NodeState:
         clock: TimeSource,
         unpack: Callable[[Packed, Key | None], object],
         *,
+        flush: Callable[[], None],
         can_wait: Callable[[], bool],
         is_heard: Callable[[], bool],
         saved: Callable[[], None] | None,
@@ -134,8 +136,7 @@ class NodeState:
         self.wall_ms: Final = getattr(clock, "wall_ms", None) or (lambda: clock.reading().wall_ms)
         #: The C object that serves simple lookups and writes (`cache.fast_path`). None without the extension.
         self.fast_path: compiled.FastPath | None = None
-        self._flush: Callable[[], None]
-        self.lock: Final = new_lock(lambda: self._flush(), lambda: self.postponed.catch_up())  # noqa: PLW0108 - set later
+        self.lock: Final = new_lock(flush, lambda: self.postponed.catch_up())  # noqa: PLW0108 - set later
         #: Tells whether this thread already holds the node's lock, as when a finalizer or signal handler uses the cache
         #: in the middle of a change.
         self.interrupts: Final[Callable[[], bool]] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001
@@ -202,9 +203,10 @@ class NodeState:
         """Under the lock: make a `change` that is only upkeep, so that no web response waits for it."""
         return self.ledger.run(WriteKind.UPKEEP, change, reading)
 
-    def use_fast_path(self, fast_path: compiled.FastPath, flush: Callable[[], None]) -> None:
-        """Let `fast_path` read and write the table. `flush` accounts for its writes."""
-        self.fast_path, self._flush, self.countdown = fast_path, flush, cast("Countdown", fast_path)
+    def use_fast_path(self, fast_path: compiled.FastPath) -> None:
+        """Let `fast_path` read and write the table."""
+        self.fast_path = fast_path
+        self.countdown = cast("Countdown", fast_path)
         self._show_table()
 
     def _show_table(self) -> None:
