@@ -188,6 +188,16 @@ class Subscription:
         self.close()
 
 
+def receive_directly(subscription: Subscription, receive: Handler, *, at_end: Callable[[], object] | None) -> None:
+    """Begin `subscription` without the handlers' thread: each writer calls `receive`, under the lock of the node.
+
+    `at_end` is called when the node is closed.
+    """
+    subscription.receive = receive
+    subscription.at_end = at_end
+    subscription(receive)
+
+
 class _SubscriptionsByPrefix:
     """Finds the subscribers to one kind of event whose prefix matches a key, without trying each of them."""
 

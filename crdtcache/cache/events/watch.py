@@ -14,7 +14,7 @@ from queue import Empty, SimpleQueue
 from types import TracebackType
 
 from crdtcache.cache.events.event import Event
-from crdtcache.cache.events.subscriptions import Buffer, Subscription
+from crdtcache.cache.events.subscriptions import Buffer, Subscription, receive_directly
 from crdtcache.errors import ConfigError
 from crdtcache.process.event_loops import refuse_loop, sleeper
 
@@ -35,9 +35,7 @@ class _WatchQueue:
         self.wakers: list[Callable[[], None]] = []
         self.closed = False
         self._subscription = subscription
-        subscription.receive = self._take
-        subscription.at_end = self.close
-        subscription(self._take)
+        receive_directly(subscription, self._take, at_end=self.close)
 
     def _take(self, event: Event) -> None:
         self.buffer.put(event)

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 import trio
 
 from crdtcache.cache.events.event import Event
-from crdtcache.cache.events.subscriptions import Subscription
+from crdtcache.cache.events.subscriptions import Subscription, receive_directly
 from crdtcache.cache.long_keys import SHORTENED
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Key
@@ -132,8 +132,7 @@ class RedisServer(Generic[_C]):
             self._subscription = self._subscribe(*_NAMES, "lost")
             # A client must drop a replaced value at once, even if the new one is still in transit.
             self._subscription.kinds += ("outdated",)
-            self._subscription.receive = self._note
-            self._subscription(self._note)
+            receive_directly(self._subscription, self._note, at_end=None)
         elif not wanted and self._subscription is not None:
             self._subscription.close()
             self._subscription = None
