@@ -14,6 +14,7 @@ from typing import Final
 
 from crdtcache.config.settings import Settings
 from crdtcache.core.wire import replica_calls
+from crdtcache.followers import shared_memory
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import ANY_LENGTH, FramedSocket
 from crdtcache.followers.host_lock import HostLock
@@ -133,4 +134,5 @@ class HostSource(UpstreamFinder):
             self.failure = self.error or f"{self._lock.socket}: {error.strerror or error}"
             return None
         self.failure = self.error = ""
-        return FramedSocket(connection, ANY_LENGTH)
+        open_memory = shared_memory.opener(self._connection.follower)
+        return FramedSocket(connection, ANY_LENGTH, tls=None, on_descriptor=open_memory)

@@ -18,13 +18,12 @@ from __future__ import annotations
 
 import logging
 import os
-import socket
+from collections.abc import Callable
 from functools import cache, partial
 from typing import Final, cast
 
 from crdtcache.core.entry import Packed
 from crdtcache.core.table.table import Table
-from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.follower import Follower
 from crdtcache.native import compiled, extension
 from crdtcache.timeouts import TIMEOUTS
@@ -89,10 +88,9 @@ def _warn_of_no_shared_memory(cause: str) -> None:
     _log.warning("workers ask their replica for each value that they do not keep, because %s", cause)
 
 
-def expect(channel: FramedSocket, follower: Follower) -> None:
-    """Let `follower` read shared memory, if its upstream passes it over this new `channel`."""
-    if _is_possible(follower.table) and channel.socket.family == socket.AF_UNIX:
-        channel.on_descriptor = partial(_open, follower)
+def opener(follower: Follower) -> Callable[[int], None] | None:
+    """The function that lets `follower` read the shared memory behind a descriptor; None if it cannot read any."""
+    return partial(_open, follower) if _is_possible(follower.table) else None
 
 
 def _is_possible(table: Table) -> bool:

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtcache.core.entry import live_entry
+from crdtcache.followers import shared_memory
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.messages import WRITE
@@ -78,7 +79,10 @@ class Job:
             self.connection.exchange()
             if self.connection.channel is None:
                 self.world.upstream("a").lost(self.link, self.world.reading("a"))
-                near, self.far = (FramedSocket(self.sockets.enter_context(end), LIMIT) for end in socket.socketpair())
+                ends = [self.sockets.enter_context(end) for end in socket.socketpair()]
+                open_memory = shared_memory.opener(self.connection.follower)
+                near = FramedSocket(ends[0], LIMIT, tls=None, on_descriptor=open_memory)
+                self.far = FramedSocket(ends[1], LIMIT, tls=None, on_descriptor=None)
                 self.link = self.world.next_link()
                 self.world.upstream("a").connected(self.link, self.world.reading("a"), same_host=False)
                 self.connection.attach(near)
