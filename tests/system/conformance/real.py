@@ -22,8 +22,11 @@ import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock
 
 from crdtcache.core.events import Anew, Change
+from crdtcache.network.client_port import ClientPorts
+from crdtcache.network.connecting.listen_and_dial import Listener
 from crdtcache.network.connecting.tcp_sockets import REPLACEMENT, Listening, parse
 from crdtcache.network.driver import Driver
+from crdtcache.process.wait import Waiters
 from crdtcache.testing.engine.network import TcpConnection
 from crdtcache.testing.engine.timeline import SECOND, Engine
 from sim.checks.base import Check, Violation
@@ -116,15 +119,29 @@ class RealNode(SimNode):
             return
         self._door = Door(self)
         self._lifecycle = trio.CancelScope()
-        self._driver = Driver(
+        lock = threading.Lock()
+        listener = Listener(
             self.replica,
-            threading.Lock(),
+            lock,
             self,
-            partial(self._deliver, self.process),
-            tick=lambda: None,
-            take_follower=lambda _: None,
+            tuning=self.replica.tuning,
             listen=address_of(self.index),
             peers=[address_of(i) for i in self.machine.seeds] or None,
+            credentials=None,
+        )
+        self._driver = Driver(
+            self.replica,
+            lock,
+            self,
+            partial(self._deliver, self.process),
+            listener=listener,
+            control=None,
+            clients=ClientPorts(),
+            tick=lambda: None,
+            take_follower=lambda _: None,
+            give_copy=None,
+            waiters=Waiters(),
+            pump=None,
         )
         self._nursery.start_soon(self._live, self._driver, self._door, self._lifecycle)
 
