@@ -76,7 +76,7 @@ class ReplicaView:
         readiness: ReplicaReadiness,
         driver: Callable[[], Wakeable | None],
         change: Changer,
-        commit: Callable[[], Callable[[], bool]] | None = None,
+        commit: Callable[[], Callable[[], bool]] | None,
     ) -> None:
         self._commit = commit
         self.follower_state: FollowerState | None = None

@@ -135,9 +135,8 @@ class Simulation:
         return self
 
     def _start(self, patches: Patches) -> None:
-        system = System(patches, self.seed, self._regions)
+        system = System(patches, self.seed, self._regions, after_step=self._value_history.look)
         scheduler = self._scheduler = system.scheduler
-        scheduler.after_step = self._value_history.look
         if isinstance(self._service, str) and ":" in self._service:
             frameworks.install(patches, self._on_a_worker)
         self._stalls = Stalls(scheduler, self.steps, self._without)

@@ -237,7 +237,7 @@ class Descriptors:
 class Scheduler:
     """Runs the tasks of one simulation. The thread that makes it is the task `test`, on `machine`."""
 
-    def __init__(self, seed: int, machine: Machine) -> None:
+    def __init__(self, seed: int, machine: Machine, after_step: Callable[[Process], object]) -> None:
         self.seed = seed
         self.engine = Engine()
         self.descriptors = Descriptors()
@@ -249,7 +249,7 @@ class Scheduler:
         self.is_ending = False
         #: Called before a task of this process runs, and after it has run.
         self.before_step: Callable[[Process], object] = lambda _: None
-        self.after_step: Callable[[Process], object] = lambda _: None
+        self.after_step = after_step
         #: Called by a task of the service before a query, or a sleep that stands for one.
         self.at_query: Callable[[], object] = lambda: None
         self.test = Task(Process(self, machine, "test"), threading.current_thread())

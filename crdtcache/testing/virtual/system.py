@@ -11,7 +11,7 @@ import tempfile
 import threading
 import time
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -24,7 +24,7 @@ from crdtcache.testing.engine.clocks import MachineClock
 from crdtcache.testing.virtual import clock, polling, pools, processes, threads
 from crdtcache.testing.virtual.patches import Patches, either
 from crdtcache.testing.virtual.placement import Placement
-from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Scheduler, here
+from crdtcache.testing.virtual.scheduler import Machine, NotSimulated, Process, Scheduler, here
 from crdtcache.testing.virtual.sqlite import Sqlite
 from crdtcache.testing.virtual.tcp import Tcp
 
@@ -33,9 +33,14 @@ _in_use: Final = threading.Lock()
 
 
 class System:
-    """The machines of `hosts`, which maps names to regions. Closing `patches` ends the system."""
+    """The machines of `hosts`, which maps names to regions. Closing `patches` ends the system.
 
-    def __init__(self, patches: Patches, seed: int, hosts: Mapping[str, str]) -> None:
+    `after_step` is called with a process whenever one of its tasks has run.
+    """
+
+    def __init__(
+        self, patches: Patches, seed: int, hosts: Mapping[str, str], after_step: Callable[[Process], object]
+    ) -> None:
         if not hasattr(select, "epoll") and not hasattr(select, "kqueue"):
             raise NotSimulated(
                 "a simulation needs epoll or kqueue, which Windows lacks and gevent removes; use LocalCluster"
@@ -54,7 +59,7 @@ class System:
             return Machine(name, region, index, regions.index(region), f"192.0.2.{index + 1}", own, MachineClock(index))
 
         self.machines = [machine(index, name, region) for index, (name, region) in enumerate(hosts.items())]
-        self.scheduler = Scheduler(seed, machine(len(hosts), "the", regions[0]))
+        self.scheduler = Scheduler(seed, machine(len(hosts), "the", regions[0]), after_step)
         self.tcp = Tcp(self.scheduler, self.machines, folder)
 
     def enter(self, settings: Mapping[str, Any], *, shares_memory: bool) -> None:

@@ -10,6 +10,7 @@ from crdtcache.core.entry import VALUE
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import SystemClock
 from crdtcache.storage.saving.thread import Saver
+from crdtcache.telemetry.progress import StartProgress
 
 
 class Process:
@@ -27,7 +28,17 @@ class Process:
             rng=random.Random(1),
             reading=reading,
         )
-        self.saver = Saver(folder, self.replica, self.lock, self.clock, 0, lambda: None, on_saved=lambda: None)
+        self.saver = Saver(
+            folder,
+            self.replica,
+            self.lock,
+            self.clock,
+            0,
+            lambda: None,
+            None,
+            progress=StartProgress(),
+            on_saved=lambda: None,
+        )
 
     def __enter__(self) -> Process:
         self.saver.start(lambda: None)
