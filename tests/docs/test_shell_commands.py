@@ -138,7 +138,7 @@ def test_a_client_uses_a_port(block, client, last_output):
         missing(f"needs {client}")
     port = free_port()
     script = re.sub(r":(6379|2739)\b", f":{port}", examples("docs/ports.md", "sh")[block])
-    script = script.replace("redis-cli", f"redis-cli -p {port}").replace("--peers localhost", "")
+    script = script.replace("redis-cli", f"redis-cli -p {port}")
     _, serve, *calls = script.splitlines()
     with short_folder() as folder:
         [host] = hosts(folder, "eu")
