@@ -2,12 +2,18 @@
 
 import os
 import re
+import secrets
+import signal
 import subprocess
 import sys
+import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.waiting import LIMIT_S
+from tests.pages import examples
+from tests.ports import free_port
+from tests.system.followers.support import replicas_in
+from tests.waiting import LIMIT_S, eventually
 
 # What differs between two runs: the name of a node, a secret, and any number with its unit.
 _VARYING = (
@@ -42,6 +48,19 @@ class Terminal:
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
 
+    def source(self, script):
+        """Run a script, and keep the variables for the cache that it exports."""
+        exported = self.run(f"{script}\nenv")
+        self.variables.update(re.findall(r"^(CRDTCACHE_\w+)=(.*)$", exported, re.MULTILINE))
+
+    @contextmanager
+    def serving(self, program):
+        """Run a Python program to its end, and then keep its process alive."""
+        (self.home / "shop.py").write_text(f"{program}\nprint('serving', flush=True)\ninput()")
+        with self.running("python shop.py") as worker:
+            assert worker.stdout.readline() == "serving\n"
+            yield
+
     @contextmanager
     def running(self, command):
         options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -50,6 +69,38 @@ class Terminal:
                 yield job
             finally:
                 job.kill()
+
+
+@contextmanager
+def short_folder():
+    """A folder whose path is short enough for sockets. Its replica processes end with it."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        try:
+            yield folder
+        finally:
+            for pid in replicas_in(folder):
+                os.kill(pid, signal.SIGKILL)
+            eventually(lambda: not replicas_in(folder))
+
+
+def hosts(folder, *regions):
+    """A terminal for each host of a new cluster on loopback, one host for each of `regions`."""
+    addresses = [f"127.0.0.1:{free_port()}" for _ in regions]
+    url = f"crdtcache://:{secrets.token_urlsafe(32)}@{','.join(addresses)}/shop?preset=production"
+    for number, (region, address) in enumerate(zip(regions, addresses, strict=True)):
+        home = folder / str(number)
+        yield Terminal(home, f"{url}&region={region}&path={home}/cache&listen={address}")
+
+
+def dialogues(*pages):
+    return [each for page in pages for block in examples(page, "console") for each in dialogue(block)]
+
+
+def commands(page):
+    """The lines of a page's `sh` blocks, without those that install the package."""
+    lines = "".join(examples(page, "sh")).splitlines()
+    return [line for line in lines if "pip install" not in line]
 
 
 def dialogue(block):

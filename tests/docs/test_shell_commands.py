@@ -1,21 +1,16 @@
 """The shell commands of the manual work with `CRDTCACHE_URL` alone, and print what their pages show."""
 
-import os
 import re
-import secrets
 import shutil
-import signal
-import tempfile
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.docs.shell import Terminal, dialogue, is_shown
+from tests.docs.shell import Terminal, commands, dialogues, hosts, is_shown, short_folder
 from tests.extras import missing
-from tests.pages import PAGES, examples, prose
+from tests.pages import PAGES, examples, prose, section
 from tests.ports import free_port
-from tests.system.followers.support import replicas_in
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -45,40 +40,7 @@ for item in [*range(50)] * 2:
 price.invalidate(3)
 cache["user:42"] = {"name": "Ada"}
 assert cache.wait_replicated(to="all", timeout=60).ok
-print("serving", flush=True)
-input()
 """
-
-
-def dialogues(*pages):
-    return [each for page in pages for block in examples(page, "console") for each in dialogue(block)]
-
-
-def commands(page):
-    """The lines of a page's `sh` blocks, without those that install the package."""
-    lines = "".join(examples(page, "sh")).splitlines()
-    return [line for line in lines if "pip install" not in line]
-
-
-@contextmanager
-def short_folder():
-    """A folder whose path is short enough for sockets. Its replica processes end with it."""
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        try:
-            yield folder
-        finally:
-            for pid in replicas_in(folder):
-                os.kill(pid, signal.SIGKILL)
-            eventually(lambda: not replicas_in(folder))
-
-
-def hosts(folder, *regions):
-    addresses = [f"127.0.0.1:{free_port()}" for _ in regions]
-    url = f"crdtcache://:{secrets.token_urlsafe(32)}@{','.join(addresses)}/shop?preset=production"
-    for number, (region, address) in enumerate(zip(regions, addresses, strict=True)):
-        home = folder / str(number)
-        yield Terminal(home, f"{url}&region={region}&path={home}/cache&listen={address}")
 
 
 @pytest.fixture(scope="module")
@@ -88,9 +50,7 @@ def shop():
         here, *others = hosts(folder, "eu", "eu", "us")
         for other in others:
             stack.enter_context(other.running("crdtcache serve"))
-        (here.home / "shop.py").write_text(SHOP)
-        worker = stack.enter_context(here.running("python shop.py"))
-        assert worker.stdout.readline() == "serving\n"
+        stack.enter_context(here.serving(SHOP))
         yield here
 
 
@@ -115,6 +75,21 @@ def test_a_backup_of_a_running_service_is_restored_into_its_new_folder(shop):
     assert (new.home / "cache/cache.db").exists()
 
 
+@pytest.mark.long
+def test_the_table_of_commands_works_from_top_to_bottom():
+    table = re.findall(r"^\| `(crdtcache .*?)` ", section("docs/commands.md", "## Asking running nodes"), re.MULTILINE)
+    table.remove("crdtcache watch user:")  # it never ends
+    table.remove("crdtcache forget 10.0.0.3")  # it needs a host that has failed
+    with short_folder() as folder:
+        [host] = hosts(folder, "eu")
+        with host.serving("import crdtcache; crdtcache.connect()['user:42'] = 'Grace'"):
+            eventually(lambda: host.attempt("crdtcache status").returncode == 0)
+            printed = {call: host.run("echo yes | " + call.replace(" top", " top --count 1")) for call in table}
+            assert printed["crdtcache keys user:"] == "user:42\n"
+            assert "Grace" in printed["crdtcache get user:42"]
+            assert host.attempt("crdtcache get user:42").returncode == 1
+
+
 def test_each_call_of_init_makes_a_url(tmp_path):
     laptop = Terminal(tmp_path)
     for command, shown in dialogues("README.md", "docs/production.md"):
@@ -126,10 +101,9 @@ def test_each_call_of_init_makes_a_url(tmp_path):
         assert "CRDTCACHE_URL=" in laptop.run(f"exec 2>&1; {call}")
 
 
-def test_the_version_and_a_secret(tmp_path):
+def test_the_version(tmp_path):
     laptop = Terminal(tmp_path)
     assert laptop.run(commands("docs/installing.md")[0]).startswith("crdtcache ")
-    assert len(laptop.run(commands("docs/security.md")[0])) > 30
 
 
 @pytest.mark.parametrize(("block", "client", "last_output"), [(0, "redis-cli", "OK\n"), (1, "curl", '"Ada"')])
@@ -148,11 +122,10 @@ def test_a_client_uses_a_port(block, client, last_output):
 
 
 def test_no_page_has_a_command_that_is_never_run():
-    """`.ci/run` installs the package, and the tests of the bridge run its commands."""
-    needs_no_test = ("export ", "CRDTCACHE_URL=", "crdtcache init", "python -m crdtcache.contrib.bridge")
-    with_commands = {page for page in MANUAL for line in commands(page) if not line.startswith(needs_no_test)}
+    """The calls of `init` are collected from all pages. Any other command needs a test that names its page."""
+    with_commands = {page for page in MANUAL for line in commands(page) if not line.startswith("crdtcache init")}
     with_commands |= {page for page in MANUAL if dialogues(page)}
-    tested = Path(__file__).read_text()
+    tested = "".join(path.read_text() for path in Path(__file__).parent.glob("test_shell_*.py"))
     assert [page for page in with_commands if f'"{page}"' not in tested] == []
 
 
