@@ -11,12 +11,15 @@ from contextlib import suppress
 
 import pytest
 
-from crdtcache import NoAnswer
+from crdtcache import NoAnswer, Node
+from crdtcache.cache.state import write_window
 from crdtcache.followers.protocol import near_cache
 from crdtcache.timeouts import TIMEOUTS
 from tests.system.followers.support import Worker, distant, following
 from tests.system.server.support import Peer, port_of
+from tests.system.server.test_web_port import Client
 
+ANY = "127.0.0.1:0"
 QUEUE_BYTES = 200_000
 KEYS = [f"row:{number}" for number in range(1_000)]  # more than twice what the queue holds
 
@@ -43,6 +46,43 @@ def test_a_pipeline_waits_and_other_redis_clients_go_on(replica):
         assert replies.result() == [b"OK"] * len(KEYS)
         assert node.wait_replicated(timeout=30)
         assert replica("len(cache)") == len(KEYS)
+
+
+@pytest.fixture
+def beside_replica(replica, monkeypatch):
+    """A second replica with both ports, whose window has room for 16 writes."""
+    monkeypatch.setattr(write_window, "_STEP", write_window.WRITE_COST)
+    with Node([replica.address], listen=ANY, resp=ANY, http=ANY, control=False) as node:
+        assert node.wait_ready(20)
+        yield node
+
+
+def test_web_clients_that_write_wait_for_the_region_and_readers_go_on(replica, beside_replica):
+    ask = Client(beside_replica.status()["http"])
+    with ThreadPoolExecutor(1) as pool:
+        replica.freeze()
+        statuses = pool.submit(lambda: {ask(f"/keys/{key}", "PUT", "new").status for key in KEYS[:30]})
+        assert not wait([statuses], 0.5).done
+        assert ask("/keys/absent").status == 404
+        replica.process.send_signal(signal.SIGCONT)
+        assert statuses.result() == {201}
+    assert beside_replica.wait_replicated(timeout=30)
+    assert replica("len(cache)") == 30
+
+
+def test_a_flush_of_one_database_waits_for_the_region(replica, beside_replica):
+    beside_replica.set_many(dict.fromkeys(KEYS[:300], "old"))
+    with Peer(port_of(beside_replica)) as job, Peer(port_of(beside_replica)) as other, ThreadPoolExecutor(1) as pool:
+        other.ask("SELECT", 1)
+        other.ask("SET", "kept", 1)  # so FLUSHDB must delete key by key
+        replica.freeze()
+        reply = pool.submit(job.ask, "FLUSHDB")
+        assert not wait([reply], 0.3).done
+        assert other.ask("GET", "kept") == b"1"
+        replica.process.send_signal(signal.SIGCONT)
+        assert reply.result() == b"OK"
+    assert beside_replica.wait_replicated(timeout=30)
+    assert replica("len(cache)") == 1
 
 
 def test_djangos_aset_many_waits_beside_its_loop(replica):
