@@ -212,6 +212,19 @@ def test_a_job_waits_for_its_replica_before_its_queue_overflows(fault: str, monk
         assert sim.call(lambda cache: {cache.get(key) for key in KEYS[:100]}, at="eu-2") == {9}
 
 
+def test_a_close_waits_for_an_absent_replica_also_long_after_the_last_write() -> None:
+    def job(cache) -> None:
+        set_many(cache)
+        time.sleep(2)
+        cache.close()
+
+    with hosts(workers=2, close_timeout=1) as sim:
+        sim.fault("stall", "eu-1", 9, process="replica")
+        sim.call(job, at="eu-1", worker=0)
+        sleep(5)
+        assert sim.call(len, at="eu-2") == len(KEYS)
+
+
 @pytest.mark.parametrize("host", ["eu-1", "eu-2"])
 def test_a_wait_that_timed_out_shows_for_a_minute(host: str) -> None:
     def shown(cache) -> tuple[int, bool]:

@@ -20,7 +20,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final, NamedTuple
 
-from crdtcache.cache.interfaces.cluster_view import ClusterView
+from crdtcache.cache.interfaces.cluster_view import ClusterView, Readiness
 from crdtcache.core.entry import Key, Value
 from crdtcache.core.table.budget import weights
 from crdtcache.core.waits import Done, Wait, cancel
@@ -206,10 +206,15 @@ class WriteWindow:
 
     def finish(self) -> StepsTo[None]:
         """Before a close without a timeout: if this process is ahead, wait until the region has all its writes."""
-        if now() < self._bulk_until_s or not self._is_confirmed(self._marked):
+        if now() < self._bulk_until_s or not self._is_confirmed(self._marked) or self._may_have_backlog():
             self._add_marker(is_last=True)
             goal = self._marked
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
+
+    def _may_have_backlog(self) -> bool:
+        """Whether this process has passed a marker, and its replica is away. Markers then end without a reply."""
+        cluster = self._cluster() if self._has_exit_hook else None
+        return cluster is not None and cluster.readiness() in (Readiness.RECONNECTING, Readiness.SILENT)
 
     def _at_exit(self) -> None:
         with suppress(SystemExit, KeyboardInterrupt):  # the node must still be closed
