@@ -198,6 +198,28 @@ def test_a_close_waits_for_progress_unless_it_has_a_timeout(timeout: float | Non
         assert (sim.call(len, at="eu-2") == 100) == has_all
 
 
+def test_a_close_waits_for_the_region_also_at_the_successor_of_a_killed_replica() -> None:
+    closed = []
+
+    def job(cache) -> None:
+        set_many(cache)
+        cache.close()
+        closed.append(True)
+
+    with hosts(workers=2) as sim:
+        sim.fault("throttle", "eu-2", 100, by=SLOW_LINK)
+        sim.request(job, at="eu-1", worker=0)
+        sleep(4)  # more writes are left than a close would just hand to its replica
+        assert not closed
+        sim.fault("kill", "eu-1", 30, process="replica")
+        for _ in range(100):
+            sleep(0.1)
+            if closed:
+                break
+        assert closed
+        assert sim.call(len, at="eu-2") == len(KEYS)
+
+
 @pytest.mark.parametrize("fault", ["stall", "kill"])
 def test_a_job_waits_for_its_replica_before_its_queue_overflows(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def job(cache) -> bool:

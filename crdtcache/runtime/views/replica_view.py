@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from crdtcache.cache.interfaces.cluster_view import InSyncSet, Reach, Skips, Trace
+from crdtcache.cache.interfaces.cluster_view import InSyncSet, Reach, Readiness, Skips, Trace
 from crdtcache.cache.listing import Listing
 from crdtcache.cache.local_add import Proposal, propose_value
 from crdtcache.core.clock import PIN, STEP, Reading
@@ -265,16 +265,23 @@ class ReplicaView:
     def intake(self, *, is_last: bool) -> Wait[object]:  # noqa: ARG002 - only a follower needs it
         """Begin a wait until the region has taken the own writes so far."""
         with self._lock:
-            return self._intake([self._replica.operations.written], None)
+            return self._intake(partial(self._versions, None, self._replica.operations.written), None)
 
     def _intake_for(self, served: FollowerState) -> Wait[object]:
-        return self._intake(self._versions(served) or [], served)
+        return self._intake(partial(self._versions, served), served)
 
-    def _intake(self, versions: list[Version], caller: FollowerState | None) -> Wait[object]:
+    def _intake(self, find: Callable[[], list[Version] | None], caller: FollowerState | None) -> Wait[object]:
         """It awaits no follower and no disk. It also marks no member as stalled, or a log-out would skip that one."""
         replica = self._replica
-        if not (versions and replica.report.connected()):
+        if not (self._is_linked_to_region() or self._is_calling_region()):
             return Done(True)
+        versions = find() or []
+
+        def sendable() -> list[Version] | None:
+            """None while the successor of a replica cannot pass the writes on yet."""
+            nonlocal versions
+            versions = versions or find() or []
+            return versions if versions and not self._is_calling_region() else None
 
         def may_skip(member: int) -> bool:
             if replica.slow_hosts.may_skip(None, member):
@@ -287,12 +294,21 @@ class ReplicaView:
             self._lock,
             self._clock,
             self._driver,
-            lambda: versions,
+            sendable,
             "region",
             alone_is_enough=True,
             may_skip=may_skip,
             caller=caller,
         )
+
+    def _is_linked_to_region(self) -> bool:
+        return any(peer.region == self._replica.profile.region for peer in self._replica.report.connected())
+
+    def _is_calling_region(self) -> bool:
+        """Whether this replica has just taken over, and has yet to reach one of the members of its region."""
+        if self._is_linked_to_region() or self.readiness() is not Readiness.TAKING_OVER:
+            return False
+        return any(member.record.region == self._replica.profile.region for member in self._replica.members.up())
 
     def _versions(self, served: FollowerState | None, *others: Version) -> list[Version] | None:
         """The versions whose acks to await: `others`, and the latest writes of the follower `served`.
