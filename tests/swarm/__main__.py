@@ -12,9 +12,9 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
-from tests.swarm import patching, searching
+from tests.swarm import patching, searching, tours
 from tests.swarm.bugs import BUGS, planted
-from tests.swarm.drawing import draw, has_random_faults
+from tests.swarm.drawing import draw
 from tests.swarm.plan import Plan
 from tests.swarm.running import run, shrunk
 
@@ -43,7 +43,8 @@ def main() -> int:
     if given.seed is not None and given.seeds is None:
         return _show(next(plans), given.bug, shrinks=given.shrink)
     reports = searching.in_processes(partial(searching.report_of, bug=given.bug), plans, given.jobs)
-    return searching.search(reports, stops=given.stop or bool(given.bug), is_plain=not given.bug and given.plan is None)
+    is_plain = not (given.bug or given.tour) and given.plan is None
+    return searching.search(reports, stops=given.stop or bool(given.bug), is_plain=is_plain)
 
 
 def _parser_of_surroundings() -> argparse.ArgumentParser:
@@ -67,6 +68,7 @@ def _parser(around: argparse.ArgumentParser) -> argparse.ArgumentParser:
     parser.add_argument("--patch", type=Path, nargs="+", help="plant each of these results of `git diff` in turn")
     parser.add_argument("--stop", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--plan", type=int, help="keep the plan of this seed, so that seeds vary only the timing")
+    parser.add_argument("--tour", choices=tours.TOURS, metavar="NAME", help="run only this tour or drill")
     parser.add_argument("--jobs", type=_positive, default=1, help="processes")
     return parser
 
@@ -84,9 +86,10 @@ def _checkout(text: str) -> Path:
 
 
 def _plans(given: argparse.Namespace, seeds: range) -> Iterator[Plan]:
+    if given.tour:
+        return (tours.alone(seed, given.tour) for seed in seeds)
     if given.suited:
-        candidates = map(draw, filter(has_random_faults, range(seeds.start, seeds.start + 1_000 * len(seeds))))
-        return islice(filter(BUGS[given.bug].suits, candidates), len(seeds))
+        return islice(BUGS[given.bug].suited_plans(range(seeds.start, seeds.start + 1_000 * len(seeds))), len(seeds))
     return (replace(draw(seed if given.plan is None else given.plan), seed=seed) for seed in seeds)
 
 

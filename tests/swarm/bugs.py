@@ -9,14 +9,22 @@ from typing import NamedTuple
 import pytest
 
 from tests.swarm import suited
-from tests.swarm.plan import Plan
+from tests.swarm.clients import AT_THE_END
+from tests.swarm.drawing import draw, has_random_faults
+from tests.swarm.plan import Plan, Tour
 
 
 class Bug(NamedTuple):
     target: str
     replacement: object
     rules: tuple[str, ...]  # those that it breaks
-    suits: Callable[[Plan], bool]
+    suits: Callable[[Plan], bool] | None = None  # None if its first rule is that of a drill
+
+    def suited_plans(self, seeds: range) -> Iterator[Plan]:
+        if self.suits:
+            return filter(self.suits, map(draw, filter(has_random_faults, seeds)))
+        drill = Tour(AT_THE_END, self.rules[0].replace(" ", "_"))
+        return (plan for plan in map(draw, seeds) if drill in plan.steps)
 
 
 def _delete_the_lock(entry, grant):
@@ -51,8 +59,7 @@ BUGS = {
     "other-region-ends-lock": Bug(
         "crdtcache.core.map.reservations.Reservations.note_win",
         lambda *_: None,
-        (*_LOCKS, "a code is redeemed once"),
-        suited.locks_in_two_regions,
+        ("a lock outlasts that of another region",),
     ),
     "load-survives-clear": Bug(
         "crdtcache.contrib.django.clear_outside",
@@ -111,8 +118,7 @@ BUGS = {
     "choked-link-unnoticed": Bug(
         "crdtcache.core.spread.arrivals.Arrival._follow",
         _trust_any_link,
-        _STALE,
-        suited.chokes,
+        ("a revoked value ends behind a link that passes only small packets",),
     ),
     "heal-refuses-sessions": Bug(
         "crdtcache.core.map.forgotten_horizon.Horizon._may_have",
@@ -125,6 +131,11 @@ BUGS = {
         lambda *_: None,
         _LOSSES,
         suited.crashes_beside_a_reader,
+    ),
+    "key-gc-forgets-absent-host": Bug(
+        "crdtcache.core.full_cache.evicted_keys.Rounds._retained_share",
+        lambda *_: 0,
+        ("key gc spares the values of a cut off host that fit their share",),
     ),
     "key-gc-forgets-tags": Bug(
         "crdtcache.core.full_cache.evicted_keys.evicted_tags",

@@ -20,7 +20,8 @@ def requests(clients: Clients) -> Iterator[Request]:
         reads = 1 if clients.set_up.disk else 3  # without a disk, what they evict is gone
         [traffic] = clients.random.choices([_bursts, _steady_writes, _steady_reads], [3, 1, reads])
         yield from traffic(clients)
-    # Key GC keeps only a share of the keys that a cut-off host uses (docs/memory.md), and the pages exceed that.
+    # The keys from before a host was missed get only a share of the room ("Members that are killed" in
+    # docs/memory.md). These pages can exceed it before a cut is noticed. A drill of `full_caches` stays within it.
     if clients.set_up.maxsize or (clients.set_up.max_bytes and not any(map(clients.has_a, OF_LINKS))):
         yield from _favourites(clients)
 

@@ -59,6 +59,7 @@ class Operator:
             self._make_timed_steps()
             self._make_last_requests()
             for drill in self._last_steps(Tour):
+                self._wait_for_recovery()
                 self._make_all([drill])
 
     def _make_timed_steps(self) -> None:
@@ -68,6 +69,9 @@ class Operator:
                 self._wait_until(start + step.at)
                 self._make(step)
         self._wait_for_all()
+        self._wait_for_recovery()
+
+    def _wait_for_recovery(self) -> None:
         recovered = max((trouble.ended + RECOVERY_S for trouble in self.troubles()), default=0)
         if recovered < inf:
             self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)

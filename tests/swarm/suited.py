@@ -24,10 +24,6 @@ def outlives_a_lock(plan: Plan) -> bool:
     return not _calls(plan, "clear") and sum(takes > ttl and not renew for _, ttl, renew, _, takes in holds) > 2
 
 
-def locks_in_two_regions(plan: Plan) -> bool:
-    return len(plan.set_up.regions) > 1 and _calls(plan, "hold") and not _calls(plan, "clear")
-
-
 def clears_beside_an_alias(plan: Plan) -> bool:
     return plan.set_up.session_alias and _calls(plan, "clear")
 
@@ -72,10 +68,6 @@ def rejects(plan: Plan) -> bool:
     set_up = plan.set_up
     is_small = (set_up.n, len(set_up.regions), set_up.one_copy_per_host) == (3, 1, False)
     return is_small and _kinds(plan) == ["reject"]
-
-
-def chokes(plan: Plan) -> bool:
-    return _in_a_long(plan, "choke")
 
 
 def forgets_keys_in_a_cut(plan: Plan) -> bool:

@@ -19,7 +19,7 @@ from tests.swarm.tours import TOURS
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a simulation needs epoll")
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(298, 3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "seeds"), [(325, 1), pytest.param(298, 3, marks=pytest.mark.long)])
 def test_the_guarantees_hold(first, seeds):
     done = swarm(f"--seed={first}", f"--seeds={seeds}")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -37,13 +37,11 @@ def test_any_hundred_seeds_have_each_tour_and_mostly_the_set_up_of_the_manual(fi
 #: Where the search for a bug begins, if the suited seeds before that do not find it. A wrong hint only costs time.
 HINTS = {
     "release-frees-successor": 139,
-    "other-region-ends-lock": 38,
     "load-survives-clear": 44,
     "dogpile-stores-invalidated-load": 3,
     "close-gives-up-in-an-outage": 443,
     "replaced-host-ends-distrust": 347,
     "slow-host-does-not-catch-up": 47,
-    "choked-link-unnoticed": 583,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
 }
@@ -99,6 +97,7 @@ assert run(plan).violation.rule == "a call succeeds, except in an outage"
 
 
 @pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize(("killed", "unready_s"), [("eu-1", "30"), ("all", "50")])
 def test_a_killed_host_that_does_not_get_ready_is_found(killed, unready_s):
     subprocess.run([sys.executable, "-c", NEVER_READY_AGAIN, killed, unready_s], cwd=ROOT, timeout=600, check=True)

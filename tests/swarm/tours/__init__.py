@@ -1,7 +1,7 @@
 """Tours: short scripts that follow one promise of the manual across hosts, with the right results written down.
 
 Random requests suit the promises that hold under any faults. A tour suits those that need an order of steps, such as a
-refresh or a timeout. Each public function of these modules is a tour, and its name is the rule that it judges.
+refresh or a timeout. The name of a tour is the rule that it judges.
 """
 
 from __future__ import annotations
@@ -13,8 +13,22 @@ from types import ModuleType
 
 from tests.swarm import events
 from tests.swarm.clients import AT_THE_END
-from tests.swarm.plan import Plan, Tour
-from tests.swarm.tours import drills, entries, functions, middleware, pages, users
+from tests.swarm.plan import Plan, SetUp, Tour
+from tests.swarm.tours import (
+    adapters,
+    calls,
+    drills,
+    entries,
+    full_caches,
+    functions,
+    middleware,
+    ordeals,
+    outages,
+    pages,
+    regions,
+    users,
+)
+from tests.swarm.tours.needs import NEEDS, PROGRAMMES
 from tests.swarm.workloads import locks, sessions, times, values
 
 
@@ -27,18 +41,29 @@ def _scripts(*modules: ModuleType) -> dict:
     }
 
 
-CALM = _scripts(entries, functions, middleware, pages, users)
-DRILLS = _scripts(drills)
+CALM = _scripts(adapters, calls, entries, functions, middleware, pages, users)
+DRILLS = {
+    name: each for name, each in _scripts(drills, full_caches, ordeals, outages, regions).items() if name in NEEDS
+}
 TOURS = CALM | DRILLS
 
 
 def plan(seed: int, turn: int) -> Plan:
-    """Half of the calm tours run side by side, among other requests. The drill whose `turn` it is comes last."""
+    """A third of the calm tours run side by side, among other requests. The drills whose `turn` it is come last."""
     random = Random(seed)
-    drill = list(DRILLS)[turn % len(DRILLS)]
-    set_up = replace(events.of_the_manual(random), **drills.NEEDS.get(drill, {}))
-    steps = [Tour(AT_THE_END, drill)]
-    if not set_up.fills:
-        steps += [Tour(round(random.uniform(0, 5), 4), name) for name in list(CALM)[turn % 2 :: 2]]
+    programme = PROGRAMMES[turn % len(PROGRAMMES)]
+    set_up = _set_up_for(programme[0], random)
+    steps = [Tour(AT_THE_END, drill) for drill in programme]
+    if not set_up.fills and set_up.preset:
+        steps += [Tour(round(random.uniform(0, 5), 4), name) for name in list(CALM)[turn % 3 :: 3]]
         steps += events.traffic(seed, set_up, [], values, sessions, locks, times)
     return Plan.of(seed, set_up, steps)
+
+
+def alone(seed: int, name: str) -> Plan:
+    """A plan with nothing but one tour or drill."""
+    return Plan.of(seed, _set_up_for(name, Random(seed)), [Tour(AT_THE_END, name)])
+
+
+def _set_up_for(name: str, random: Random) -> SetUp:
+    return replace(events.of_the_manual(random), **NEEDS.get(name, {"workers": 1}))

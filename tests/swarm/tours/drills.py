@@ -1,4 +1,4 @@
-"""Tours that bring a fault, and judge what the manual promises for it, mostly with a time. A run has only one."""
+"""Tours that bring a fault, and judge what the manual promises for it, mostly with a time."""
 
 from __future__ import annotations
 
@@ -11,31 +11,21 @@ from crdtcache import NoAnswer
 from tests.swarm import web
 from tests.swarm.entry_points import django_cache
 from tests.swarm.tours.guide import SPREAD_S, node, sessions
-
-NEEDS: dict[str, dict] = {}
-"""The fields of `SetUp` that a drill needs, by its name."""
+from tests.swarm.tours.needs import on
 
 _QUICK_S = 0.05
 
 
-def _on(n, *regions, **set_up):
-    def note(drill):
-        NEEDS[drill.__name__] = {"n": n, "regions": regions, "workers": 1, **set_up}
-        return drill
-
-    return note
-
-
-def _pages(prefix, count, size=100):
+def filler(prefix, count, size=100):
     return {f"{prefix}:{number}": str(number).ljust(size) for number in range(count)}
 
 
-def _found(worker, values):
+def count_found(worker, values):
     """How many of the `values` a worker can fetch."""
     return worker.task(lambda service: sum(service.node.fetch(key) == value for key, value in values.items()))
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_request_that_only_reads_waits_for_no_other_host(tour):
     price = tour.cached()
     token = tour.here.task(sessions.log_in("ada"))
@@ -60,7 +50,7 @@ def _slow_query(tour):
     return tour.database.aquery() if tour.is_async else tour.database.query()
 
 
-@_on(3, "eu")
+@on(3, "eu")
 def a_slow_host_is_skipped_and_pays_itself(tour):
     tour.fault("delay", tour.there.host, 13, by=0.1)
     for _ in range(16):
@@ -76,7 +66,7 @@ def a_slow_host_is_skipped_and_pays_itself(tour):
         tour.expect(tour.here.task(node.wait_replicated(to="region")).ok)
 
 
-@_on(3, "eu", "us")
+@on(3, "eu", "us")
 def a_wait_that_has_failed_says_so(tour):
     tour.fault("cut", "us", 4)
     with tour.takes(most=_QUICK_S):
@@ -92,7 +82,7 @@ def a_wait_that_has_failed_says_so(tour):
         tour.here.post(node.set(tour.key, 3))
 
 
-@_on(4, "eu", "us", "ap")
+@on(4, "eu", "us", "ap")
 def writes_take_a_detour_around_a_bad_link(tour):
     abroad = tour.worker_on("us-1")
     kind, by = tour.random.choice([("cut", 0), ("delay", 1)])
@@ -107,7 +97,7 @@ def writes_take_a_detour_around_a_bad_link(tour):
         tour.expect(tour.here.task(node.wait_replicated(to="all")).ok)
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_hanging_replica_logs_nobody_out(tour):
     token = tour.there.task(sessions.log_in("ada"))
     visit = (sessions.aget if tour.is_async else sessions.get)(token)
@@ -125,7 +115,7 @@ def a_hanging_replica_logs_nobody_out(tour):
     tour.expect(tour.there.get(node.get(tour.key)), "queued")
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_listing_is_whole_or_says_that_it_is_not(tour):
     carts = tour.namespace(ttl="1h")
     tour.there.post(carts.set_many({"ada": 1, "bob": 2}))
@@ -137,7 +127,7 @@ def a_listing_is_whole_or_says_that_it_is_not(tour):
         sleep(0.3)
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def the_work_of_a_killed_worker_is_taken_over(tour):
     def hold(service):
         with service.node.lock(f"{tour.key}-lock", ttl=3, timeout=5, renew=True):
@@ -155,7 +145,7 @@ def the_work_of_a_killed_worker_is_taken_over(tour):
         tour.there.task(hold)
 
 
-@_on(3, "eu")
+@on(3, "eu")
 def partition_ttl_stops_waiting_for_a_member_that_has_ended(tour):
     role = tour.cached(partition_ttl=1)
     tour.fault("crash", "eu-3", 44)
@@ -166,7 +156,7 @@ def partition_ttl_stops_waiting_for_a_member_that_has_ended(tour):
     tour.expect(tour.database.queries, 1)
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_partition_of_minutes_undoes_no_delete_and_ends_no_session(tour):
     token = tour.here.task(sessions.log_in("ada", ttl=15))
     tour.here.post(node.set("known", 1))
@@ -182,7 +172,7 @@ def a_partition_of_minutes_undoes_no_delete_and_ends_no_session(tour):
         tour.expect(worker.task(sessions.get(token)), {"user": "ada"})
 
 
-@_on(3, "eu")
+@on(3, "eu")
 def a_bad_clock_poisons_nothing(tour):
     tour.here.post(node.set("brief", 1, ttl=60))
     tour.fault("skew", tour.there.host, 14, by=tour.random.choice([90, 86_400]))
@@ -195,7 +185,7 @@ def a_bad_clock_poisons_nothing(tour):
     tour.expect(28 < tour.here.get(node.ttl("corrected")) < 32)
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def an_empty_host_behind_a_cut_fails_its_probe(tour):
     def probes(service):
         sleep(35)  # longer than the `join_timeout` without the preset
@@ -209,7 +199,7 @@ def an_empty_host_behind_a_cut_fails_its_probe(tour):
     tour.expect(tour.there.get(node.get(tour.key)), 1)
 
 
-@_on(2, "eu", maxsize=100)
+@on(2, "eu", maxsize=100)
 def a_full_cache_keeps_its_limit_and_what_is_in_use(tour):
     tour.here.post(node.set("pinned", 1, ttl="1h", pin=True))
     tour.here.post(node.incr("counted"))
@@ -217,48 +207,48 @@ def a_full_cache_keeps_its_limit_and_what_is_in_use(tour):
     for number in range(8):
         tour.expect(tour.there.get(node.get("used")), 1)
         sleep(1.2)
-        tour.there.post(node.set_many(_pages(number, 30)))
+        tour.there.post(node.set_many(filler(number, 30)))
     for worker in tour.here, tour.there:
         tour.expect(worker.get(node.get_many(["pinned", "counted"])), {"pinned": 1, "counted": 1})
         tour.expect(worker.task(lambda service: len(service.node)) <= 100 + 1)  # and the counter
-        tour.expect(_found(worker, _pages(0, 30)), 30)
+        tour.expect(count_found(worker, filler(0, 30)), 30)
 
 
-@_on(2, "eu", maxsize=100)
+@on(2, "eu", maxsize=100)
 def evicted_values_outlive_the_replacement_of_all_hosts(tour):
-    pages = _pages(tour.key, 300)
+    pages = filler(tour.key, 300)
     for key, value in pages.items():
         tour.here.task(node.set(key, value))
         sleep(0.002)
-    deleted = _pages(tour.key, 10)
+    deleted = filler(tour.key, 10)
     for worker in tour.here, tour.there:
         sleep(2)
         tour.fault("deploy", worker.host, 0.2, loses_disk=True)
         with tour.takes(most=10):
             worker.post(node.delete_many(list(deleted)))
-    tour.expect(_found(tour.there, deleted), 0)
-    tour.expect(_found(tour.there, pages), 290)
+    tour.expect(count_found(tour.there, deleted), 0)
+    tour.expect(count_found(tour.there, pages), 290)
 
 
-@_on(3, "eu", maxsize=100, disk=False)
+@on(3, "eu", maxsize=100, disk=False)
 def a_rolling_deploy_keeps_the_values_in_use(tour):
     workers = [tour.worker_on(host) for host in tour.set_up.hosts]
     for worker in workers:
-        worker.post(node.set_many(_pages(f"{worker.host}-filler", 100)))
-        _found(worker, _pages(f"{worker.host}-filler", 100))
+        worker.post(node.set_many(filler(f"{worker.host}-filler", 100)))
+        count_found(worker, filler(f"{worker.host}-filler", 100))
     sleep(2)
-    used = _pages(tour.key, 40)
+    used = filler(tour.key, 40)
     tour.here.post(node.set_many(used))
-    tour.expect(_found(tour.here, used), 40)
+    tour.expect(count_found(tour.here, used), 40)
     for worker in workers:
         sleep(2)
         tour.fault("deploy", worker.host, 0.2)
         worker.task(node.wait_ready())
     sleep(SPREAD_S)
-    tour.expect(_found(tour.there, used), 40)
+    tour.expect(count_found(tour.there, used), 40)
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_crash_of_all_hosts_loses_only_the_last_half_second(tour):
     token = tour.here.task(sessions.log_in("ada"))
     tour.here.post(node.set_many({"brief": 1, "touched": 1}, 4))
@@ -273,7 +263,7 @@ def a_crash_of_all_hosts_loses_only_the_last_half_second(tour):
     tour.expect(tour.there.task(sessions.get(token)), None)
 
 
-@_on(2, "eu", django=True, session_alias=True)
+@on(2, "eu", django=True, session_alias=True)
 def the_clear_of_django_logs_nobody_out(tour):
     tour.here.task(lambda service: django_cache.log_in(service, tour.key))
     tour.there.post(lambda _: cache.set(tour.key, 1))
@@ -282,7 +272,7 @@ def the_clear_of_django_logs_nobody_out(tour):
     tour.expect(tour.there.task(lambda service: django_cache.visit(service, tour.key)), 0)
 
 
-@_on(2, "eu", join_timeout=2, disk=False)
+@on(2, "eu", join_timeout=2, disk=False)
 def a_delete_holds_although_its_whole_side_has_restarted(tour):
     tour.there.post(node.set(tour.key, 1))
     tour.fault("cut", tour.here.host, 180)
@@ -292,7 +282,7 @@ def a_delete_holds_although_its_whole_side_has_restarted(tour):
     tour.expect(tour.at_once(node.get(tour.key), 2), [None, None])
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_result_from_a_partition_keeps_its_short_ttl(tour):
     role = tour.cached(partition_ttl=4)
     tour.fault("cut", tour.there.host, 5)
@@ -303,7 +293,7 @@ def a_result_from_a_partition_keeps_its_short_ttl(tour):
     tour.expect(tour.there.get(role(1)), "new")
 
 
-@_on(2, "eu")
+@on(2, "eu")
 def a_host_catches_up_after_a_pause(tour):
     token = tour.there.task(sessions.log_in("ada"))
     tour.there.task(sessions.get(token))
@@ -313,24 +303,24 @@ def a_host_catches_up_after_a_pause(tour):
     tour.expect(tour.there.task(sessions.get(token)), None)
 
 
-@_on(2, "eu", max_bytes=160_000)
+@on(2, "eu", max_bytes=160_000)
 def no_older_value_of_a_forgotten_key_returns(tour):
     tour.fault("cut", tour.there.host, 25)
     tour.there.task(node.set(tour.key, "old"))
     sleep(5)
     tour.here.post(node.set(tour.key, "new"))
     for second in range(18):
-        tour.here.post(node.set_many(_pages(second, 100)))
+        tour.here.post(node.set_many(filler(second, 100)))
         sleep(1)
     sleep(8)
     for worker in tour.here, tour.there:
         tour.expect(worker.task(node.fetch(tour.key)) != "old")
 
 
-@_on(2, "eu", max_bytes=160_000, preset=False, one_copy_per_host=False)
+@on(2, "eu", max_bytes=160_000, preset=False, one_copy_per_host=False)
 def neither_values_nor_keys_outgrow_max_bytes(tour):
     for second in range(30):
-        tour.here.post(node.set_many(_pages(second, 60, size=500)))
+        tour.here.post(node.set_many(filler(second, 60, size=500)))
         sleep(1)
     sleep(3)
     for worker in tour.here, tour.there:

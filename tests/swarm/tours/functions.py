@@ -322,3 +322,115 @@ def no_uncommitted_row_is_stored(tour):
         sleep(SPREAD_S)
         tour.expect(tour.there.get(node.get_many([f"{tour.key}:1", f"{tour.key}:2"])), {})
         running.result()
+
+
+def a_batch_takes_the_options_of_a_single_result(tour):
+    rows = tour.cached_many(ttl=1, stale_ttl="1h", background=False, cache_if=lambda row: row != "unwanted")
+    for tour.database.row in "unwanted", "old":
+        tour.expect(tour.here.post(rows([1, 2])), dict.fromkeys([1, 2], tour.database.row))
+    tour.database.row = "new"
+    tour.expect(tour.there.get(tour.cached_many(version=2)([1])), {1: "new"})
+    sleep(1.3)
+    tour.expect(tour.there.post(rows([1])), {1: "new"})
+    tour.database.row = ConnectionError()
+    tour.expect(tour.here.get(rows([1, 2])), {1: "new", 2: "old"})
+    with tour.raises(ConnectionError):
+        tour.there.get(rows([2, 3]))
+
+
+def a_result_inherits_the_tags_of_hits_and_misses(tour):
+    def outer_of(number, inner):
+        def make(service):
+            async def acall():
+                return await inner(service)
+
+            call = acall if tour.is_async else lambda: inner(service)
+            return service.node.cached(ttl="1h", key=f"{tour.key}-outer:{number}")(call)
+
+        return in_each_worker(make)()
+
+    inners = [tour.cached(tags=lambda item: [tour.key])(1), tour.cached_many(tags=[tour.key])([2])]
+    inners.append(tour.node.get_or_set(f"{tour.key}:3", tour.query, tags=[tour.key]))
+    inners.append(outer_of("middle", inners[0]))
+    outers = [outer_of(number, inner) for number, inner in enumerate(inners)]
+    for row, hits in enumerate([inners, [], []]):
+        tour.database.row = row
+        for inner in hits:
+            tour.there.post(inner)
+        tour.expect(list(map(tour.here.post, outers)), [row, {2: row}, row, row])
+        tour.there.post(tour.node.invalidate_tags(tour.key))
+
+
+def invalidates_reaches_each_target_and_each_value_of_a_further_parameter(tour):
+    def make_reader(service):
+        return service.node.cached(ttl="1h", key=f"{tour.key}:{{item}}:{{language}}")(
+            lambda item, language="en": tour.database.row
+        )
+
+    def make_writer(service):
+        return service.node.invalidates(name.of(service), f"{tour.key}-list:{{item}}")(tour.query)
+
+    name = in_each_worker(make_reader)
+    reads = name(1), name(1, "de"), tour.cached(key=f"{tour.key}-list:{{item}}")(1), name(11)
+    tour.database.takes = 0.5
+    change = tour.meanwhile(tour.there.post, in_each_worker(make_writer)(1))
+    sleep(SPREAD_S)
+    tour.database.takes = 0
+    tour.expect(list(map(tour.here.task, reads)), ["old"] * 4)
+    tour.database.row = "new"
+    change.result()
+    tour.expect(list(map(tour.here.task, reads)), ["new", "new", "new", "old"])
+
+
+def a_caller_after_an_invalidation_joins_no_older_run(tour):
+    price = tour.cached(tags=[tour.key])
+    tour.database.takes = 0.6
+    for item, change in enumerate([price.invalidate(0), node.invalidate_tags(tour.key)]):
+        tour.database.row = "old"
+        older = tour.meanwhile(tour.here.get, price(item))
+        sleep(SPREAD_S)
+        tour.database.row = "new"
+        tour.there.post(change)
+        tour.expect(tour.at_once(price(item), 2), ["new"] * 2)
+        older.result()
+
+
+def a_result_from_a_lagging_one_ends_with_the_lag(tour):
+    def make(service):
+        inner = service.node.cached(ttl="1h", source_lag=1, key=f"{tour.key}:{{item}}")(tour.database.query)
+        return service.node.cached(ttl="1h", key=f"{tour.key}-outer:{{item}}")(lambda item: inner(1))
+
+    outer = in_each_worker(make)
+    reads = outer(1), outer(2), tour.cached_many(source_lag=1)([2])
+    reads += (tour.twin(tour.namespace(source_lag=1)).get_or_set("3", tour.query),)
+    tour.there.post(node.delete_many([f"{tour.key}:{item}" for item in (1, 2, 3)]))
+    for row in "old", "new":
+        tour.database.row = row
+        tour.expect(list(map(tour.here.task, reads)), [row, row, {2: row}, row])
+        sleep(1.4)
+
+
+def a_written_result_is_stored_only_after_its_success(tour):
+    price = tour.cached()
+    save = in_each_worker(lambda service: service.node.writes(f"{tour.key}:{{item}}", ttl="1h")(tour.query))
+
+    def transaction(service):
+        with service.node.deferred():
+            with service.node.deferred():
+                service.node.writes(f"{tour.key}:{{item}}", ttl="1h")(lambda item: "committed")(1)
+            return service.node.get(f"{tour.key}:1")
+
+    tour.here.post(save(1))
+    tour.expect(tour.there.get(price.peek(1)), "old")
+    tour.expect(tour.here.post(transaction), None)
+    tour.expect(tour.there.get(price.peek(1)), "committed")
+
+
+def a_falsy_result_is_a_hit(tour):
+    price = tour.cached(negative_ttl=0.5)
+    rows = [0, "", [], False]
+    for item, tour.database.row in enumerate(rows):
+        tour.here.get(price(item))
+    tour.database.row = "new"
+    sleep(1)
+    tour.expect([tour.there.get(price(item)) for item in range(len(rows))], rows)

@@ -18,11 +18,14 @@ from crdtcache.testing import Simulation
 from tests.swarm import outside, web
 from tests.swarm.history import Check
 from tests.swarm.plan import Fault, SetUp
+from tests.swarm.promises import RECOVERY_S
 
 Handler = Callable[[Any], Any]
 """It takes the `service` module of a worker. In an async tour, it may return an awaitable."""
 
 SPREAD_S = 0.2  # by then, all regions have a write
+SAVED_S = 0.7  # by then, the disks of its region have it
+NOTICED_S = 4.5  # by then, nobody waits for a silent host
 
 
 class Remote:
@@ -36,6 +39,13 @@ class Remote:
 
     def __call__(self, *args: Any, **options: Any) -> Handler:
         return lambda service: self.of(service)(*args, **options)
+
+
+class _AsyncRemote(Remote):
+    """Calls the async version of each method that has one, such as `aset` for `set`."""
+
+    def __getattr__(self, name: str) -> Remote:
+        return Remote(lambda service: getattr(self.of(service), f"a{name}", None) or getattr(self.of(service), name))
 
 
 def in_each_worker(make: Handler) -> Remote:
@@ -70,6 +80,12 @@ class Database:
         row = self._read()
         await asyncio.sleep(self.takes)
         return row
+
+    def query_many(self, items: list) -> dict:
+        return dict.fromkeys(items, self.query())
+
+    async def aquery_many(self, items: list) -> dict:
+        return dict.fromkeys(items, await self.aquery())
 
     def _read(self) -> object:
         self.queries += 1
@@ -125,6 +141,9 @@ class Guide:
         self.is_async = self._entry_point in ("async", "adjango")
         self.key = f"tour-{self.random.getrandbits(32):08x}"
         self.database = Database()
+        self.query = self.database.aquery if self.is_async else self.database.query
+        self.node = self.twin(node)
+        self.sessions = self.twin(sessions)
         self.here, self.there = map(self.worker_on, self.random.sample(["eu-1", "eu-2"], 2))
         self.checks: list[Check] = []
 
@@ -142,14 +161,46 @@ class Guide:
     def cached(self, **options: Any) -> Remote:
         """A cached function that takes an `item`, and queries the database."""
         options = {"ttl": "1h", "key": f"{self.key}:{{item}}", **options}
-        query = self.database.aquery if self.is_async else self.database.query
-        return in_each_worker(lambda service: service.node.cached(**options)(query))
+        return in_each_worker(lambda service: service.node.cached(**options)(self.query))
+
+    def cached_many(self, **options: Any) -> Remote:
+        """The same for a list of items."""
+        options = {"ttl": "1h", "key": f"{self.key}:{{}}", **options}
+        query = self.database.aquery_many if self.is_async else self.database.query_many
+        return in_each_worker(lambda service: service.node.cached_many(**options)(query))
+
+    def twin(self, remote: Remote) -> Remote:
+        """`remote`, whose methods are the async ones in an async tour."""
+        return _AsyncRemote(remote.of) if self.is_async else remote
+
+    def holding(self, seconds: float, **options: Any) -> Handler:
+        """A handler that holds the lock of this tour, and returns its fencing token."""
+
+        def hold(service: Any) -> int:
+            with service.node.lock(self.key, **options) as held:
+                time.sleep(seconds)
+            return held.token
+
+        async def ahold(service: Any) -> int:
+            async with service.node.lock(self.key, **options) as held:
+                await asyncio.sleep(seconds)
+            return held.token
+
+        return ahold if self.is_async else hold
 
     def namespace(self, **options: Any) -> Remote:
         return in_each_worker(lambda service: service.node.namespace(self.key, **options))
 
     def fault(self, kind: str, place: str, lasts: float, **options: Any) -> None:
         self._strike(Fault(0, kind, place, lasts, **options))
+
+    def recover(self) -> None:
+        """Wait until all faults and requests are over, each host is ready, and the hosts have had time to catch up."""
+        while any(step.ended is None for step in self._simulation.steps):
+            time.sleep(0.5)
+        for host in self.set_up.hosts:
+            self.worker_on(host).task(node.wait_ready())
+        time.sleep(RECOVERY_S)
 
     def at_next_start(self, handler: Handler) -> Future:
         """Let the next new worker run `handler`, whether it is ready or not."""

@@ -13,7 +13,7 @@ from tests.swarm import apps, web
 from tests.swarm.tours.guide import SPREAD_S, in_each_worker, node
 
 
-class _Page:
+class Page:
     """A cached route. `render(service, request)` gives its text, and the handler `before` runs ahead of it."""
 
     def __init__(self, tour, render, *, before=lambda _: None, **options):
@@ -67,7 +67,7 @@ async def _awaited(result):
 
 
 def _showing_the_row(tour, **options):
-    return _Page(tour, lambda *_: tour.database.row, **options)
+    return Page(tour, lambda *_: tour.database.row, **options)
 
 
 def _expect_own_pages(tour, page, visitors):
@@ -108,7 +108,7 @@ def a_page_is_not_shared_across_an_input_that_it_has_read(tour):
 
     for name in "X-Forwarded-For", "X-Request-ID", "Authorization":
         is_raw = tour.random.random() < 0.5
-        page = _Page(tour, render, ignore=["Authorization"])
+        page = Page(tour, render, ignore=["Authorization"])
         for number, worker in enumerate([tour.here, tour.here, tour.there]):
             tour.expect(page.on(worker, {name: f"192.0.2.{number}"}, name).text, f"192.0.2.{number}")
 
@@ -142,7 +142,7 @@ def a_private_or_failed_page_is_not_stored(tour):
 
 def a_page_ends_with_each_result_that_it_shows(tour):
     price = tour.cached(ttl=2, tags=[tour.key])
-    page = _Page(tour, lambda service, _: price(1)(service), stale_ttl="1h")
+    page = Page(tour, lambda service, _: price(1)(service), stale_ttl="1h")
     page.on(tour.here)
     changes = price.invalidate(1), price.refresh(1), price.cache_clear(), node.invalidate_tags(tour.key)
     for number, change in enumerate(changes):
@@ -168,15 +168,8 @@ def a_page_ends_with_a_result_that_a_hook_has_read(tour):
 
 
 def a_page_ends_with_each_row_of_a_batch(tour):
-    def query(ids):
-        return dict.fromkeys(ids, tour.database.row)
-
-    async def aquery(ids):
-        return query(ids)
-
-    options = {"ttl": "1h", "key": f"{tour.key}:{{}}"}
-    rows = in_each_worker(lambda service: service.node.cached_many(**options)(aquery if tour.is_async else query))
-    page = _Page(tour, lambda service, _: rows([1, 2])(service))
+    rows = tour.cached_many()
+    page = Page(tour, lambda service, _: rows([1, 2])(service))
     page.on(tour.here)
     tour.database.row = "new"
     for item, right in (2, {1: "old", 2: "new"}), (1, {1: "new", 2: "new"}):
@@ -186,7 +179,7 @@ def a_page_ends_with_each_row_of_a_batch(tour):
 
 def a_page_of_an_unstored_result_is_not_stored(tour):
     price = tour.cached(cache_if=lambda _: False)
-    page = _Page(tour, lambda service, _: price(1)(service))
+    page = Page(tour, lambda service, _: price(1)(service))
     for tour.database.row in "old", "new":
         tour.expect(page.on(tour.here).text, tour.database.row)
 
@@ -199,10 +192,60 @@ def the_tags_of_a_page_count_from_the_start_of_its_request(tour):
         return tour.database.aquery() if tour.is_async else tour.database.query()
 
     tour.database.takes = 0.5
-    page = _Page(tour, lambda *_: rows[-1], before=read_slowly, tags=[tour.key])
+    page = Page(tour, lambda *_: rows[-1], before=read_slowly, tags=[tour.key])
     running = tour.meanwhile(page.on, tour.here)
     sleep(SPREAD_S)
     tour.database.row = "new"
     tour.there.post(node.invalidate_tags(tour.key))
     running.result()
     tour.expect(page.on(tour.there).text, "new")
+
+
+def a_page_is_not_shared_across_a_cookie_that_it_reads_or_names(tour):
+    page = Page(tour, lambda _, request: request.cookies["_ga"])
+    for number, worker in enumerate([tour.here, tour.here, tour.there]):
+        tour.expect(page.on(worker, {"Cookie": f"_ga={number}"}).text, str(number))
+    visitors = [({"Cookie": f"_fbp={number}"}, "named") for number in range(2)] + _two_users_by("X-Real-IP")
+    _expect_own_pages(tour, _showing_the_row(tour, vary=["_fbp", "X-Real-IP"], version=2), visitors)
+
+
+def a_page_for_all_users_is_not_stored_if_it_reads_the_user(tour):
+    def greet(_, request):
+        return request.headers["Authorization"] if tour.is_async else flask.session["user"]
+
+    ignore = ["Cookie", "Authorization", "X-Session-Of"]
+    personal = Page(tour, greet, ignore=ignore)
+    common = _showing_the_row(tour, ignore=ignore)
+    for worker, user in (tour.here, "ada"), (tour.there, "bob"):
+        tour.expect(personal.on(worker, {"Authorization": user, "X-Session-Of": user}).text, user)
+        tour.expect(common.on(worker, {"Authorization": user, "Cookie": f"id={user}"}, "common").is_hit, user == "bob")
+
+
+def a_hit_has_the_headers_of_its_page_and_version(tour):
+    page = _showing_the_row(tour)
+    page.headers = {"X-Shop": "tea", "Cache-Control": "max-age=5", "ETag": '"own"'}
+    page.on(tour.here)
+    tour.database.row = "new"
+    sleep(2)
+    hit = page.on(tour.there, {"If-None-Match": '"other"'})
+    tour.expect((hit.text, hit.headers["age"]), ("old", "2"))
+    tour.expect({name: hit.headers[name.lower()] for name in page.headers}, page.headers)
+    tour.expect(page.on(tour.there, method="POST").text, "new")
+    tour.expect(_showing_the_row(tour, version=2).on(tour.there).text, "new")
+
+
+def a_page_ends_when_its_result_turns_stale_or_changes_meanwhile(tour):
+    price = tour.cached(ttl=1, stale_ttl="1h", background=False)
+    page = Page(tour, lambda service, _: price(1)(service))
+    for row, right in ("old", "old"), (ConnectionError(), "old"), ("new", "new"):
+        tour.database.row = row
+        tour.expect(page.on(tour.here).text, right)
+        sleep(1.4)
+    page = Page(tour, lambda service, _: tour.node.get_or_set(tour.key, tour.query)(service), version=2)
+    tour.database.takes = 0.5
+    running = tour.meanwhile(page.on, tour.here)
+    sleep(SPREAD_S)
+    for tour.database.row in "newer", "newest":
+        tour.there.post(node.delete(tour.key))
+        running.result()
+        tour.expect(page.on(tour.there).text, tour.database.row)

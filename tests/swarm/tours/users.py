@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from time import sleep
+from time import sleep, time
 
 import limits
 
@@ -13,7 +13,7 @@ from tests.swarm.tours.guide import SPREAD_S, in_each_worker, node, sessions
 
 
 def a_session_lasts_as_long_as_it_is_used(tour):
-    brief = in_each_worker(lambda service: Sessions(service.node, ttl=2, name=tour.key))
+    brief = _sessions_named(tour.key, ttl=2)
     read = brief.aget if tour.is_async else brief.get
     token = tour.here.task(brief.log_in("ada"))
     remembered = tour.here.task(brief.log_in("ada", ttl="1h"))
@@ -43,40 +43,32 @@ def a_log_out_ends_only_the_sessions_that_it_names(tour):
     tour.expect(are_valid(), [False, False, False, True, True])
 
 
-def _holding(tour, seconds, **options):
-    def hold(service):
-        with service.node.lock(tour.key, **options):
-            sleep(seconds)
-
-    return hold
-
-
 def a_caller_waits_for_a_lock_until_its_timeout(tour):
-    holder = tour.meanwhile(tour.here.task, _holding(tour, 3, ttl=1, renew=True))
+    holder = tour.meanwhile(tour.here.task, tour.holding(3, ttl=1, renew=True))
     sleep(SPREAD_S)
     with tour.takes(least=1.9, most=2.2), tour.raises(LockError):
-        tour.there.task(_holding(tour, 0, timeout=2))
+        tour.there.task(tour.holding(0, timeout=2))
     with tour.takes(most=1.3):
-        tour.there.task(_holding(tour, 0, timeout=5))
+        tour.there.task(tour.holding(0, timeout=5))
     holder.result()
 
 
 def a_late_holder_leaves_the_lock_to_its_successor(tour):
-    late = tour.meanwhile(tour.here.task, _holding(tour, 1.7, ttl=1))
+    late = tour.meanwhile(tour.here.task, tour.holding(1.7, ttl=1))
     sleep(1.4)
-    successor = tour.meanwhile(tour.random.choice([tour.here, tour.there]).task, _holding(tour, 1, timeout=0))
+    successor = tour.meanwhile(tour.random.choice([tour.here, tour.there]).task, tour.holding(1, timeout=0))
     with tour.raises(LockNotOwnedError):
         late.result()
     with tour.raises(LockError):
-        tour.here.task(_holding(tour, 0, timeout=0))
+        tour.here.task(tour.holding(0, timeout=0))
     successor.result()
 
 
 def a_lock_is_free_after_an_error_in_its_block(tour):
     with tour.raises(TypeError):
-        tour.here.task(_holding(tour, "no number", ttl=30, renew=True))
+        tour.here.task(tour.holding("no number", ttl=30, renew=True))
     with tour.takes(most=SPREAD_S):
-        tour.there.task(_holding(tour, 0, timeout=1))
+        tour.there.task(tour.holding(0, timeout=1))
 
 
 def a_code_has_one_winner_in_each_ttl(tour):
@@ -116,3 +108,66 @@ def a_rate_limit_admits_at_most_its_slack_more(tour):
         admitted += worker.task(lambda service: sum(hit(service) for _ in range(4)))
         sleep(SPREAD_S)
     tour.expect(admitted, min(max(admitted, 40), 40 * (1 + slack)))
+
+
+def each_change_of_a_session_waits_without_the_middleware(tour):
+    own, other = (tour.twin(_sessions_named(name)) for name in (tour.key, f"{tour.key}s"))
+    elsewhere = tour.here.task(other.log_in(7))
+    for is_everywhere in False, True:
+        token = tour.here.task(own.log_in(7, {"cart": 0}))
+        tour.expect(tour.there.task(own.get(token)), {"user": 7, "cart": 0})
+        tour.here.task(own.save(token, {"user": 7, "theme": "dark"}))
+        tour.expect(tour.there.task(own.get(token)), {"user": 7, "theme": "dark"})
+        tour.here.task(own.log_out_everywhere(7) if is_everywhere else own.log_out(token))
+        tour.expect(tour.there.task(own.get(token)), None)
+        with tour.raises(SessionEnded):
+            tour.there.task(own.save(token, {"user": 7}))
+    tour.expect([tour.there.task(own.get(token)) for token in (elsewhere, None, "")], [None] * 3)
+    tour.expect(tour.there.task(other.get(elsewhere)), {"user": 7})
+
+
+def _sessions_named(name, ttl=60):
+    return in_each_worker(lambda service: Sessions(service.node, ttl=ttl, name=name))
+
+
+def a_remembered_session_slides_by_its_own_ttl(tour):
+    brief = tour.twin(_sessions_named(tour.key, ttl=0.5))
+    token = tour.here.post(brief.log_in("ada", ttl=2))
+    tour.there.post(brief.log_in("ada"))
+    for use in brief.get(token), brief.save(token, {"user": "ada"}):
+        sleep(1.6)
+        tour.there.post(use)
+    for seconds, right in (1.6, {"user": "ada"}), (2.4, None):
+        sleep(seconds)
+        tour.expect(tour.here.get(brief.get(token)), right)
+
+
+def a_delete_frees_a_lock_and_no_renewal_takes_it_back(tour):
+    holder = tour.meanwhile(tour.here.task, tour.holding(1.5, ttl=1, renew=True))
+    sleep(SPREAD_S)
+    tour.there.post(node.delete(tour.key))
+    first = tour.there.task(tour.holding(3, timeout=0))
+    with tour.raises(LockNotOwnedError):
+        holder.result()
+    tour.expect(tour.here.task(tour.holding(0, timeout=1)) > first)
+
+
+def a_rate_limit_counts_costs_for_each_client_and_window(tour):
+    strategy = tour.random.choice(["fixed-window", "sliding-window-counter"])
+    slack = tour.random.choice([0, 0.25])  # a small limit gets none
+
+    def make(service):
+        scheme, package = ("async+crdtcache://", limits.aio) if tour.is_async else ("crdtcache://", limits)
+        storage = limits.storage.storage_from_string(scheme, node=service.node, slack=slack)
+        return package.strategies.STRATEGIES[strategy](storage)
+
+    def is_admitted(worker, client):
+        sleep(0.15)
+        return worker.get(limiter.hit(limits.parse("4 per 2 seconds"), tour.key, client, cost=2))
+
+    limiter = in_each_worker(make)
+    sleep(-time() % 2)  # a window begins
+    tour.expect([is_admitted(worker, "ada") for worker in (tour.here, tour.there, tour.here)], [True, True, False])
+    tour.expect(is_admitted(tour.there, "bob"))
+    sleep(4)
+    tour.expect(is_admitted(tour.there, "ada"))
