@@ -44,7 +44,7 @@ class Apps:
             flask.request.environ[WORK]()
             return ""
 
-        @app.post("/stream")
+        @app.route("/stream", methods=_METHODS)
         def stream():
             return _parts_around(flask.request.environ[WORK])
 
@@ -69,7 +69,7 @@ class Apps:
         async def work(request: fastapi.Request):
             await request.scope[WORK]()
 
-        @app.post("/stream")
+        @app.api_route("/stream", methods=_METHODS)
         async def stream(request: fastapi.Request):
             return StreamingResponse(_aparts_around(request.scope[WORK]))
 

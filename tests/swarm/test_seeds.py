@@ -44,6 +44,9 @@ HINTS = {
     "slow-host-does-not-catch-up": 47,
     "survivor-evicts-sessions": 374,
     "key-gc-forgets-tags": 11,
+    "other-region-ends-lock": 80,
+    "choked-link-unnoticed": 87,
+    "key-gc-forgets-absent-host": 71,
 }
 
 

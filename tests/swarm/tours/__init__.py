@@ -26,6 +26,8 @@ from tests.swarm.tours import (
     outages,
     pages,
     regions,
+    routes,
+    runs,
     users,
 )
 from tests.swarm.tours.needs import NEEDS, PROGRAMMES
@@ -41,7 +43,7 @@ def _scripts(*modules: ModuleType) -> dict:
     }
 
 
-CALM = _scripts(adapters, calls, entries, functions, middleware, pages, users)
+CALM = _scripts(adapters, calls, entries, functions, middleware, pages, routes, runs, users)
 DRILLS = {
     name: each for name, each in _scripts(drills, full_caches, ordeals, outages, regions).items() if name in NEEDS
 }

@@ -8,6 +8,7 @@ from time import sleep
 from django.core.cache import caches
 
 from tests.swarm.tours import backends
+from tests.swarm.tours.guide import SPREAD_S, Remote
 
 
 def the_clear_of_an_adapter_waits_and_spares_other_prefixes(tour):
@@ -70,3 +71,47 @@ def one_process_creates_a_value_of_dogpile(tour):
     tour.database.takes = 0.5
     calls = [tour.meanwhile(worker.task, create) for worker in (tour.here, tour.there)]
     tour.expect(([call.result() for call in calls], tour.database.queries), (["old"] * 2, 1))
+
+
+def a_value_that_is_stored_unchanged_undoes_no_change(tour):
+    cache = backends.of_flask(tour.key)
+
+    def backend_of(service):
+        return caches["default"] if tour.set_up.django else cache.of(service)
+
+    def save_again(service):
+        found = backend_of(service).get(tour.key)
+        sleep(0.2)
+        backend_of(service).set(tour.key, found, 60)
+
+    backend = Remote(backend_of)
+    tour.here.post(backend.set(tour.key, "old", 60))
+    saving = tour.meanwhile(tour.here.task, save_again)
+    sleep(0.1999)  # so the change is still on its way
+    tour.there.task(backend.set(tour.key, "new", 60))
+    saving.result()
+    sleep(SPREAD_S)
+    tour.expect(tour.at_once(backend.get(tour.key), 2), ["new"] * 2)
+
+
+def each_removal_of_an_adapter_waits_without_the_middleware(tour):
+    cache = backends.of_the_framework(tour, tour.key)
+    removals = [cache.delete("key"), cache.delete_many(["key"] if tour.set_up.django else "key")]
+    if tour.set_up.django:
+        removals += [cache.set("key", 1, 0), cache.set_many({"key": 1}, 0), cache.touch("key", 0)]
+        removals.append(cache.delete_pattern("k?y"))
+    tour.here.post(cache.set("keys", "kept"))
+    for removal in removals:
+        tour.here.post(cache.set("key", "old"))
+        tour.expect(tour.there.get(cache.get("key")), "old")
+        tour.here.task(removal)
+        tour.expect([tour.there.get(cache.get(key)) for key in ("key", "keys")], [None, "kept"])
+
+
+def all_callers_of_an_adapter_agree_on_the_first_value(tour):
+    cache = backends.of_the_framework(tour, tour.key)
+    for value in 0, 1, "text":
+        tour.expect(sum(tour.at_once(cache.add(f"added-{value}", value))), 1)
+    if tour.set_up.django:
+        calls = [tour.meanwhile(each.task, cache.get_or_set("code", each.host)) for each in (tour.here, tour.there)]
+        tour.expect(calls[0].result(), calls[1].result())

@@ -97,3 +97,27 @@ def a_stream_waits_for_its_writes(tour):
 def a_ready_worker_passes_its_probe(tour):
     tour.expect(tour.here.task(lambda service: web.fetch(service.apps.flask, "/readyz")).status, 200)
     tour.expect(tour.there.task(lambda service: web.afetch(service.apps.fastapi, "/readyz")).status, 200)
+
+
+def a_get_waits_for_a_result_that_replaces_another(tour):
+    rate = tour.cached(ttl=1, stale_ttl="1h", background=False)
+    tour.here.post(rate(1))
+    sleep(1.3)
+    for row, change in enumerate([rate(1), rate.refresh(1)]):
+        tour.database.row = row
+        tour.here.get(change)
+        tour.expect(tour.there.get(node.get(f"{tour.key}:1")), row)
+    for removal in rate.invalidate(1), rate.cache_clear(), tour.twin(tour.namespace()).clear():
+        tour.there.post(rate(1))
+        tour.here.get(removal)
+        tour.expect(tour.there.get(node.get(f"{tour.key}:1")), None)
+
+
+def a_get_waits_for_an_awaited_write_and_for_one_of_its_stream(tour):
+    cache = tour.node
+    key = tour.key
+    steps = [(cache.add(key, 1), 1), (cache.incr(key), 2), (cache.delete(key), None), (cache.setdefault(key, 3), 3)]
+    steps += [(cache.expire(key, 0), None), (cache.set(key, 4, tags=[key]), 4), (cache.invalidate_tags(key), None)]
+    for write, right in steps:
+        tour.here.request("GET", write, tour.random.choice(["/work", "/stream"]))
+        tour.expect(tour.there.get(node.get(key)), right)

@@ -1,4 +1,4 @@
-"""Drills in which a worker loses its replica, or a source fails for long (docs/waiting.md, workers.md, refresh.md)."""
+"""Drills in which a replica, a source or a clock fails (docs/waiting.md, workers.md, refresh.md)."""
 
 from __future__ import annotations
 
@@ -87,3 +87,15 @@ def a_failing_source_is_asked_ever_more_rarely(tour):
         for seconds, queries in (0.7 * pause, 0), (0.35 * pause, 1):
             sleep(seconds)
             tour.expect((tour.here.get(rate(1)), tour.database.queries), ("old", queries))
+
+
+@after(drills.partition_ttl_stops_waiting_for_a_member_that_has_ended)
+def a_clock_that_is_a_little_behind_reorders_no_writes_and_no_holders(tour):
+    tour.fault("skew", tour.there.host, 6, by=-0.4)
+    sleep(2)
+    for change, right in (node.set("value", "new"), "new"), (node.delete("value"), None):
+        tour.here.post(node.set("value", "old"))
+        tour.there.post(change)
+        tour.expect(tour.here.get(node.get("value")), right)
+    first = tour.here.task(tour.holding(0))
+    tour.expect(tour.there.task(tour.holding(0, timeout=1)) > first)

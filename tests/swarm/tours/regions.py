@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from time import sleep
+from unittest import mock
 
 from crdtcache import LockError
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.testing.engine import network
 from tests.swarm.tours import backends
 from tests.swarm.tours.guide import NOTICED_S, SPREAD_S, in_each_worker, node, sessions
 from tests.swarm.tours.needs import after, on
@@ -116,12 +118,14 @@ def changes_overtake_the_backlog_of_a_thin_link(tour):
     tour.expect(abroad.get(node.get("replaced")) == new)
 
 
-@on(2, "eu", preset=False, one_copy_per_host=False)
+@on(2, "eu")
+@mock.patch.object(network, "_CHOKED_BYTES", 1_200)  # so that the handshake of the production set-up passes
 def a_revoked_value_ends_behind_a_link_that_passes_only_small_packets(tour):
     role = tour.cached(partition_ttl=1)
     users = range(40)
     for user in users:
         tour.there.post(role(user))
+    sleep(3)  # values from just before a fault are distrusted in any case
     tour.fault("choke", tour.there.host, 16)
     tour.database.row = "new"
     tour.here.task(node.set(f"{tour.key}-large", tour.random.randbytes(2_000)))
