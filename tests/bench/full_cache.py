@@ -10,13 +10,15 @@ caches first get the rows in a random order of last use. Redis evicts by LFU, wh
 from __future__ import annotations
 
 import argparse
+import os
 import random
 import secrets
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import accumulate
+from pathlib import Path
 
 import psutil
 
@@ -74,6 +76,13 @@ def _cpu_ms(get, keys: list[str], server_pid: int) -> float:
     return 1_000 * (time.process_time() + sum(server.cpu_times()[:2]) - before) / hits
 
 
+def _leave_page_cache(folder: str) -> None:
+    for path in Path(folder).rglob("*"):
+        with suppress(OSError), path.open("rb") as file:  # the replica may just have removed it
+            os.fsync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, float]:
     node = connect(
         f"crdtcache://:{secrets.token_urlsafe(32)}@127.0.0.1:{free_port()}/bench?preset=production&path={folder}",
@@ -108,8 +117,9 @@ def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, 
         print(f"The replica wrote {wear:.1f} bytes to its disk for each byte stored.\n")
         loads = workload.loads_for_100_reads(read, write)
         early = (f"row:{row}" for row in dict.fromkeys(workload.reads[:10_000]))
-        # `peek` brings back the values that the page cache has.
+        _leave_page_cache(folder)  # or `peek` would bring the values back
         on_disk = [key for key in early if node.peek(key) is None]
+        _leave_page_cache(folder)
         cpu_ms = _cpu_ms(node.fetch, on_disk, replica.pid)
     replica.terminate()
     replica.wait(60)
