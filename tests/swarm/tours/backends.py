@@ -23,7 +23,7 @@ def of_flask(prefix, secret="swarm", **options):
 
 
 def of_django(tour, prefix, **options):
-    return tour.twin(in_each_worker(lambda _: CrdtCache("", {"OPTIONS": {"NAMESPACE": prefix, **options}})))
+    return tour.awaiting(in_each_worker(lambda _: CrdtCache("", {"OPTIONS": {"NAMESPACE": prefix, **options}})))
 
 
 def of_dogpile(**options):

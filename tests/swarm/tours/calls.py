@@ -8,7 +8,7 @@ from tests.swarm.tours.guide import SPREAD_S, node
 
 
 def _stores(tour):
-    return tour.node, tour.twin(tour.namespace(ttl="1h"))
+    return tour.node, tour.awaiting(tour.namespace(ttl="1h"))
 
 
 def _each_write(tour, store, **ttl):
@@ -31,7 +31,7 @@ def _each_write(tour, store, **ttl):
 
 
 def each_kind_of_write_has_its_ttl_or_that_of_its_namespace(tour):
-    choices = [(store, {"ttl": 2}) for store in _stores(tour)] + [(tour.twin(tour.namespace(ttl=2)), {})]
+    choices = [(store, {"ttl": 2}) for store in _stores(tour)] + [(tour.awaiting(tour.namespace(ttl=2)), {})]
     for store, ttl in choices:
         writes = _each_write(tour, store, **ttl)
         for write in writes.values():
@@ -50,10 +50,10 @@ def each_kind_of_read_misses_a_value_that_has_ended(tour):
             found += [store.get(key), store.peek(key), store.fetch(key), store.get_many([key]), key in store]
         return [bool(each) for each in (*found, list(carts.of(service).items()))]
 
-    twin = tour.twin(carts)
-    endings = twin.delete("ada"), twin.clear(), twin.touch("ada", 0.1), carts.expire("ada", 0), carts.pop("ada")
+    store = tour.awaiting(carts)
+    endings = store.delete("ada"), store.clear(), store.touch("ada", 0.1), carts.expire("ada", 0), carts.pop("ada")
     for ending in *endings, carts.delete_many(["ada"]), tour.node.invalidate_tags(tour.key):
-        tour.here.post(twin.set("ada", 1, tags=[f"{tour.key}-first", tour.key, f"{tour.key}-last"]))
+        tour.here.post(store.set("ada", 1, tags=[f"{tour.key}-first", tour.key, f"{tour.key}-last"]))
         tour.expect(tour.there.task(reads), [True] * 11)
         tour.here.post(ending)
         sleep(0.4)
@@ -81,7 +81,7 @@ def the_conditions_of_a_set_hold_across_hosts(tour):
 
 
 def no_read_extends_a_deadline_or_shortens_an_entry(tour):
-    carts = tour.twin(tour.namespace(ttl=2, sliding=True))
+    carts = tour.awaiting(tour.namespace(ttl=2, sliding=True))
     sliding = ["fetched", "default", "loaded", "touched"]
     ending = ["deadline", "expired", "kept", "through the node"]
     writes = [carts.set_many(dict.fromkeys(sliding + ending, 1)), carts.set("long", 1, 60), carts.expire("expired", 2)]
@@ -99,7 +99,7 @@ def no_read_extends_a_deadline_or_shortens_an_entry(tour):
 
 
 def a_loader_has_the_options_of_its_namespace(tour):
-    load = tour.twin(tour.namespace(ttl=2, negative_ttl=0.5, stale_ttl=60, loader=tour.query)).get_or_set(1)
+    load = tour.awaiting(tour.namespace(ttl=2, negative_ttl=0.5, stale_ttl=60, loader=tour.query)).get_or_set(1)
     for row, right in (None, None), ("old", "old"), ("new", "old"), ("new", "old"), (ConnectionError(), "old"):
         tour.database.row = row
         tour.expect(tour.random.choice([tour.here, tour.there]).post(load), right)
@@ -131,7 +131,7 @@ def an_eviction_deletes_nothing(tour):
     tour.here.post(carts.set("ada", 1))
     for eviction in carts.evict("ada"), carts.clear(local=True):
         tour.there.post(eviction)
-        tour.expect(tour.at_once(tour.twin(carts).fetch("ada"), 2), [1, 1])
+        tour.expect(tour.at_once(tour.awaiting(carts).fetch("ada"), 2), [1, 1])
 
 
 def one_node_handles_an_event_with_the_scope_one(tour):

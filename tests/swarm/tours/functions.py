@@ -402,7 +402,7 @@ def a_result_from_a_lagging_one_ends_with_the_lag(tour):
 
     outer = in_each_worker(make)
     reads = outer(1), outer(2), tour.cached_many(source_lag=1)([2])
-    reads += (tour.twin(tour.namespace(source_lag=1)).get_or_set("3", tour.query),)
+    reads += (tour.awaiting(tour.namespace(source_lag=1)).get_or_set("3", tour.query),)
     tour.there.post(node.delete_many([f"{tour.key}:{item}" for item in (1, 2, 3)]))
     for row in "old", "new":
         tour.database.row = row

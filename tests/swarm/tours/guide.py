@@ -142,8 +142,8 @@ class Guide:
         self.key = f"tour-{self.random.getrandbits(32):08x}"
         self.database = Database()
         self.query = self.database.aquery if self.is_async else self.database.query
-        self.node = self.twin(node)
-        self.sessions = self.twin(sessions)
+        self.node = self.awaiting(node)
+        self.sessions = self.awaiting(sessions)
         self.here, self.there = map(self.worker_on, self.random.sample(["eu-1", "eu-2"], 2))
         self.checks: list[Check] = []
 
@@ -169,7 +169,7 @@ class Guide:
         query = self.database.aquery_many if self.is_async else self.database.query_many
         return in_each_worker(lambda service: service.node.cached_many(**options)(query))
 
-    def twin(self, remote: Remote) -> Remote:
+    def awaiting(self, remote: Remote) -> Remote:
         """`remote`, whose methods are the async ones in an async tour."""
         return _AsyncRemote(remote.of) if self.is_async else remote
 

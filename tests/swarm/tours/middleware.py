@@ -107,7 +107,7 @@ def a_get_waits_for_a_result_that_replaces_another(tour):
         tour.database.row = row
         tour.here.get(change)
         tour.expect(tour.there.get(node.get(f"{tour.key}:1")), row)
-    for removal in rate.invalidate(1), rate.cache_clear(), tour.twin(tour.namespace()).clear():
+    for removal in rate.invalidate(1), rate.cache_clear(), tour.awaiting(tour.namespace()).clear():
         tour.there.post(rate(1))
         tour.here.get(removal)
         tour.expect(tour.there.get(node.get(f"{tour.key}:1")), None)

@@ -49,14 +49,14 @@ def an_adapter_waits_for_its_replica_until_its_outage_timeout(tour):
     kinds = reads_with(OUTAGE_TIMEOUT=60), reads_with(OUTAGE_TIMEOUT=6), reads_with(RAISE_ON_OUTAGE=True)
     tour.fault("stall", tour.here.host, 27, process="replica")
     sleep(NOTICED_S)
-    patient, hasty, strict = ([tour.meanwhile(tour.here.task, read) for read in reads] for reads in kinds)
+    waiting, hasty, strict = ([tour.meanwhile(tour.here.task, read) for read in reads] for reads in kinds)
     strict.append(tour.meanwhile(tour.here.task, lambda service: django_cache.visit(service, tour.key)))
     with tour.takes(least=1, most=6.5):
         tour.expect(not any(read.result() for read in hasty))
     for read in strict:
         with tour.raises(NoAnswer):
             read.result()
-    tour.expect([read.result() for read in patient], [1] * len(patient))
+    tour.expect([read.result() for read in waiting], [1] * len(waiting))
 
 
 @after(drills.the_work_of_a_killed_worker_is_taken_over)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from time import sleep
-from unittest import mock
+
+import pytest
 
 from crdtcache import LockError
 from crdtcache.contrib.sessions import Sessions
@@ -118,8 +120,16 @@ def changes_overtake_the_backlog_of_a_thin_link(tour):
     tour.expect(abroad.get(node.get("replaced")) == new)
 
 
+@contextmanager
+def _with_room_for_a_handshake():
+    """That of the production set-up is too large for the usual choke, which then acts as a plain cut."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(network, "_CHOKED_BYTES", 1_200)
+        yield
+
+
 @on(2, "eu")
-@mock.patch.object(network, "_CHOKED_BYTES", 1_200)  # so that the handshake of the production set-up passes
+@_with_room_for_a_handshake()
 def a_revoked_value_ends_behind_a_link_that_passes_only_small_packets(tour):
     role = tour.cached(partition_ttl=1)
     users = range(40)
@@ -144,7 +154,7 @@ def partition_ttl_bounds_each_kind_of_read_and_spares_counters_and_pins(tour):
     roles = tour.cached_many(key=f"{tour.key}-roles:{{}}", partition_ttl=1)
     page = Page(tour, lambda service, _: role(2)(service))
     stores = [rights, *backends.each_with(tour, PARTITION_TTL=1)]
-    reads = [role(1), roles([1]), rights.get_many(["ada"]), rights.peek("ada"), tour.twin(rights).fetch("ada")]
+    reads = [role(1), roles([1]), rights.get_many(["ada"]), rights.peek("ada"), tour.awaiting(rights).fetch("ada")]
     reads += [store.get("ada") for store in stores]
 
     def are_old():
@@ -191,7 +201,7 @@ def the_changes_of_both_sides_merge_at_the_heal(tour):
             worker.post(change)
         sleep(SPREAD_S)
     for _ in range(4):
-        tour.expect(one.get(tour.twin(brief).get(used)), {"user": "eve"})
+        tour.expect(one.get(tour.awaiting(brief).get(used)), {"user": "eve"})
         sleep(4)
     right = {"extended": 1, "replaced": 2, "sum": 5, "revived": 1}
     for worker in one, other:

@@ -111,7 +111,7 @@ def a_rate_limit_admits_at_most_its_slack_more(tour):
 
 
 def each_change_of_a_session_waits_without_the_middleware(tour):
-    own, other = (tour.twin(_sessions_named(name)) for name in (tour.key, f"{tour.key}s"))
+    own, other = (tour.awaiting(_sessions_named(name)) for name in (tour.key, f"{tour.key}s"))
     elsewhere = tour.here.task(other.log_in(7))
     for is_everywhere in False, True:
         token = tour.here.task(own.log_in(7, {"cart": 0}))
@@ -131,7 +131,7 @@ def _sessions_named(name, ttl=60):
 
 
 def a_remembered_session_slides_by_its_own_ttl(tour):
-    brief = tour.twin(_sessions_named(tour.key, ttl=0.5))
+    brief = tour.awaiting(_sessions_named(tour.key, ttl=0.5))
     token = tour.here.post(brief.log_in("ada", ttl=2))
     tour.there.post(brief.log_in("ada"))
     for use in brief.get(token), brief.save(token, {"user": "ada"}):
