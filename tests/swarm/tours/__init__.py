@@ -19,13 +19,18 @@ from tests.swarm.tours import (
     calls,
     drills,
     entries,
+    fine_print,
     full_caches,
     functions,
     middleware,
     ordeals,
     outages,
     pages,
+    pairs,
+    recoveries,
     regions,
+    reports,
+    revocations,
     routes,
     runs,
     users,
@@ -43,10 +48,9 @@ def _scripts(*modules: ModuleType) -> dict:
     }
 
 
-CALM = _scripts(adapters, calls, entries, functions, middleware, pages, routes, runs, users)
-DRILLS = {
-    name: each for name, each in _scripts(drills, full_caches, ordeals, outages, regions).items() if name in NEEDS
-}
+CALM = _scripts(adapters, calls, entries, functions, middleware, pages, routes, runs, users, fine_print)
+_WITH_FAULTS = drills, full_caches, ordeals, outages, pairs, recoveries, regions, reports, revocations
+DRILLS = {name: each for name, each in _scripts(*_WITH_FAULTS).items() if name in NEEDS}
 TOURS = CALM | DRILLS
 
 

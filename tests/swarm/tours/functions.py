@@ -339,20 +339,10 @@ def a_batch_takes_the_options_of_a_single_result(tour):
 
 
 def a_result_inherits_the_tags_of_hits_and_misses(tour):
-    def outer_of(number, inner):
-        def make(service):
-            async def acall():
-                return await inner(service)
-
-            call = acall if tour.is_async else lambda: inner(service)
-            return service.node.cached(ttl="1h", key=f"{tour.key}-outer:{number}")(call)
-
-        return in_each_worker(make)()
-
     inners = [tour.cached(tags=lambda item: [tour.key])(1), tour.cached_many(tags=[tour.key])([2])]
     inners.append(tour.node.get_or_set(f"{tour.key}:3", tour.query, tags=[tour.key]))
-    inners.append(outer_of("middle", inners[0]))
-    outers = [outer_of(number, inner) for number, inner in enumerate(inners)]
+    inners.append(tour.built_from(inners[0], "middle"))
+    outers = [tour.built_from(inner, number) for number, inner in enumerate(inners)]
     for row, hits in enumerate([inners, [], []]):
         tour.database.row = row
         for inner in hits:

@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from copy import copy
 from functools import partial
 from random import Random
 from typing import Any
@@ -139,9 +140,7 @@ class Guide:
         self.random = Random(f"{simulation.seed} {name}")
         self._entry_point = self.random.choice(["django", "adjango"] if set_up.django else ["node", "async"])
         self.is_async = self._entry_point in ("async", "adjango")
-        self.key = f"tour-{self.random.getrandbits(32):08x}"
-        self.database = Database()
-        self.query = self.database.aquery if self.is_async else self.database.query
+        self._begin_afresh()
         self.node = self.awaiting(node)
         self.sessions = self.awaiting(sessions)
         self.here, self.there = map(self.worker_on, self.random.sample(["eu-1", "eu-2"], 2))
@@ -152,6 +151,22 @@ class Guide:
             script(self)
         except Exception:  # noqa: BLE001 - it is judged
             self._note(False, traceback.format_exc())
+
+    def side_by_side(self, *scripts: Callable[[Guide], None]) -> None:
+        """Lead other tours as a part of this one. Each has its workers, but a key and a database of its own."""
+        ends = []
+        for script in scripts:
+            part = copy(self)
+            part.random = Random(self.random.random())
+            part._begin_afresh()
+            ends.append(self.meanwhile(part.lead, script))
+        for end in ends:
+            end.result()
+
+    def _begin_afresh(self) -> None:
+        self.key = f"tour-{self.random.getrandbits(32):08x}"
+        self.database = Database()
+        self.query = self.database.aquery if self.is_async else self.database.query
 
     # ---- acting ---------------------------------------------------------------------------------------------------
 
@@ -168,6 +183,18 @@ class Guide:
         options = {"ttl": "1h", "key": f"{self.key}:{{}}", **options}
         query = self.database.aquery_many if self.is_async else self.database.query_many
         return in_each_worker(lambda service: service.node.cached_many(**options)(query))
+
+    def built_from(self, inner: Handler, name: object = "", **options: Any) -> Handler:
+        """A call of a cached function that returns the result of `inner`."""
+        options = {"ttl": "1h", "key": f"{self.key}-outer:{name}", **options}
+
+        def make(service: Any) -> Any:
+            async def acall() -> Any:
+                return await _awaited(inner, service)
+
+            return service.node.cached(**options)(acall if self.is_async else lambda: inner(service))
+
+        return in_each_worker(make)()
 
     def awaiting(self, remote: Remote) -> Remote:
         """`remote`, whose methods are the async ones in an async tour."""

@@ -99,3 +99,15 @@ def a_clock_that_is_a_little_behind_reorders_no_writes_and_no_holders(tour):
         tour.expect(tour.here.get(node.get("value")), right)
     first = tour.here.task(tour.holding(0))
     tour.expect(tour.there.task(tour.holding(0, timeout=1)) > first)
+
+
+@after(drills.a_delete_holds_although_its_whole_side_has_restarted)
+def a_job_with_large_values_keeps_the_pace_of_its_region(tour):
+    rows = tour.namespace(ttl="1h")
+    values = {number: tour.random.randbytes(25_000) for number in range(640)}  # twice what it may be ahead
+    tour.fault("throttle", tour.there.host, 5, by=4_000_000)
+    with tour.takes(least=1, most=6):
+        tour.here.task(rows.set_many(values))
+    tour.expect(tour.here.task(node.wait_replicated(to="region", timeout=10)).ok)
+    tour.expect(tour.there.task(lambda service: len(rows.of(service))), len(values))
+    tour.here.post(rows.clear())
