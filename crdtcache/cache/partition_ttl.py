@@ -49,7 +49,7 @@ def partition_ms(given: Seconds | None, name: str = "partition_ttl") -> int:
 class PartitionTtl:
     """Rejects the values that are too old to trust during a partition, and shortens the TTL of new ones.
 
-    Each method takes the caller's `limit_ms`, and does nothing if that is 0.
+    A method that takes the caller's `limit_ms` does nothing if that is 0.
     """
 
     def __init__(self, state: NodeState, converter: ArgumentConverter, reader: Reader) -> None:
@@ -98,8 +98,18 @@ class PartitionTtl:
         began_ms = stamp_ms(entry[AS_OF])
         if state.wall_ms() - written_ms < limit_ms:
             return False
-        is_untrusted = unreachable or any(start <= written_ms and began_ms <= end for start, end in periods)
+        is_untrusted = unreachable or self.was_cut(began_ms, written_ms)
         return bool(is_untrusted) and not self._is_counter(self._converter.as_key(key))
+
+    def was_cut(self, began_ms: float, ended_ms: float) -> bool:
+        """Whether an invalidation may have been missing between those times, because of a partition that has ended."""
+        _, periods = self._cuts()
+        return any(start <= ended_ms and began_ms <= end for start, end in periods)
+
+    def trusted_until_ms(self, entry: Entry, limit_ms: int) -> float:
+        """The Unix ms from which `entry` is rejected because it was made in a partition; usually infinite."""
+        written_ms = stamp_ms(entry[STAMP])
+        return written_ms + limit_ms if limit_ms and self.was_cut(stamp_ms(entry[AS_OF]), written_ms) else inf
 
     def must_reread(self, key: Any) -> bool:
         """Whether the entry that has passed `rejects` may have replaced an untrusted one that the caller found."""

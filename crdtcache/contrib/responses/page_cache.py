@@ -99,8 +99,7 @@ class PageCache:
         while page is not None and not _suits(page, key):
             key = key.with_inputs(page.inputs)
             page = None if visit.has_run else self._look_up(key, visit)
-        if not (visit.has_run or self._may_serve(page)):
-            page = None
+        page = self._screened(page, key, visit)
         if page is None and not (visit.status or visit.refusal):
             visit.render()
         return self._outcome(key, visit, page)
@@ -112,8 +111,7 @@ class PageCache:
         while page is not None and not _suits(page, key):
             key = key.with_inputs(page.inputs)
             page = None if visit.has_run else await self._alook_up(key, visit)
-        if not (visit.has_run or self._may_serve(page)):
-            page = None
+        page = self._screened(page, key, visit)
         if page is None and not (visit.status or visit.refusal):
             await visit.arender()
         return self._outcome(key, visit, page)
@@ -140,9 +138,18 @@ class PageCache:
         """Whether an error comes from the run or the tags of `visit`, and not from a run that it has waited for."""
         return visit.has_run or unless_failing(self._tags, visit) is None
 
-    def _may_serve(self, page: Page | None) -> bool:
-        """In a partition, a page must not stand in for a result whose `partition_ttl` applies."""
-        return page is not None and not (page.partition_ms and self._internals.partition.applies(page.partition_ms))
+    def _screened(self, page: Page | None, key: RequestKey, visit: Visit) -> Page | None:
+        """`page`, unless it would stand in for a result whose `partition_ttl` applies."""
+        if page is None or visit.has_run or not page.partition_ms:
+            return page
+        partition = self._internals.partition
+        if partition.applies(page.partition_ms):
+            return None
+        made_ms = page.made_s * 1_000
+        if partition.was_cut(made_ms, made_ms):
+            self._load.invalidate(self._digest(key, visit), key, visit)  # so that the next request stores a new one
+            return None
+        return page
 
     def _to_store(self, digest: str, key: RequestKey, visit: Visit) -> list[object] | None:
         """The stored form of the page that `visit` has rendered. None if it suits only that request."""

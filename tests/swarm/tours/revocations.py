@@ -22,7 +22,7 @@ def _reads_built_from(tour, inner, **options):
         return cached(lambda ids: dict.fromkeys(ids, inner(service)))
 
     shown = tour.built_from(inner, "shown", **options)
-    page = Page(tour, lambda service, _: shown(service), **options)
+    page = Page(tour, lambda service, _: shown(service))
     store = tour.namespace(ttl="1h", **options)
     batch = in_each_worker(make_batch)
     handlers = [

@@ -1,6 +1,7 @@
 """A cached page lasts only as long as the cached results that its request has read, and leaves them single flight."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -13,6 +14,7 @@ from fastapi.testclient import TestClient
 
 from crdtcache import ConfigError, Node
 from crdtcache.contrib.responses import cached_response, cached_view
+from crdtcache.core.partitions import Cuts
 from crdtcache.loading.functions import shown_results
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.system.followers.support import address_of, following, led
@@ -257,6 +259,30 @@ def test_a_page_does_not_stand_in_for_a_result_whose_partition_ttl_applies(monke
     assert statuses(web) == [MISS, HIT]
     monkeypatch.setattr("crdtcache.cache.partition_ttl.PartitionTtl.applies", lambda _, limit_ms: bool(limit_ms))
     assert statuses(web) == [MISS, MISS]
+
+
+def heal_a_partition(monkeypatch):
+    """All values so far count as made in a partition."""
+    healed = Cuts((), ((0, int(time.time() * 1_000) + 2),))
+    monkeypatch.setattr("crdtcache.cache.partition_ttl.PartitionTtl._cuts", lambda _: healed)
+    time.sleep(0.01)
+
+
+def test_a_page_from_a_partition_is_replaced_after_the_heal(monkeypatch):
+    shop = Shop(Node(), {"tea": 1}, partition_ttl=30)
+    web = site_with(shop.read, shop.cache)
+    assert statuses(web) == [MISS, HIT]
+    heal_a_partition(monkeypatch)
+    assert [*statuses(web), *statuses(web)] == [MISS, MISS, HIT, HIT]
+
+
+def test_a_later_page_expires_with_a_result_from_a_partition(monkeypatch):
+    shop = Shop(Node(), {"tea": 1}, partition_ttl=30)
+    shop.read()
+    heal_a_partition(monkeypatch)
+    assert statuses(site_with(shop.read, shop.cache)) == [MISS, HIT]
+    [page] = [key for key in shop.cache if str(key).startswith("response:")]
+    assert shop.cache.ttl(page) <= 30
 
 
 def test_the_hits_of_a_hook_stay_in_c():
