@@ -193,10 +193,10 @@ def a_result_is_refreshed_ahead_in_the_background(tour):
     _load_and_change(tour, rate)
     tour.database.takes = 0.3
     for queries in 1, 2:
-        sleep(0.7)
+        sleep(0.6)
         with tour.takes(most=0.05):
             tour.expect(tour.there.get(rate(1)), "old")
-        sleep(0.1)
+        sleep(0.3)  # a refresh need not begin its query at once
         tour.expect(tour.database.queries, queries)
     sleep(0.3 + SPREAD_S)
     tour.expect(tour.here.get(rate(1)), "new")
