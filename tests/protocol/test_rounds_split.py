@@ -8,7 +8,9 @@ from itertools import product
 
 import pytest
 
+from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import DEAD, STATE
+from crdtcache.core.full_cache import evicted_keys
 from crdtcache.core.map import forgetting
 from crdtcache.core.map.internal_keys import TAG
 from tests.protocol.test_rounds import FLAGS, OTHERS, SMALL, TUNING, Cluster
@@ -66,6 +68,17 @@ def test_keys_from_beyond_a_split_wait_for_their_user_if_it_returns_to_another_m
     monkeypatch.undo()
     world.heal()
     assert world.values("c", FLAGS) == 10
+
+
+def test_useless_trims_end_although_a_departure_keeps_moving(monkeypatch):
+    world = Cluster("ab")
+    monkeypatch.setattr(evicted_keys, "forget_unnamed", lambda *_: 0)  # all keys are in use
+    monkeypatch.setattr(evicted_keys.Rounds, "_low", lambda _, reading: reading.wall_ms << COUNTER_BITS)
+    world.stream("a", 400)
+    world.run(2_000)
+    rounds = world["a"].report.stats()["rounds"]
+    world.run(1_000)
+    assert world["a"].report.stats()["rounds"] == rounds > 0
 
 
 def test_a_round_that_a_disk_has_saved_is_not_carried_out_without_the_members():

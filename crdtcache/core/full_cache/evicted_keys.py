@@ -268,10 +268,11 @@ class Rounds:
             return
         room, ghosts = room_of(table.budget), table.budget.sizes[GHOST]
         low = self._low(reading)
-        if low != self._own_low:
+        older = bisect_right(stamps, low)
+        # The departure of a member that only others can reach keeps moving. That alone must not repeat a trim.
+        if older != bisect_right(stamps, self._own_low or 0):
             self._retained = RetainedKeys()
         self._own_low = low
-        older = bisect_right(stamps, low)
         kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
         has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
         trim = self._retained.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._retained_share(reading))
