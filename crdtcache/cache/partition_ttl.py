@@ -106,10 +106,19 @@ class PartitionTtl:
         _, periods = self._cuts()
         return any(start <= ended_ms and began_ms <= end for start, end in periods)
 
-    def trusted_until_ms(self, entry: Entry, limit_ms: int) -> float:
-        """The Unix ms from which `entry` is rejected because it was made in a partition; usually infinite."""
-        written_ms = stamp_ms(entry[STAMP])
-        return written_ms + limit_ms if limit_ms and self.was_cut(stamp_ms(entry[AS_OF]), written_ms) else inf
+    def trusted_until_ms(self, key: Any, stamp: int, limit_ms: int) -> float:
+        """The Unix ms from which the value of `key` with `stamp` is rejected because it was made in a partition.
+
+        That is usually infinite. A result or page that is built from the value must end then too.
+        """
+        if not (limit_ms and self._cuts().periods):
+            return inf
+        entry = self._entry_of(key)
+        began = stamp if entry is None else min(stamp, entry[AS_OF])  # the entry may have been replaced just now
+        if not self.was_cut(stamp_ms(began), stamp_ms(stamp)):
+            return inf
+        is_exempt = (entry is not None and is_pinned(entry)) or self._is_counter(self._converter.as_key(key))
+        return inf if is_exempt else stamp_ms(stamp) + limit_ms
 
     def must_reread(self, key: Any) -> bool:
         """Whether the entry that has passed `rejects` may have replaced an untrusted one that the caller found."""

@@ -13,7 +13,7 @@ from crdtcache.core.map.internal_keys import TAG, is_tag
 from crdtcache.values.tag_envelope import TagVersions, tag_versions_in
 
 PROVISIONAL: Final = TAG + "__provisional__"
-"""The tag of a result that expires early, because one of its parts was loaded within a `source_lag`.
+"""The tag of a result that expires early, because one of its parts was loaded within a `source_lag` or a partition.
 
 Nothing invalidates it. It tells a function that uses the result, in any process, to take over the expiry.
 """

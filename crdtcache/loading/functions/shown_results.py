@@ -89,6 +89,6 @@ class ShownResults:
             return False
         tags = lists.expanded(tag_versions_in(entry))
         run.learn(((cache.converter.as_key(key), entry[STAMP], entry[ORIGIN]), *tags))
-        trusted_ms = cache.partition.trusted_until_ms(entry, source.rule.partition_ms)
+        trusted_ms = cache.partition.trusted_until_ms(key, entry[STAMP], source.rule.partition_ms)
         run.until_ms = min(run.until_ms, source.due_ms(entry), trusted_ms)
         return VOID not in tags and run.until_ms > cache.now_ms()

@@ -115,6 +115,79 @@ def test_functions_serve_no_old_result_not_even_as_a_stale_one(cluster):
     assert max(node.ttl(f"one:{user}") for user in (1, 2, 3)) <= 2
 
 
+def cut(cluster):
+    cluster.cut("eu")
+    cluster.advance(1)
+    assert applies(cluster[0])
+
+
+def heal(cluster):
+    cluster.heal()
+    cluster.advance(8)
+    assert not applies(cluster[0])
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_results_from_after_the_heal_end_with_their_part_from_the_partition(cluster, is_noticed):
+    node = cluster[0]
+    database = {"role": "admin"}
+    role = node.cached(key="role", ttl="1h", partition_ttl=20)(lambda: database["role"])
+    rights = node.cached(key="rights", ttl="1h", partition_ttl=20)(lambda: [role()])
+    menu = node.cached(key="menu", ttl="1h", partition_ttl=20)(lambda: [rights()])
+    if not is_noticed:
+        role()
+    cut(cluster)
+    role()
+    heal(cluster)
+    database["role"] = "guest"
+    assert (rights(), menu()) == (["admin"], [["admin"]])
+    assert "menu" in node
+    cluster.advance(13)
+    assert menu() == [["guest"]]
+    assert node.ttl("menu") > 3_000
+
+
+def test_a_result_ends_with_an_awaited_part_whose_load_began_in_the_partition(cluster):
+    node = cluster[0]
+
+    async def join_after_the_heal():
+        has_begun = asyncio.Event()
+        may_end = asyncio.Event()
+
+        @node.cached(key="role", ttl="1h", partition_ttl=20)
+        async def role():
+            assert not has_begun.is_set()
+            has_begun.set()
+            await may_end.wait()
+            return "admin"
+
+        @node.cached(key="rights", ttl="1h", partition_ttl=20)
+        async def rights():
+            may_end.set()
+            return [await role()]
+
+        cut(cluster)
+        first = asyncio.create_task(role())
+        await has_begun.wait()
+        heal(cluster)
+        assert await rights() == [await first]
+
+    asyncio.run(join_after_the_heal())
+    assert 0 < node.ttl("rights") <= 20
+
+
+def test_a_pin_or_a_counter_from_a_partition_shortens_no_result(cluster):
+    node = cluster[0]
+    roles = roles_of(node)
+    cut(cluster)
+    roles.set("pinned", 1, pin=True)
+    roles.incr("count", 7)
+    heal(cluster)
+    total = node.cached(key="total", ttl="1h")(lambda: roles.get_or_set("pinned", 0) + roles.get_or_set("count", 0))
+    assert total() == 8
+    assert node.ttl("total") > 3_000
+
+
 def test_a_member_that_has_left_does_not_count(cluster):
     roles_of(cluster[0])
     cluster[1].close()
