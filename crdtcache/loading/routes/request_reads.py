@@ -9,7 +9,10 @@ from __future__ import annotations
 import functools
 from collections import Counter
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, Final
+
+from crdtcache.context_variables import assign, restore
 
 PARTS: Final = (
     *("method", "url", "full_path", "args", "query_params", "query_string"),
@@ -26,6 +29,10 @@ ALL_ATTRIBUTES: Final = "__dict__"
 """Stands for the name of an attribute if code has read them through `vars`."""
 
 _READS: Final = "_crdtcache_reads"
+
+#: The request or headers in which this thread is looking up one name. That lookup may use all of the object's data, as
+#: a cached property or a search does, which is no read of all. The reads of other threads still count meanwhile.
+_searched: Final[ContextVar[object]] = ContextVar("crdtcache_searched", default=None)
 
 
 class RequestReads:
@@ -73,13 +80,14 @@ def _counting(kind: Any) -> type:
             reads = uncounted_vars(request).get(_READS)
             if reads is None:
                 return getattr(kind, method)(request, name, *value)
-            if is_read and (name == ALL_ATTRIBUTES or not name.startswith("__")):
+            is_read_of_all = name == ALL_ATTRIBUTES and _searched.get() is not request
+            if is_read and (is_read_of_all or not name.startswith("__")):
                 reads[name] += 1
-            reads_of_all = reads[ALL_ATTRIBUTES]
+            token = assign(_searched, request)
             try:
                 return getattr(kind, method)(request, name, *value)
             finally:
-                reads[ALL_ATTRIBUTES] = reads_of_all  # a cached property or a setter uses the dict for one name
+                restore(_searched, token)
 
         return access
 
@@ -94,18 +102,18 @@ def _counting_headers(kind: Any) -> type:
         def read(headers: object, key: Any, *args: Any, **kwargs: Any) -> Any:
             reads = vars(headers).get(_READS, Counter())
             reads[str(key).lower().replace("_", "-")] += 1
-            iterations = reads[ALL_HEADERS]
+            token = assign(_searched, headers)
             try:
                 return getattr(kind, method)(headers, key, *args, **kwargs)
             finally:
-                reads[ALL_HEADERS] = iterations  # the method's own search does not count
+                restore(_searched, token)
 
         return read
 
     def attribute(headers: object, name: str) -> Any:
         # The object's own data is the source of all headers, whichever method has asked for it.
         own = kind.__getattribute__(headers, "__dict__")
-        if name in own and _READS in own:
+        if name in own and _READS in own and _searched.get() is not headers:
             own[_READS][ALL_HEADERS] += 1
         return kind.__getattribute__(headers, name)
 

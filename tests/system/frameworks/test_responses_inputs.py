@@ -1,6 +1,7 @@
 """A page is not shared across an input that it has read, and keeps the Cache-Control of its application."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated
 
 import flask
@@ -104,6 +105,30 @@ def test_the_address_of_the_connection_counts_if_it_is_read(ignore, expected):
 def test_the_dict_of_a_request_counts_for_its_address(read, ignore, expected):
     web = flask_app(cached_view(Node(), ignore=ignore)(lambda: str(read(flask.request)))).test_client()
     assert [web.get("/", environ_base={"REMOTE_ADDR": each}).headers["cache-status"] for each in "abab"] == expected
+
+
+def in_another_thread(read):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(read).result()
+
+
+def test_the_dict_of_a_request_counts_while_another_thread_reads_an_attribute():
+    class SlowRequest(flask.Request):
+        @property
+        def visitor(self):
+            return in_another_thread(lambda: vars(self)["remote_addr"])
+
+    app = flask_app(cached_view(Node())(lambda: flask.request.visitor))
+    app.request_class = SlowRequest
+    assert [app.test_client().get("/", environ_base={"REMOTE_ADDR": each}).text for each in "ab"] == ["a", "b"]
+
+
+def test_all_headers_count_while_another_thread_reads_one():
+    def read(request):
+        headers = request.headers
+        return headers.get("Host", type=lambda _: in_another_thread(lambda: list(headers)))
+
+    assert visits(reading(site_with, read), "X-Real-IP") == APART
 
 
 @pytest.mark.parametrize(
