@@ -1,6 +1,7 @@
 """The shell commands of the manual work with `CRDTCACHE_URL` alone, and print what their pages show."""
 
 import re
+import select
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,6 +17,8 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.slow
 
 MANUAL = [page for page in PAGES if page.startswith(("docs/", "README")) and page != "docs/changelog.md"]
+WATCH = "crdtcache watch user:"
+FORGET = "crdtcache forget 10.0.0.3"
 SHOP = """
 import time
 import crdtcache
@@ -78,8 +81,8 @@ def test_a_backup_of_a_running_service_is_restored_into_its_new_folder(shop):
 @pytest.mark.long
 def test_the_table_of_commands_works_from_top_to_bottom():
     table = re.findall(r"^\| `(crdtcache .*?)` ", section("docs/commands.md", "## Asking running nodes"), re.MULTILINE)
-    table.remove("crdtcache watch user:")  # it never ends
-    table.remove("crdtcache forget 10.0.0.3")  # it needs a host that has failed
+    table.remove(WATCH)  # it never ends, so it has a test of its own
+    table.remove(FORGET)  # its own test has a host that is off
     with short_folder() as folder:
         [host] = hosts(folder, "eu")
         with host.serving("import crdtcache; crdtcache.connect()['user:42'] = 'Grace'"):
@@ -88,6 +91,31 @@ def test_the_table_of_commands_works_from_top_to_bottom():
             assert printed["crdtcache keys user:"] == "user:42\n"
             assert "Grace" in printed["crdtcache get user:42"]
             assert host.attempt("crdtcache get user:42").returncode == 1
+
+
+def test_watch_prints_a_change():
+    with short_folder() as folder, ExitStack() as stack:
+        [host] = hosts(folder, "eu")
+        stack.enter_context(host.running("crdtcache serve"))
+        eventually(lambda: host.attempt("crdtcache status").returncode == 0)
+        watch = stack.enter_context(host.running(WATCH))
+
+        def has_seen_a_write():
+            host.attempt("crdtcache set user:7 Grace")
+            return select.select([watch.stdout], [], [], 0)[0]
+
+        eventually(has_seen_a_write)  # nothing tells when it has begun to listen
+        assert re.fullmatch(r"[\d:]+ set .*: user:7 = Grace\n", watch.stdout.readline())
+
+
+def test_forget_declares_a_host_gone_that_is_off():
+    with short_folder() as folder:
+        host, off = hosts(folder, "eu", "eu")
+        address = off.variables["CRDTCACHE_URL"].rpartition("listen=")[2]
+        with host.running("crdtcache serve"):
+            forget = FORGET.replace("10.0.0.3", address)
+            eventually(lambda: f"declared gone: {address}\n" in host.attempt(forget).stdout)
+            eventually(lambda: host.attempt("crdtcache status").returncode == 0)
 
 
 def test_each_call_of_init_makes_a_url(tmp_path):
