@@ -58,7 +58,8 @@ def search(coming: Iterable[Report], *, stops: bool, is_plain: bool) -> int:
         failure = report.failure
         if missed := report.tally.missed_keys.total():
             print(f"--seed {report.seed} misses {missed} of its keys needlessly", flush=True)
-            failure = failure or tally.excess_of_misses()
+        if stops and not failure:
+            failure = tally.excess_of_misses()
         if is_plain and not failure and len(reports) % _SEEDS_PER_REPEAT == 0:
             failure = difference_in_a_repeat(report)
         if failure:
@@ -69,11 +70,19 @@ def search(coming: Iterable[Report], *, stops: bool, is_plain: bool) -> int:
     print(tally)
     cpu_s = sum(report.cpu_s for report in reports) / len(reports)
     print(f"{failed} of {len(reports)} seeds from {reports[0].seed} failed; {cpu_s:.2f} s of CPU a seed")
-    lax = [subject for subject, rules in SUBJECTS.items() if tally.exempt_share(rules) > MOST_EXEMPT]
-    if lax and is_plain and len(reports) >= _SEEDS_FOR_SHARES:
-        print(f"more than {MOST_EXEMPT:.0%} of the checks on {' and '.join(lax)} were exempt")
-        return 1
-    return int(failed > 0)
+    faults = list(_faults_of_the_whole(tally, judges_shares=is_plain and len(reports) >= _SEEDS_FOR_SHARES))
+    for fault in faults:
+        print(f"the search as a whole breaks: {fault}")
+    return int(bool(failed or faults))
+
+
+def _faults_of_the_whole(tally: Tally, *, judges_shares: bool) -> Iterator[str]:
+    """One eviction can cost all keys of a seed. So the rate of the first few seeds says little."""
+    if excess := tally.excess_of_misses():
+        yield excess
+    for subject, rules in SUBJECTS.items():
+        if judges_shares and tally.exempt_share(rules) > MOST_EXEMPT:
+            yield f"at most {MOST_EXEMPT:.0%} of the checks on {subject} are exempt"
 
 
 def difference_in_a_repeat(report: Report) -> str:

@@ -59,7 +59,7 @@ class Tally:
         for rule, missed in self.missed_keys.items():
             expected = MOST_MISSES * self.rated_keys[rule]
             if missed > expected + 2 * sqrt(expected) + 3:
-                return f"{rule}\n  {missed} of {self.rated_keys[rule]} keys have missed needlessly so far"
+                return f"{rule}\n  {missed} of {self.rated_keys[rule]} keys have missed needlessly"
         return ""
 
     def exempt_share(self, rules: Iterable[str]) -> float:

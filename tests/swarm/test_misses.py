@@ -9,6 +9,7 @@ from crdtcache.native import extension
 from tests.swarm.history import Call
 from tests.swarm.plan import Plan, Request, SetUp
 from tests.swarm.running import Outcome, run
+from tests.swarm.searching import Report, search
 
 pytestmark = pytest.mark.slow
 needs_shared_memory = pytest.mark.skipif(
@@ -43,8 +44,7 @@ def test_a_reported_hit_or_the_copy_of_a_worker_keeps_the_value(crawled_at, shar
     assert [call.result for call in outcome.calls[-5:]] == ["v0"] * 5
 
 
-@needs_shared_memory
-def test_a_worker_that_never_reports_its_hits_in_shared_memory_is_found(monkeypatch):
+def never_report_shared_hits(monkeypatch):
     take_used = Follower.take_used
 
     def take_only_cached(follower):
@@ -53,7 +53,30 @@ def test_a_worker_that_never_reports_its_hits_in_shared_memory_is_found(monkeypa
         return take_used(follower)
 
     monkeypatch.setattr(Follower, "take_used", take_only_cached)
+
+
+@needs_shared_memory
+def test_a_worker_that_never_reports_its_hits_in_shared_memory_is_found(monkeypatch):
+    never_report_shared_hits(monkeypatch)
     assert hits_and_a_crawl(AFTER_THE_REPORT).tally().excess_of_misses().startswith("a value in use stays")
+
+
+@needs_shared_memory
+def test_a_search_bears_one_early_race_and_finds_a_loss_in_every_twentieth_seed(monkeypatch):
+    def report(crawled_at):
+        return Report(seed=0, cpu_s=0, failure="", tally=hits_and_a_crawl(crawled_at).tally())
+
+    def fails(reports, *, stops=False):
+        return search(reports, stops=stops, is_plain=False) == 1
+
+    clean = report(AFTER_THE_REPORT)
+    raced = report(BEFORE_THE_REPORT)
+    assert raced.tally.missed_keys.total() == 5
+    assert not fails([raced] + [clean] * 99)
+    never_report_shared_hits(monkeypatch)
+    planted = report(AFTER_THE_REPORT)
+    assert fails(([clean] * 19 + [planted]) * 5)
+    assert fails([planted] + [clean] * 99, stops=True)
 
 
 def loads_after_key_gc():
