@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from crdtcache.testing.engine.timeline import MS, SECOND
+from sim.checks.exemptions import delete_holds_until_ms
 from sim.checks.history import Call, Span, overlaps
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ __all__ = [
     "misdated",
     "misdated_share",
     "outlives",
+    "rules_out",
     "text_of",
 ]
 
@@ -194,9 +196,18 @@ def expiry_ms(world: Watched) -> int:
     return max([world.unix_ms + world.skew_ms, *reached[-2:-1]])
 
 
+def rules_out(world: Watched, version: tuple[int, int], delete: Write) -> bool:
+    """Whether a replica that covers `delete` must refuse that version, even without the tombstone (O3)."""
+    if not delete.had_seen(version):
+        return False
+    if not delete.applied_at:
+        return True  # only a follower's delete outlives all replicas that had it
+    return world.now / MS < delete_holds_until_ms(world.plan, delete.node, delete.applied_at / MS)
+
+
 def outlives(world: Watched, version: tuple[int, int], delete: Write) -> bool:
-    """Whether a write may return after a delete: the delete had not seen it, and was forgotten before it came."""
-    return not delete.had_seen(version) and not is_awaited(world, version, delete.key)
+    """Whether a write may return after a delete that does not rule it out, and was forgotten before it came."""
+    return not rules_out(world, version, delete) and not is_awaited(world, version, delete.key)
 
 
 def is_awaited(world: Watched, version: tuple[int, int], key: str) -> bool:

@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from crdtcache.testing.engine.clocks import CLOCK_FAULTS
 from sim.checks.history import Circumstances, Span, merged, overlaps
-from sim.engine.plan import Plan, skew_ms
+from sim.engine.plan import Fault, Plan, skew_ms
 
 __all__ = [
     "ENDS",
     "circumstances_of",
     "correct_skew_ms",
+    "delete_holds_until_ms",
     "is_isolated",
     "long_absences",
     "restored_apart_ms",
@@ -144,6 +145,45 @@ def is_isolated(plan: Plan, node: int, at_ms: float, now_ms: float) -> bool:
     plan = plan.but(faults=tuple(fault for fault in plan.faults if fault.kind not in (*CLOCK_FAULTS, "memory")))
     spans = (span for one in lives if one.node == node for other in lives for span in _together(plan, one, other))
     return not any(first + tuning.redial_ms + tuning.dial_timeout_ms <= at_ms <= last for first, last in spans)
+
+
+def delete_holds_until_ms(plan: Plan, node: int, at_ms: float) -> float:
+    """Until when a follower's delete, which `node` has first applied at `at_ms`, must beat the value that it names.
+
+    That is for ever, unless a whole side of a cut restarts without disks. The follower then repeats the delete (N4) to
+    replicas that know neither the other side nor its frontiers. They keep the tombstone for `gc_hold` (G1), and then
+    only a dot (O5). A later joiner inherits no dot, so it takes the value at the heal.
+    """
+    collected_ms = at_ms + plan.tuned().gc_hold_ms
+    for cut in plan.faults:
+        if cut.kind != "cut" or cut.start_ms > at_ms:
+            continue
+        side = _side(plan, cut, node)
+        if any(plan.machines[index].disk for index in side):
+            continue
+        joins = _joins_after_outage([life for life in _lives(plan) if life.node in side], at_ms)
+        if any(collected_ms < join_ms < cut.end_ms for join_ms in joins):
+            return cut.end_ms
+    return inf
+
+
+def _side(plan: Plan, cut: Fault, node: int) -> set[int]:
+    """The machines on the side of `node`. Empty unless `cut` parts each of them from all others."""
+    machines = {machine.index for machine in plan.machines}
+    parted = [{*pair} for pair in cut.pairs]
+    far = {other for other in machines if {node, other} in parted}
+    near = machines - far
+    is_split = far and all({one, other} in parted for one in near for other in far)
+    return near if is_split else set()
+
+
+def _joins_after_outage(lives: list[_Life], at_ms: float) -> list[float]:
+    """When processes join one that has started after `at_ms`, while none of `lives` was running."""
+    starts = sorted(life.begin_ms for life in lives if life.begin_ms > at_ms)
+    for number, start_ms in enumerate(starts):
+        if not any(life.begin_ms < start_ms < life.end_ms for life in lives):
+            return starts[number + 1 :]
+    return []
 
 
 def _outages(plan: Plan, mishaps: list[Span]) -> list[Span]:

@@ -24,7 +24,7 @@ from crdtcache.core.events import Change
 from crdtcache.core.map.internal_keys import named
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
-from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, text_of
+from sim.checks.base import Check, Watched, expiry_ms, is_awaited, misled, rules_out, text_of
 from sim.checks.exemptions import is_isolated
 from sim.checks.history import overlaps
 from sim.checks.loads import FreshLoads
@@ -56,6 +56,7 @@ class NoResurrection(Check):
     """I3: no replica that covers a delete shows a value that the delete had seen.
 
     For a key of which a replica had to drop a tombstone early (`unsafe_gc`), it must hold again at the end of the run.
+    The plan may exempt a follower's delete: see `exemptions.delete_holds_until_ms`.
     """
 
     name = "I3"
@@ -97,7 +98,7 @@ class NoResurrection(Check):
                 return
             if delete.version in self.world.oracle.waived:
                 continue
-            if delete.had_seen(version) and node.replica.map.context.covers(*delete.version):
+            if node.replica.map.context.covers(*delete.version) and rules_out(self.world, version, delete):
                 stored_now = node.replica.table.entries.get(key)
                 if stored_now is None or stored_now[:2] != version or stored_now[STATE] == DEAD:
                     return  # an event from a moment ago, which a later step of the same call has repaired

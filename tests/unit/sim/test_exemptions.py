@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from math import inf
 
 import pytest
 
 from sim.bugs import planted
 from sim.checks.clients import Clients
 from sim.checks.ending import Bounded, NothingLost, Quiet
-from sim.checks.exemptions import long_absences, settling_ms
+from sim.checks.exemptions import delete_holds_until_ms, long_absences, settling_ms
 from sim.checks.followers import Safe
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
-from sim.checks.safety import Covered, Expiry, Monotonic, Stamps
+from sim.checks.safety import Covered, Expiry, Monotonic, NoResurrection, Stamps
 from sim.checks.touches import Touched
 from sim.checks.upkeep import Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, Refetched
@@ -170,6 +171,74 @@ def test_a_lone_full_replica_must_beat_a_load_until_its_write_expires():
     plan = make("lone-writer", 0, nodes=2, calm_ms=4_000, ops=ops, count=0, **given)
     assert long_absences(plan)
     assert_found(plan, FreshLoads, "loads-ordered-by-their-end")
+
+
+DELETE_MS = 6_000
+HEAL_MS = 14_000
+
+
+def side_restarts(*, joins_ms=13_000, gc_hold_ms=2_000, disk="", ops=()):
+    """A job deletes a key behind a cut. The only replica of its side restarts, and another joins it at `joins_ms`."""
+    faults = [cut(((0, 1), (0, 2)), 2_000, HEAL_MS), Fault("crash", 6_200, 6_300, nodes=(1,))]
+    calls = [
+        Op(1_000_000, 0, "put", "k", "old"),
+        *(Op(at_ms * 1_000, 1, "get", "k", by=1) for at_ms in range(1_500, DELETE_MS, 500)),
+        Op(DELETE_MS * 1_000, 1, "delete", "k", by=1),
+        *ops,
+    ]
+    machines = {1: {"jobs": 1, "disk": disk}, 2: {"start_ms": joins_ms}}
+    given = {"faults": faults, "machines": machines, "tuning": {"gc_hold_ms": gc_hold_ms}}
+    return make("side-restarts", 0, nodes=3, calm_ms=HEAL_MS, ops=calls, count=0, **given)
+
+
+def test_a_followers_delete_is_exempt_only_if_its_side_has_lost_all_and_a_replica_joins_late():
+    plan = side_restarts()
+    split, crash = plan.faults
+    assert delete_holds_until_ms(plan, 1, DELETE_MS) == HEAL_MS
+    assert delete_holds_until_ms(plan, 0, DELETE_MS) == inf
+    assert delete_holds_until_ms(plan, 1, split.start_ms - 1) == inf
+    assert delete_holds_until_ms(plan, 1, crash.end_ms + 1) == inf
+    without_one_circumstance = [
+        side_restarts(gc_hold_ms=20_000),
+        side_restarts(disk="good"),
+        side_restarts(joins_ms=7_900),
+        side_restarts(joins_ms=HEAL_MS + 1),
+        plan.but(faults=(split,)),
+        plan.but(faults=(cut(((0, 1),), 2_000, HEAL_MS), crash)),
+    ]
+    for other in without_one_circumstance:
+        assert delete_holds_until_ms(other, 1, DELETE_MS) == inf
+
+
+@pytest.mark.long
+def test_a_late_joiner_needs_the_exemption_of_a_followers_delete(monkeypatch):
+    plans = [side_restarts().but(seed=seed) for seed in range(8)]
+    with monkeypatch.context() as strict:
+        strict.setattr("sim.checks.base.delete_holds_until_ms", lambda *_: inf)
+        plan = next(plan for plan in plans if run(plan, (NoResurrection,)).violation)
+    assert run(plan).violation is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("arguments", "bug"),
+    [
+        ({"gc_hold_ms": 20_000}, "g1-tombstones-forced-out"),
+        ({"joins_ms": 7_900}, "o5-no-dot-for-the-replaced"),
+    ],
+)
+def test_a_followers_delete_must_hold_although_its_side_restarts(arguments, bug):
+    assert_found(side_restarts(**arguments), NoResurrection, bug)
+
+
+@pytest.mark.long
+def test_a_later_delete_must_hold_although_a_followers_delete_is_exempt():
+    ops = [Op(15_000_000, 0, "put", "k", "new"), Op(17_000_000, 1, "delete", "k")]
+    ops += [Op(18_000_000, 0, "touch", "k", ttl_ms=60_000)]  # so n0 offers the value again at the second heal
+    plan = side_restarts(ops=ops)
+    plan = plan.but(faults=(*plan.faults, cut(((0, 1), (0, 2)), 16_500, 24_000)), calm_ms=24_000)
+    assert delete_holds_until_ms(plan, 1, DELETE_MS) == HEAL_MS
+    assert_found(plan, NoResurrection, "o3-off")
 
 
 def run_that_finds(plan, check, bug):
