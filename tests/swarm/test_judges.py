@@ -283,3 +283,11 @@ def test_a_deployed_host_must_have_a_log_out_as_soon_as_it_serves():
     deploy = Trouble("deploy", "eu-2", 3, 5.05)
     assert broken(calls, deploy) == ["a log-out is final"]
     assert not broken(calls, deploy, Trouble("cut", "eu-2", 4, 9))
+
+
+def test_a_cut_does_not_excuse_a_process_that_wavers_between_two_concurrent_writes():
+    writes = [call(1, 1, "put", "a", None), call(1, 2, "put", "b", None)]
+    reads = [call(at, 2, "get", "one", result=value) for at, value in enumerate("abab", start=2)]
+    cut = Trouble("cut", "eu-2", 1.005, 30)
+    assert broken(writes + reads, cut) == ["nodes converge"]
+    assert broken(writes + reads[1:3], cut) == []

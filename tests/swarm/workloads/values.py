@@ -71,7 +71,7 @@ def _of_a_hit(read, own, promises):
         holds = read.began <= extended + ttl + 1 + 2 * promises.clock_error(read.ended)
         yield Check("an entry expires", holds, (source, read))
     for write in named(own, "put", "delete", "clear"):
-        if promises.must_see(read, write) and not _may_miss(write, source, promises):
+        if _has_seen(read, write, own, promises) and not _may_miss(write, source, promises):
             yield Check("the later write wins", not promises.is_later(write, source), (source, write, read))
 
 
@@ -86,8 +86,18 @@ def _beside_other_hits(read, own, promises):
         if _follows_in_its_process(read, other, promises):
             is_older = promises.is_later(puts[other.result], puts[read.result])
             yield Check("a process reads no older value than before", not is_older, (other, read))
-        if promises.must_see(read, puts[other.result]) and promises.must_see(other, puts[read.result]):
+        if _has_seen(read, puts[other.result], own, promises) and _has_seen(other, puts[read.result], own, promises):
             yield Check("nodes converge", read.result == other.result, (other, read))
+
+
+def _has_seen(read, write, own, promises):
+    """Whether `write` has reached the process of `read`. No fault excuses a process that has returned it."""
+    if promises.must_see(read, write):
+        return True
+    if write.name != "put" or promises.clock_error(read.ended) > 1:
+        return False
+    hits = [hit for hit in answered(own, "get") if hit.result == write.args[1] and hit.ended < read.began]
+    return any(_follows_in_its_process(read, hit, promises) for hit in hits)
 
 
 def _follows_in_its_process(read, other, promises):
