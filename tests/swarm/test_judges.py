@@ -248,7 +248,7 @@ def test_the_middleware_confirms_a_plain_write_only_in_its_region(host, rules):
 def test_a_process_may_not_go_back_to_an_older_value_even_in_a_cut():
     reads = [call(at, 2, "get", "one", result=result) for at, result in [(2.1, "new"), (4, "old")]]
     found = broken([PUT, call(2, 1, "put", "new", None), *reads], Trouble("cut", "eu-2", 2.05, 9))
-    assert found == ["a process reads no older value than before"]
+    assert found == ["a process reads no older value than before", "nodes converge", "the later write wins"]
 
 
 @pytest.mark.parametrize(("place", "freed_at", "may_miss"), [("all", 21, True), ("all", 9, False), ("eu-1", 21, False)])
