@@ -291,3 +291,10 @@ def test_a_cut_does_not_excuse_a_process_that_wavers_between_two_concurrent_writ
     cut = Trouble("cut", "eu-2", 1.005, 30)
     assert broken(writes + reads, cut) == ["nodes converge"]
     assert broken(writes + reads[1:3], cut) == []
+
+
+@pytest.mark.parametrize(("place", "is_broken"), [("eu-2", True), ("all", False)])
+def test_a_restarted_process_reads_no_older_value_if_a_peer_has_kept_the_newer(place, is_broken):
+    reads = [call(at, 2, "get", "one", result=result) for at, result in [(3, "new"), (20, "old")]]
+    found = broken([PUT, call(2, 1, "put", "new", None), *reads], Trouble("crash", place, 5, 6))
+    assert ("a process reads no older value than before" in found) == is_broken

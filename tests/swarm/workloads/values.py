@@ -83,7 +83,9 @@ def _beside_other_hits(read, own, promises):
     for other in answered(own, "get"):
         if other is read or other.result not in puts:
             continue
-        if _follows_in_its_process(read, other, promises):
+        # The successor of a process is held to those of its values that must have outlived the restart.
+        inherits = _follows_in_its_place(read, other) and promises.must_see(read, puts[other.result])
+        if inherits or _follows_in_its_process(read, other, promises):
             is_older = promises.is_later(puts[other.result], puts[read.result])
             yield Check("a process reads no older value than before", not is_older, (other, read))
         if _has_seen(read, puts[other.result], own, promises) and _has_seen(other, puts[read.result], own, promises):
@@ -100,8 +102,12 @@ def _has_seen(read, write, own, promises):
     return any(_follows_in_its_process(read, hit, promises) for hit in hits)
 
 
+def _follows_in_its_place(read, other):
+    return (read.host, read.worker) == (other.host, other.worker) and read.began >= other.ended
+
+
 def _follows_in_its_process(read, other, promises):
-    if (read.host, read.worker) != (other.host, other.worker) or read.began < other.ended:
+    if not _follows_in_its_place(read, other):
         return False
     stops = promises.of_process(read, other.began, read.ended)
     return not any(each.kind in RESTARTS and each.ended >= other.began for each in stops)
