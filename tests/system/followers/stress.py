@@ -42,6 +42,7 @@ class Client:
         self.cleared = words[-1:]  # the time up to which a clear may have removed such keys
         self.node = node
         self.me = me
+        self.phase = ""
         self.seen: Counter[str] = Counter()
         self.row = node.cached(key="row:{number}", ttl=lambda _: random.choice([0.03, 0.3, 60]))(self._load)
 
@@ -50,7 +51,8 @@ class Client:
         time.sleep(random.choice([0, 0, 0, 0.001, 0.03]))
         return version
 
-    def run(self, clears: str) -> Counter[str]:
+    def run(self, clears: str, killed_host: int | None) -> Counter[str]:
+        self.phase = f"clear of {clears}" if clears else f"kill on host {killed_host}"
         for step in range(_STEPS):
             number = random.randrange(random.choice([_HOT_ROWS, _ROWS]))
             self._read_row(number)
@@ -62,16 +64,28 @@ class Client:
         return self.seen
 
     def _read_row(self, number: int) -> None:
-        least = (self.database if number % _WORKERS == self.me else self.confirmed)[number]
+        is_own = number % _WORKERS == self.me
+        least = (self.database if is_own else self.confirmed)[number]
         self.seen["misses without a question"] += self._is_absent(f"row:{number}")
-        self.seen["stale values"] += self.row(number) < least
+        version = self.row(number)
+        if version < least:
+            whose = "own" if is_own else "foreign"
+            self._note("stale values", f"version {version} of the {whose} row {number}, after {least}")
         self.seen["reads"] += 1
 
     def _read_newest_key(self) -> None:
         written_ns = random.choice(self.newest_keys)
         is_absent = self._is_absent(f"new:{written_ns}")
-        if written_ns > self.cleared[0]:
-            self.seen["false absences" if is_absent else "confirmed keys found"] += 1
+        if written_ns <= self.cleared[0]:
+            return
+        if is_absent:
+            self._note("false absences", f"no key new:{written_ns}")
+        else:
+            self.seen["confirmed keys found"] += 1
+
+    def _note(self, fault: str, what: str) -> None:
+        self.seen[fault] += 1
+        self.seen[f"{self.phase}: worker {self.me} of host {self.me % 2} saw {what}"] += 1
 
     def _is_absent(self, key: str) -> bool:
         """Whether the worker would take a miss for final, as it does before it treats a user as logged out."""
@@ -128,11 +142,11 @@ def stress(seconds: float) -> Counter[str]:
         stack.callback(_kill_replicas, folder)
         workers = _start(stack, folder)
 
-        def run(clears: str = "", *, kills: bool = False) -> Counter[str]:
-            runs = [pool.submit(worker, f"client.run({clears!r})") for worker in workers]
-            if kills:
+        def run(clears: str = "", *, killed_host: int | None = None) -> Counter[str]:
+            runs = [pool.submit(worker, f"client.run({clears!r}, {killed_host})") for worker in workers]
+            if killed_host is not None:
                 time.sleep(random.uniform(0, 0.2))
-                _kill_replicas(folder / random.choice("01"))
+                _kill_replicas(folder / str(killed_host))
             results = [each.result() for each in runs]
             assert not any("raised" in each for each in results), results
             return sum(map(Counter, results), Counter())
@@ -141,7 +155,7 @@ def stress(seconds: float) -> Counter[str]:
         while True:
             run("row")
             time.sleep(_SETTLED_S)
-            run(kills=True)
+            run(killed_host=random.randrange(2))
             eventually(lambda: all(worker("cache.wait_ready(60)") for worker in workers))
             seen = run("all")
             if time.monotonic() >= end_s:
