@@ -285,7 +285,7 @@ def test_a_deployed_host_must_have_a_log_out_as_soon_as_it_serves():
     assert not broken(calls, deploy, Trouble("cut", "eu-2", 4, 9))
 
 
-def test_a_cut_does_not_excuse_a_process_that_wavers_between_two_concurrent_writes():
+def test_a_cut_does_not_exempt_a_process_that_wavers_between_two_concurrent_writes():
     writes = [call(1, 1, "put", "a", None), call(1, 2, "put", "b", None)]
     reads = [call(at, 2, "get", "one", result=value) for at, value in enumerate("abab", start=2)]
     cut = Trouble("cut", "eu-2", 1.005, 30)

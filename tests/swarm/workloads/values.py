@@ -93,7 +93,7 @@ def _beside_other_hits(read, own, promises):
 
 
 def _has_seen(read, write, own, promises):
-    """Whether `write` has reached the process of `read`. No fault excuses a process that has returned it."""
+    """Whether `write` has reached the process of `read`. No fault exempts a process that has returned it."""
     if promises.must_see(read, write):
         return True
     if write.name != "put" or promises.clock_error(read.ended) > 1:
