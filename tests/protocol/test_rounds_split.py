@@ -81,6 +81,24 @@ def test_useless_trims_end_although_a_departure_keeps_moving(monkeypatch):
     assert world["a"].report.stats()["rounds"] == rounds > 0
 
 
+def test_a_useless_round_is_not_repeated_because_the_wall_clock_drifts(monkeypatch):
+    def keep_all(lwwmap, keys, *_):
+        return forgetting._ghost_bytes(lwwmap.table, keys)
+
+    def rounds_with_a_departure_at(wall_ms):
+        monkeypatch.setattr(evicted_keys.Rounds, "_low", lambda *_: wall_ms << COUNTER_BITS)
+        before = world["a"].report.stats()["rounds"]
+        world.run(2_000)
+        return world["a"].report.stats()["rounds"] - before
+
+    world = Cluster("ab")
+    monkeypatch.setattr(evicted_keys, "forget_unnamed", keep_all)
+    world.stream("a", 400)
+    assert rounds_with_a_departure_at(5_000) > 0
+    assert rounds_with_a_departure_at(5_002) == 0
+    assert rounds_with_a_departure_at(6_000) > 0
+
+
 def test_a_round_that_a_disk_has_saved_is_not_carried_out_without_the_members():
     world = Cluster("ab")
     world.write("a", FLAGS, "b")

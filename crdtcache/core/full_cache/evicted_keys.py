@@ -58,6 +58,7 @@ _SAMPLE: Final = 1_024  # keys from which the ages of all ghosts are estimated
 _KEY_BYTES: Final = 100  # the typical size of a ghost, without its share of the index
 _BYTES_PER_READ: Final = 320  # one read from the disk is remembered for so many of `max_bytes`
 _NAMES_PER_STEP: Final = 4_000  # about this many key hashes are processed each time the lock is held
+_SAME_DEPARTURE_MS: Final = 100  # the stamp of a departure moves as the wall clock drifts from the monotonic one
 
 
 def is_note(key: Key) -> bool:
@@ -273,7 +274,7 @@ class Rounds:
         if older != bisect_right(stamps, self._own_low or 0):
             self._retained = RetainedKeys()
         self._own_low = low
-        kept = max(ghosts * older // len(stamps), self._kept[1] if self._kept[0] == low else 0)
+        kept = max(ghosts * older // len(stamps), self._kept_before(low))
         has_new_keys = 4 * (ghosts - kept) >= max(room, kept) and older < len(stamps)
         trim = self._retained.span_to_trim(stamps, len(stamps) * room / ghosts, low, self._retained_share(reading))
         # While members come and go, no key is new. Otherwise a brief absence ends before the first trim.
@@ -289,6 +290,11 @@ class Rounds:
             newer = min(room // 2, 3 * room // 4 - kept)
         left = max(0, newer) * len(stamps) // ghosts
         self._write(_ROUND, _SPAN.pack(low, stamps[max(older, len(stamps) - 1 - left)]), reading)
+
+    def _kept_before(self, low: int) -> int:
+        """The bytes of ghosts that the last round could not free, if it had this lower bound; otherwise 0."""
+        former_low, kept = self._kept
+        return kept if abs(stamp_ms(low) - stamp_ms(former_low)) <= _SAME_DEPARTURE_MS else 0
 
     def _begin_early(self, reading: Reading) -> None:
         """Start an early round (F11) over nearly all ghosts, if every member is linked and answers."""
