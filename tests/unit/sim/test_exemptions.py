@@ -9,6 +9,7 @@ import pytest
 
 from sim.bugs import planted
 from sim.checks.clients import Clients
+from sim.checks.counters import Counted
 from sim.checks.ending import Bounded, NothingLost, Quiet
 from sim.checks.exemptions import delete_holds_until_ms, long_absences, settling_ms
 from sim.checks.followers import Safe
@@ -177,11 +178,20 @@ DELETE_MS = 6_000
 HEAL_MS = 14_000
 
 
-def side_restarts(*, joins_ms=13_000, gc_hold_ms=2_000, disk="", ops=()):
+def write_for(check, at_us, value):
+    """The calls by which n0 writes the kind of entry that `check` judges."""
+    if check is FreshLoads:
+        return [Op(at_us - 100_000, 0, "begin", "k"), Op(at_us, 0, "load", "k", value)]
+    if check is Counted:
+        return [Op(at_us, 0, "incr", "k")]
+    return [Op(at_us, 0, "put", "k", value)]
+
+
+def side_restarts(check=NoResurrection, *, joins_ms=13_000, gc_hold_ms=2_000, disk="", ops=()):
     """A job deletes a key behind a cut. The only replica of its side restarts, and another joins it at `joins_ms`."""
     faults = [cut(((0, 1), (0, 2)), 2_000, HEAL_MS), Fault("crash", 6_200, 6_300, nodes=(1,))]
     calls = [
-        Op(1_000_000, 0, "put", "k", "old"),
+        *write_for(check, 1_000_000, "old"),
         *(Op(at_ms * 1_000, 1, "get", "k", by=1) for at_ms in range(1_500, DELETE_MS, 500)),
         Op(DELETE_MS * 1_000, 1, "delete", "k", by=1),
         *ops,
@@ -211,34 +221,40 @@ def test_a_followers_delete_is_exempt_only_if_its_side_has_lost_all_and_a_replic
 
 
 @pytest.mark.long
-def test_a_late_joiner_needs_the_exemption_of_a_followers_delete(monkeypatch):
-    plans = [side_restarts().but(seed=seed) for seed in range(8)]
+@pytest.mark.parametrize("check", [NoResurrection, FreshLoads])
+def test_a_late_joiner_needs_the_exemption_of_a_followers_delete(check, monkeypatch):
+    plans = [side_restarts(check).but(seed=seed) for seed in range(8)]
     with monkeypatch.context() as strict:
         strict.setattr("sim.checks.base.delete_holds_until_ms", lambda *_: inf)
-        plan = next(plan for plan in plans if run(plan, (NoResurrection,)).violation)
+        plan = next(plan for plan in plans if run(plan, (check,)).violation)
     assert run(plan).violation is None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("arguments", "bug"),
+    ("check", "arguments", "bug"),
     [
-        ({"gc_hold_ms": 20_000}, "g1-tombstones-forced-out"),
-        ({"joins_ms": 7_900}, "o5-no-dot-for-the-replaced"),
+        (NoResurrection, {"gc_hold_ms": 20_000}, "g1-tombstones-forced-out"),
+        (NoResurrection, {"joins_ms": 7_900}, "o5-no-dot-for-the-replaced"),
+        (FreshLoads, {"gc_hold_ms": 20_000}, "g1-tombstones-forced-out"),
+        (FreshLoads, {"joins_ms": 7_900}, "o5-no-dot-for-the-replaced"),
+        (NothingLost, {"joins_ms": 7_900}, "o3-off"),
     ],
 )
-def test_a_followers_delete_must_hold_although_its_side_restarts(arguments, bug):
-    assert_found(side_restarts(**arguments), NoResurrection, bug)
+def test_a_followers_delete_must_hold_although_its_side_restarts(check, arguments, bug):
+    # `Counted` has no case: the job's delete names no register, so it rules none out, with or without the exemption.
+    assert_found(side_restarts(check, **arguments), check, bug)
 
 
 @pytest.mark.long
-def test_a_later_delete_must_hold_although_a_followers_delete_is_exempt():
-    ops = [Op(15_000_000, 0, "put", "k", "new"), Op(17_000_000, 1, "delete", "k")]
+@pytest.mark.parametrize("check", [NoResurrection, NothingLost, FreshLoads, Counted])
+def test_a_later_delete_must_hold_although_a_followers_delete_is_exempt(check):
+    ops = [*write_for(check, 15_000_000, "new"), Op(17_000_000, 1, "delete", "k")]
     ops += [Op(18_000_000, 0, "touch", "k", ttl_ms=60_000)]  # so n0 offers the value again at the second heal
-    plan = side_restarts(ops=ops)
+    plan = side_restarts(check, ops=ops)
     plan = plan.but(faults=(*plan.faults, cut(((0, 1), (0, 2)), 16_500, 24_000)), calm_ms=24_000)
     assert delete_holds_until_ms(plan, 1, DELETE_MS) == HEAL_MS
-    assert_found(plan, NoResurrection, "o3-off")
+    assert_found(plan, check, "o3-off")
 
 
 def run_that_finds(plan, check, bug):
