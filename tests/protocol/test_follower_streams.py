@@ -47,26 +47,6 @@ def test_what_it_has_stored_after_the_lease_outlasts_the_end_of_the_connection(w
     assert [*map(process.get, ["k", "written", "loaded"])] == ["v", "own", None]
 
 
-@pytest.mark.parametrize(
-    "has_bootstrapped", [True, pytest.param(False, marks=pytest.mark.xfail(reason="a limit in docs/workers.md"))]
-)
-def test_a_value_that_is_resent_to_a_successor_stays_deleted(world, has_bootstrapped):
-    process = world.follower("a")
-    process.put("k", "old")
-    world.carry()
-    world.delete("b", "k")
-    world.carry()
-    assert process.get("k") is None
-    world.crash("a")
-    world.add("c")
-    world.upstream("c").ready = False
-    process.attach("c")
-    if has_bootstrapped:
-        world.link("b", "c")
-        world.run(500)
-    assert process.get("k") is None
-
-
 def test_a_write_that_is_stamped_again_after_the_lease_leaves_no_copy_with_its_old_expiry():
     world = cluster("a", corrected=True)
     process = world.follower("a")

@@ -237,11 +237,8 @@ class FollowerView:
                 return Readiness.ALONE
             if not self._is_fresh():
                 return Readiness.RECONNECTING if self._unsure_for() < _TAKEOVER_S else Readiness.SILENT
-            if (
-                upstream_link.was_ready
-                and not upstream_link.authoritative
-                and self._unsure_for() < TIMEOUTS.bootstrap_s
-            ):
+            is_behind = upstream_link.was_ready and not upstream_link.authoritative
+            if (is_behind and self._unsure_for() < TIMEOUTS.bootstrap_s) or upstream_link.takeover.is_under_way:
                 return Readiness.RECONNECTING
         if connection.is_stalled():
             return Readiness.SILENT

@@ -1,0 +1,39 @@
+"""Workers return no deleted value while the successor of their killed replica cannot bootstrap."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from tests.ports import free_port
+from tests.system.followers.support import Worker, eventually, replicas_in
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc"), pytest.mark.slow]
+
+_LINK = "cache._assembly.roles.connection.upstream_link"
+
+
+def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(host):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    with ExitStack() as stack:
+        other = stack.enter_context(Worker(host, *peers, listen=peers[1], one_copy_per_host=False))
+        settings = {"listen": peers[0], "one_copy_per_host": "process", "path": str(host / "data")}
+        worker = stack.enter_context(Worker(host, *peers, **settings))
+        assert worker("cache.wait_ready(60)") is True
+        [replica] = replicas_in(host)
+        killed = worker(f"{_LINK}.upstream_name")
+        worker("cache.set_many({'deleted': 'old', 'kept': 'old'})")
+        assert worker("cache.wait_replicated(timeout=60).ok") is True
+        os.kill(replica, signal.SIGSTOP)
+        assert other("cache.pop('deleted')") == "old"
+        other.freeze()
+        stack.callback(other.process.send_signal, signal.SIGCONT)
+        os.kill(replica, signal.SIGKILL)
+        eventually(lambda: worker(f"{_LINK}.upstream_name") not in ("", killed))
+        assert worker("[cache.get('deleted'), cache.get('deleted'), cache.add('kept', 'new')]") == [None, None, False]
+        other.process.send_signal(signal.SIGCONT)
+        eventually(lambda: worker("[cache.get('kept'), cache.get('deleted')]") == ["old", None])
