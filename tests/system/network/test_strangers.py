@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from crdtcache.core.events import Dial
+from crdtcache.core.events import Dial, PeerUp
 from crdtcache.core.wire.frames import frame
 from crdtcache.network.connecting.admission import Strangers
 from crdtcache.network.framing import joined
@@ -110,7 +110,10 @@ async def test_silent_connections_do_not_keep_out_a_member_far_away():
             second = Party("b", peers=[await serve(nursery, Relay(first.driver.address, 0.16))], listen=None, **SECRET)
             async with running(second.driver):
                 await aeventually(lambda: second.links() == 1)
-                assert sum(isinstance(event, Dial) for event in second.events) == 1, "its first call got through"
+                await aeventually(lambda: PeerUp in map(type, second.events))
+                # Later dials are no retries. The relay looks like a load balancer, so it is asked for other nodes.
+                kinds = list(map(type, second.events))
+                assert kinds[: kinds.index(PeerUp)].count(Dial) == 1, "its first call got through"
         finally:
             nursery.cancel_scope.cancel()
 
