@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -45,10 +46,16 @@ def test_the_old_file_gives_back_the_room_of_moved_values(left_by):
 def test_a_file_that_cannot_shrink_waits_for_room(left_by, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "values_retry_s", 0.5)
     folder = left_by("0.2.0")
-    with Node(listen=None, path=folder, maxsize=20) as node:
+    with Node(listen=None, path=folder, maxsize=20, durability="safe") as node:
         eventually(lambda: any("no room to move" in text for text in node.status()["conditions"]))
         node["saved"] = "while the disk is full"
         eventually(lambda: b"while the disk is full" in b"".join(map(Path.read_bytes, folder.glob("cache.db*"))))
-        folder.with_name("other").unlink()
+        for number in range(10):  # these saves need the room that half a migration would have taken
+            node[f"new {number}"] = bytes(100_000)
+        assert lost(node) == []
+        node["saved"] = "after all values were read and evicted again"
+        assert (folder / "evicted.db").exists()
+        other = folder.with_name("other")
+        os.truncate(other, other.stat().st_size - 18_000_000)  # room for one copy of the values, but not for two
         eventually(lambda: not (folder / "evicted.db").exists())
         assert lost(node) == []

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, suppress
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -27,6 +28,7 @@ _NAME, _LARGE = "evicted.db", "evicted"
 _LARGE_NAMES = "[0-9a-f]" * 16
 _SHARE = 100  # `give_way` deletes 1/_SHARE of the rows
 _PORTION_ROWS, _PORTION_BYTES = 1_000, 1_000_000  # the most that `rows_after` reads at once
+_ROW_BYTES = 40  # about what a row takes beside its value
 _INSERT = "INSERT OR IGNORE INTO evicted (id, proof, kind, key, value) VALUES (?, ?, ?, ?, ?)"
 _SELECT = "SELECT number, id, proof, kind, key, value FROM evicted"
 _SETUP = (
@@ -76,6 +78,8 @@ class OldValues(SqliteFile):
         self._folder = folder
         self._moved_upto = 0  # the number of a row
         self._read_upto = 0
+        self._moved_bytes = 0  # of the rows up to `_moved_upto`
+        self._read_bytes = 0
         self.is_moved = False
         try:
             if self._run("PRAGMA page_count") == [(0,)]:
@@ -88,8 +92,18 @@ class OldValues(SqliteFile):
 
     def read(self, key: Key, entry: Entry) -> Entry | None:
         """`entry` with its value, or None if the value is not here."""
+        return self._read_after(0, key, entry)
+
+    def will_move(self, key: Key, entry: Entry) -> bool:
+        """Whether the value of `entry` is undamaged, and `next_values` has yet to reach it. False after an error."""
+        try:
+            return self._read_after(self._moved_upto, key, entry) is not None
+        except (OSError, sqlite3.Error, UnicodeDecodeError):
+            return False
+
+    def _read_after(self, after: int, key: Key, entry: Entry) -> Entry | None:
         for number in _ids(key, entry):
-            for row in self._run(f"{_SELECT} WHERE id = ? AND key = ?", number, key_bytes(key)):
+            for row in self._run(f"{_SELECT} WHERE id = ? AND key = ? AND number > ?", number, key_bytes(key), after):
                 if found := _filled(entry, _checked(self._folder, StoredRow(*row))):
                     return found
         return None
@@ -104,6 +118,7 @@ class OldValues(SqliteFile):
         with self._fork_lock:
             rows = _rows_after(self._connection, self._folder, self._moved_upto)
         self.is_moved = not rows
+        self._read_bytes = self._moved_bytes + sum(_ROW_BYTES + len(row.content or b"") for row in rows)
         values = {}
         for row in rows:
             self._read_upto = row.number
@@ -117,12 +132,29 @@ class OldValues(SqliteFile):
     def advance(self) -> None:
         """Record that the last values of `next_values` were moved."""
         self._moved_upto = self._read_upto
+        self._moved_bytes = self._read_bytes
+
+    def can_shrink(self) -> bool:
+        """Whether the room of deleted rows can go back to the disk. That of a file that 0.2.0 has created cannot."""
+        return self._run("PRAGMA auto_vacuum") != [(0,)]
+
+    def unmoved_bytes(self) -> int:
+        """About how many bytes are yet to be moved out of a file that cannot shrink, outdated values included."""
+        return self._stored_bytes - self._moved_bytes
+
+    @cached_property
+    def _stored_bytes(self) -> int:
+        [[pages]] = self._run("PRAGMA page_count")
+        [[free_pages]] = self._run("PRAGMA freelist_count")
+        [[page_bytes]] = self._run("PRAGMA page_size")
+        in_rows: int = (pages - free_pages) * page_bytes
+        return in_rows + sum(path.stat().st_size for path in (self._folder / _LARGE).glob(_LARGE_NAMES))
 
     def give_way(self, *, only_moved: bool = False) -> bool:
         """Give the room of the oldest values back to the disk; they are moved first. False if that is not possible."""
         try:
             [[first, last]] = self._run("SELECT (SELECT min(number) FROM evicted), (SELECT max(number) FROM evicted)")
-            if first is None or self._run("PRAGMA auto_vacuum") == [(0,)]:  # the file of 0.2.0 cannot shrink
+            if first is None or not self.can_shrink():
                 return False
             upto = first + (last - first) // _SHARE
             if first <= self._moved_upto:

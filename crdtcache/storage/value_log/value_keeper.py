@@ -24,6 +24,7 @@ from crdtcache.storage.value_log.value_cleaner import Cleaner
 from crdtcache.timeouts import TIMEOUTS
 
 _RECORD_BYTES: Final = 60  # about what a record and its slot take beside key and value
+_MIGRATION_MARGIN: Final = 9 / 8  # allows for the slots of segments, and for saves during a migration
 _SWEEP_STEPS: Final = 4  # a few times a second
 _STEPS_PER_PAGE: Final = 3  # of freeing, for each page that a save has written; a step frees a third at least
 
@@ -68,12 +69,19 @@ class ValueKeeper:
         """Write the evicted values that wait. They are dropped if the changes `before` them need their room."""
         with self._disk_values.unwritten() as evicted:
             reserved = _size_of(before.items()) if before and evicted else 0
-            for some in portions(evicted.items(), self._replica.tuning.step_entries):
+            for some in portions(self._without_old(evicted).items(), self._replica.tuning.step_entries):
                 if self.make_room(reserved + _size_of(some)):
                     self.values.add(some)
                 else:
                     with self._lock:
                         self._replica.persistence.drop_ghosts([key for key, _ in some], self._clock.reading())
+
+    def _without_old(self, evicted: Mapping[Key, Entry]) -> Mapping[Key, Entry]:
+        """Leave to the migration what it will move anyway. Otherwise lookups alone could fill the disk with copies."""
+        old = self._disk_values.old
+        if old is None:
+            return evicted
+        return {key: entry for key, entry in evicted.items() if not old.will_move(key, entry)}
 
     def write_while_loading(self) -> None:
         """Write what a start evicts. It drops nothing for that, because the keys of other values are yet to come."""
@@ -165,7 +173,13 @@ class ValueKeeper:
         return True
 
     def _make_room_to_migrate(self, old: OldValues, size: int) -> None:
-        """Free only the room of values that have moved, or raise OSError. Lookups find the others where they are."""
+        """Free only the room of values that have moved, or raise OSError. Lookups find the others where they are.
+
+        A file that cannot shrink waits until all its values fit. Copies of some would only fill the disk, and then a
+        save would have to delete the file, with all the others.
+        """
+        if not old.can_shrink():
+            size = max(size, round(_MIGRATION_MARGIN * old.unmoved_bytes()))
         while not self._has_room(size + self.values.segment_bytes()):  # so that the next save need not drop any
             self.values.sync()
             if not old.give_way(only_moved=True):
