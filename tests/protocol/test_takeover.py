@@ -77,8 +77,9 @@ def test_tags_and_counters_stay_visible(world, process):
     assert [process.get(TAG + "prices"), process.get("hits")] == ["version", 6]
 
 
-def test_a_lock_is_renewed_during_the_takeover(world, process):
-    process.follower.put_pinned("lock", "secret", process.now.wall_ms + 1_000, process.now)
+@pytest.mark.parametrize("write", ["put", "put_pinned"])
+def test_a_hidden_value_can_be_touched(world, process, write):
+    getattr(process.follower, write)("lock", "secret", process.now.wall_ms + 1_000, process.now)
     replace_replica(world)
     process.get("lock")
     assert process.follower.touch("lock", process.now.wall_ms + 60_000, process.now)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, MS, NEVER, Reading
-from crdtcache.core.entry import AS_OF, GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key, dead_entry, is_pinned
+from crdtcache.core.entry import GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.timeouts import TIMEOUTS
@@ -44,13 +44,10 @@ class Takeover:
         self.is_under_way = False
 
     def shown(self, key: Key, entry: Entry) -> Entry:
-        """`entry` as lookups may see it during the takeover: without a value that may be outdated."""
-        if entry[STATE] not in (LIVE, GHOST) or entry[STAMP] > self._lost_stamp:
+        """`entry` during the takeover. A value from before the loss becomes a ghost, as if it had been evicted.
+
+        Lookups then miss, but the key can still be touched or incremented, and a lock renewed.
+        """
+        if entry[STATE] != LIVE or entry[STAMP] > self._lost_stamp or is_tag(key):
             return entry
-        if is_tag(key):  # new values need its version
-            return entry
-        number = number_of(entry[VALUE])
-        may_be_counter = number is not None and entry[AS_OF] == entry[STAMP]
-        if is_pinned(entry) or may_be_counter:  # a ghost has enough to renew a lock, or to go on counting
-            return (*entry[:STATE], GHOST, number)
-        return dead_entry(0, 0, as_of=entry[AS_OF])
+        return (*entry[:STATE], GHOST, number_of(entry[VALUE]))
