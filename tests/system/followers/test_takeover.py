@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 from contextlib import ExitStack
 
 import pytest
@@ -17,7 +18,9 @@ pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find
 _LINK = "cache._assembly.roles.connection.upstream_link"
 
 
-def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(host):
+@pytest.fixture
+def takeover(host):
+    """A worker whose new replica waits for a frozen host, and the function that thaws that host."""
     peers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     with ExitStack() as stack:
         other = stack.enter_context(Worker(host, *peers, listen=peers[1], one_copy_per_host=False))
@@ -28,12 +31,27 @@ def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(host):
         killed = worker(f"{_LINK}.upstream_name")
         worker("cache.set_many({'deleted': 'old', 'kept': 'old'})")
         assert worker("cache.wait_replicated(timeout=60).ok") is True
+        eventually(lambda: other("cache.get('deleted')") == "old")
         os.kill(replica, signal.SIGSTOP)
-        assert other("cache.pop('deleted')") == "old"
+        other("cache.delete('deleted')")
         other.freeze()
-        stack.callback(other.process.send_signal, signal.SIGCONT)
+        thaw = stack.callback(lambda: other.process.send_signal(signal.SIGCONT))
         os.kill(replica, signal.SIGKILL)
         eventually(lambda: worker(f"{_LINK}.upstream_name") not in ("", killed))
-        assert worker("[cache.get('deleted'), cache.get('deleted'), cache.add('kept', 'new')]") == [None, None, False]
-        other.process.send_signal(signal.SIGCONT)
-        eventually(lambda: worker("[cache.get('kept'), cache.get('deleted')]") == ["old", None])
+        yield worker, thaw
+
+
+def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(takeover):
+    worker, thaw = takeover
+    assert worker("[cache.get('deleted'), cache.get('deleted'), cache.add('kept', 'new')]") == [None, None, False]
+    assert worker("cache.get_or_set('kept', 'new')") == "new"
+    thaw()
+    eventually(lambda: worker("[cache.get('kept'), cache.get('deleted')]") == ["old", None])
+
+
+@pytest.mark.parametrize(("call", "left"), [("get_or_set", "old"), ("pop", None)])
+def test_a_call_that_outwaits_the_takeover_finds_the_value(takeover, call, left):
+    worker, thaw = takeover
+    worker("exec('from crdtcache.timeouts import TIMEOUTS; TIMEOUTS.settle_s = 60')")
+    threading.Timer(0.2, thaw).start()
+    assert worker(f"[cache.{call}('kept', 'new'), cache.get('kept')]") == ["old", left]
