@@ -11,8 +11,9 @@ def test_a_batch_asks_its_region_once_and_only_a_session_asks_the_others(world):
     eu, us, ap, neighbour = cluster
     adapter, keys = FirstUse(eu, timeout=0), [f"page:{number}" for number in range(10)]
     evicted(cluster, [*keys, "session"], but=[ap])
-    adapter.request(keys)
-    cluster.advance()
+    with cluster.clock.exact():  # if time passed before the requests leave, the neighbour would count as slow
+        adapter.request(keys)
+        cluster.advance()
     assert [adapter.fetch(key, None) for key in keys] == [None] * 10
     cluster.advance("1s")
     assert (asked(neighbour), asked(us), asked(ap)) == (10, 0, 0)
