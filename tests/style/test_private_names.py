@@ -8,7 +8,7 @@ TOP = Path(__file__).resolve().parents[2]
 #: These begin with an underscore, and are documented all the same.
 PUBLIC = {"_asdict", "_field_defaults", "_fields", "_make", "_mapping", "_replace"}
 PUBLIC |= {"_get_current_object", "_getframe", "_is_gil_enabled"}
-LOOKUPS = {"getattr", "hasattr", "setattr", "get", "pop"}
+LOOKUPS = {"getattr", "hasattr", "setattr", "get", "pop", "PrivatePart"}
 
 
 def names_in(tree):

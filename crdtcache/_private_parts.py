@@ -1,0 +1,53 @@
+"""Notices that a library has lost a private part which the cache reads, as after a rename in a new release.
+
+A lookup with a default would take a missing part for "nothing has happened", and the cache would store a wrong result.
+So code asks here first. If the part is missing, that code takes its safe way: a miss, a query or an error.
+`docs/private-parts.md` lists the parts.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class PrivatePart:
+    """The attribute `name` in the distribution `library`. `safe_way` says what the cache does without it."""
+
+    library: str
+    name: str
+    safe_way: str
+
+    def is_on(self, owner: object) -> bool:
+        """Whether `owner` has this part, as it always has in a known version. If not, warn once."""
+        if hasattr(owner, self.name):
+            return True
+        self.report_missing()
+        return False
+
+    def report_missing(self) -> None:
+        """Warn once that this part is missing."""
+        _warn_once(self)
+
+
+@functools.cache
+def _warn_once(part: PrivatePart) -> None:
+    logging.getLogger("crdtcache").warning(
+        "%s %s lacks its private part %s, so %s. Upgrade crdtcache, or use an earlier %s",
+        part.library,
+        _version_of(part.library),
+        part.name,
+        part.safe_way,
+        part.library,
+    )
+
+
+def _version_of(library: str) -> str:
+    from importlib import metadata  # its import takes longer than that of most modules
+
+    try:
+        return metadata.version(library)
+    except metadata.PackageNotFoundError:
+        return "of an unknown version"
