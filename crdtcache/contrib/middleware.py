@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 from crdtcache import Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
+from crdtcache.contrib._shared.body_end import BodyEnd
 from crdtcache.contrib._shared.probe_answer import PATH, answer, asks_for, checked_path
 from crdtcache.contrib._shared.request_writes import Nodes, Writes
 from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
@@ -53,27 +54,55 @@ class ReadYourWritesASGI:
 
     async def _serve(self, scope: _Message, receive: _Receive, send: _Send, nodes: Nodes) -> None:
         writes = Writes(scope, nodes, self._wait_s)
-        streams = False
-
-        async def send_later(message: _Message) -> None:
-            nonlocal streams
-            more = bool(message.get("more_body"))
-            must_wait = message["type"] == "http.response.start" or (streams and not more)
-            if must_wait and writes.are_new():
-                await writes.await_()
-            streams = more
-            await send(message)
-
+        sender = _Sender(send, writes)
         with writes:
             if writes.is_behind:
                 await writes.acatch_up()
             try:
-                await self._app(scope, receive, send_later)
+                await self._app(scope, receive, sender.send)
             except Exception:
-                # An outer middleware sends the error page without `send_later`, so wait here.
-                if writes.are_new():
-                    await writes.await_()
+                # An outer middleware sends the error page without the `sender`, so wait here.
+                await sender.release()
                 raise
+            if sender.held:  # the app has not ended its body
+                await sender.release()
+
+
+class _Sender:
+    """Sends the messages of one ASGI response. It waits for `writes` before the headers, and before a stream ends."""
+
+    __slots__ = ("_end", "_send", "_streams", "_writes", "held")
+
+    def __init__(self, send: _Send, writes: Writes) -> None:
+        self._send = send
+        self._writes = writes
+        self._end = BodyEnd()
+        self._streams = False
+        #: The messages from that which completes the body for the client.
+        self.held: list[_Message] = []
+
+    async def send(self, message: _Message) -> None:
+        """Stand in for the server's `send`."""
+        if message["type"] == "http.response.start":
+            self._end.headers = message.get("headers", ())
+            if self._writes.are_new():
+                await self._writes.await_()
+        elif message.get("more_body"):
+            self._streams = True
+            if self._end.is_reached_by(message.get("body", b"")):
+                self.held.append(message)
+                return
+        elif self._streams:
+            self._streams = False
+            await self.release()
+        await self._send(message)
+
+    async def release(self) -> None:
+        """Wait for the writes of the stream's producer, and send the held messages."""
+        if self._writes.are_new():
+            await self._writes.await_()
+        while self.held:
+            await self._send(self.held.pop(0))
 
 
 class ReadYourWritesWSGI:
@@ -93,16 +122,22 @@ class ReadYourWritesWSGI:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
         files = _watch_files(environ)
+        end = BodyEnd()
+
+        def start(status: str, headers: list[tuple[str, str]], *more: Any, **named: Any) -> Any:
+            end.headers = headers
+            return start_response(status, headers, *more, **named)
+
         with Writes(environ, self._nodes, self._wait_s) as writes:
             if writes.is_behind:
                 writes.catch_up()
             try:
-                body = self._app(environ, start_response)
+                body = self._app(environ, start)
             finally:
                 if writes.are_new():
                     writes.wait()
         # The server recognizes lists and files, and sends them faster.
-        return body if isinstance(body, (list, tuple)) or _is_file(body, files) else _Stream(body, writes)
+        return body if isinstance(body, (list, tuple)) or _is_file(body, files) else _Stream(body, writes, end)
 
 
 class CrdtCacheASGI(ReadYourWritesASGI):
@@ -203,10 +238,11 @@ class _Stream:
     It is a class, because a generator that is never started would not close the body.
     """
 
-    def __init__(self, body: Iterable[bytes], writes: Writes) -> None:
+    def __init__(self, body: Iterable[bytes], writes: Writes, end: BodyEnd) -> None:
         self._body = body
+        self._end = end
         self._writes = writes
         self.close: Callable[[], object] = getattr(body, "close", lambda: None)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._writes.stream(self._body)
+        return self._writes.stream(self._body, self._end)

@@ -12,6 +12,7 @@ from django.urls import get_resolver
 from django.utils.log import log_response
 
 from crdtcache.contrib._django.aliases import join_all
+from crdtcache.contrib._shared.body_end import BodyEnd
 from crdtcache.contrib._shared.probe_answer import PATH, answer
 from crdtcache.contrib._shared.request_writes import Nodes, Writes
 from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
@@ -81,7 +82,7 @@ def _with_waits(response: Any, writes: Writes) -> Any:
         return response
     if not isinstance(response, FileResponse) or response.file_to_stream is None:
         stream = writes.astream if response.is_async else writes.stream
-        response.streaming_content = stream(response.streaming_content)
+        response.streaming_content = stream(response.streaming_content, BodyEnd(response.headers.items()))
     return response
 
 

@@ -7,6 +7,7 @@ rewrites         turns the `set` of an unchanged value into a touch
 new_sessions     tells whether a session is saved by the request that began it
 held_hits        counts the hits of rate limits with few writes
 request_writes   lets a request wait once, at its end, for all its writes
+body_end         where a streamed body ends for its client
 shared_waits     lets the requests of one event loop share that wait
 served_nodes     which nodes a middleware or a probe looks after
 probe_answer     the answer to a readiness probe

@@ -35,6 +35,55 @@ def test_wsgi_middleware(cluster, streams):
     assert cluster[1].get("k") == "new"
 
 
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_the_last_part_of_a_wsgi_stream_with_a_length_waits_for_the_writes_after_it(cluster, is_lazy):
+    def parts():
+        yield b"ab"
+        yield b"cd"
+        cluster[0]["k"] = "new"
+
+    def app(_, start_response):
+        start_response("200 OK", [("Content-Length", "4")])
+        return parts()
+
+    def lazy_app(environ, start_response):
+        yield from app(environ, start_response)
+
+    body = ReadYourWritesWSGI(lazy_app if is_lazy else app, cluster[0], 20)({}, lambda *_: None)
+    assert [(part, cluster[1].get("k")) for part in body] == [(b"ab", None), (b"cd", "new")]
+
+
+def test_a_whole_body_is_sent_although_its_producer_fails_afterwards():
+    def app(_, start_response):
+        start_response("200 OK", [("Content-Length", "2")])
+        yield b"ab"
+        raise LookupError
+
+    body = iter(ReadYourWritesWSGI(app)({}, lambda *_: None))
+    assert next(body) == b"ab"
+    with pytest.raises(LookupError):
+        next(body)
+
+
+@pytest.mark.parametrize("ends", [False, True])
+def test_the_last_part_of_an_asgi_stream_with_a_length_waits_for_the_writes_after_it(cluster, ends):
+    seen = []
+
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "headers": [(b"content-length", b"4")]})
+        for part in (b"ab", b"cd"):
+            await send({"type": "http.response.body", "body": part, "more_body": True})
+        cluster[0]["k"] = "new"
+        if ends:
+            await send({"type": "http.response.body", "body": b""})
+
+    async def send(message):
+        seen.append((message.get("body"), cluster[1].get("k")))
+
+    asyncio.run(ReadYourWritesASGI(app, cluster[0], 20)({"type": "http", "method": "GET"}, None, send))
+    assert seen == [(None, None), (b"ab", None), (b"cd", "new"), *[(b"", "new")] * ends]
+
+
 @pytest.mark.parametrize("wrapper", [FileWrapper, lambda file, _size: file], ids=["a class", "as in uWSGI"])
 def test_the_server_gets_the_very_file_that_it_has_wrapped(wrapper):
     bodies = []
