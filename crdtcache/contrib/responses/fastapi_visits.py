@@ -18,7 +18,6 @@ from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule
 from crdtcache.contrib.responses.visits import READS_SESSION, Visit
-from crdtcache.loading.routes.request_reads import RequestReads
 from crdtcache.loading.routes.side_effects import State
 
 #: The attributes of a request in which middleware and dependencies leave what they have found.
@@ -105,15 +104,13 @@ class RouteVisit(Visit):
         return InputReads(self.request, source="scope", cookies="_cookies")
 
     @contextmanager
-    def watching_session(self) -> Iterator[None]:
-        """Watch `request.session`. If other code has read that before, also watch `request.state` and the like."""
+    def watching_session(self, reads: InputReads) -> Iterator[None]:
+        """Watch the session. If other code has read that before, also watch `request.state` and the like."""
         scope = self._scope
         # Before Starlette 1.0, a session does not say whether it was read.
         was_read = "session" in scope and getattr(scope["session"], "accessed", True)
-        reads = RequestReads(self.request)
         yield
-        attributes = reads.attributes()
-        if "session" in attributes or (was_read and attributes & _LEFT_BY_OTHERS):
+        if "session" in reads.attributes or (was_read and reads.attributes & _LEFT_BY_OTHERS):
             self.obstacle = READS_SESSION
 
     def response(self, page: Page | None, if_none_match: str | None) -> Any:

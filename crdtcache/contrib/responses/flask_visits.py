@@ -90,7 +90,7 @@ class ViewVisit(Visit):
         return InputReads(self.request, source="environ", cookies="cookies")
 
     @contextmanager
-    def watching_session(self) -> Iterator[None]:
+    def watching_session(self, _reads: InputReads) -> Iterator[None]:
         """Watch the session. If a hook has read that before, also watch `g`, where Flask-Login leaves the user."""
         session = flask_session()
         if getattr(type(session), "accessed", True):  # this kind of session does not say whether it is read

@@ -17,7 +17,7 @@ from crdtcache.loading.routes.request_reads import ALL_ATTRIBUTES, ALL_HEADERS, 
 
 _BY_NAME: Final = ("__getitem__", "__contains__", "get", "getlist", "pop", "setdefault")
 _NOT_READING: Final = frozenset({"__class__", "__dict__", "update", *_BY_NAME})
-_OPERATORS: Final = ("__iter__", "__reversed__", "__len__", "__repr__", "__eq__", "__ne__", "__or__", "__ror__")
+_OPERATORS: Final = ("__iter__", "__reversed__", "__repr__", "__eq__", "__ne__", "__or__", "__ror__")
 #: A request keeps what it has parsed, perhaps for a hook. Other attributes than these are named like their header.
 _BEHIND_ATTRIBUTE: Final = {
     "remote_addr": (PEER,),
@@ -26,6 +26,8 @@ _BEHIND_ATTRIBUTE: Final = {
     ALL_ATTRIBUTES: (PEER, "x-forwarded-for", "accept-encoding"),
 }
 _IN_SOURCE: Final = {"REMOTE_ADDR": PEER, "REMOTE_HOST": PEER, "client": PEER, "headers": ALL_HEADERS}
+#: The entries of an ASGI scope in which middleware leaves what it has found out about the visitor.
+_OF_VISITOR: Final = frozenset({"session", "user", "auth", "state"})
 
 
 class InputReads:
@@ -37,7 +39,7 @@ class InputReads:
         self._cookies = cookies
         #: The names, as `RequestKey.left_out` has them. "cookie" stands for all cookies.
         self.names: set[str] = set()
-        #: The attributes of the request that were read.
+        #: The attributes of the request that were read. The entries of `_OF_VISITOR` in its source count as such.
         self.attributes: set[str] = set()
 
     @contextmanager
@@ -47,11 +49,11 @@ class InputReads:
         _ = request.cookies  # parsing them reads the whole header
         reads = RequestReads(request)
         with (
-            _watched(request, self._source, self._note_source),
-            _watched(request, self._cookies, self._note_cookie),
+            _watched(request, self._source, self._note_source, _OPERATORS),  # `if request:` takes its length
+            _watched(request, self._cookies, self._note_cookie, (*_OPERATORS, "__len__")),
         ):
             yield
-        self.attributes = reads.attributes()
+        self.attributes |= reads.attributes()
         self.names |= reads.headers()
         for attribute in self.attributes:
             self.names.update(_BEHIND_ATTRIBUTE.get(attribute, ()))
@@ -61,12 +63,19 @@ class InputReads:
     def _note_source(self, key: str | None) -> None:
         if key is None:
             self.names.update((ALL_HEADERS, PEER))
+            self.attributes.update(_OF_VISITOR & dict.keys(self._watched_source()))
+        elif key in _OF_VISITOR:
+            self.attributes.add(key)
         elif key in _IN_SOURCE:
             self.names.add(_IN_SOURCE[key])
         elif key.startswith("HTTP_"):
             self.names.add(key.removeprefix("HTTP_").lower().replace("_", "-"))
         elif not is_plain_entry(key):
-            self._note_unknown_entry(dict.get(uncounted_vars(self._request)[self._source], key))
+            self._note_unknown_entry(dict.get(self._watched_source(), key))
+
+    def _watched_source(self) -> dict[str, object]:
+        source = uncounted_vars(self._request).get(self._source)
+        return source if isinstance(source, dict) else {}
 
     def _note_unknown_entry(self, value: object) -> None:
         """A server may add text that follows from the address, such as a country, or a copy of the whole request."""
@@ -80,8 +89,13 @@ class InputReads:
 
 
 @contextmanager
-def _watched(request: object, attribute: str, note: Callable[[str | None], None]) -> Iterator[None]:
-    """Replace a dict of `request` by a copy that calls `note` with each key that is read, or with None for all."""
+def _watched(
+    request: object, attribute: str, note: Callable[[str | None], None], operators: tuple[str, ...]
+) -> Iterator[None]:
+    """Replace a dict of `request` by a copy that calls `note` with each key that is read.
+
+    A read of all, as by one of the `operators`, calls it with None.
+    """
     attributes = uncounted_vars(request)
     original = attributes.get(attribute)
     if not isinstance(original, dict):
@@ -89,7 +103,7 @@ def _watched(request: object, attribute: str, note: Callable[[str | None], None]
         yield
         return
     before = dict(dict.items(original))
-    watched: dict[str, object] = dict.__new__(_watching(original.__class__))
+    watched: dict[str, object] = dict.__new__(_watching(original.__class__, operators))
     dict.update(watched, before)
     vars(watched).update(_note=note)
     attributes[attribute] = watched
@@ -104,7 +118,7 @@ def _watched(request: object, attribute: str, note: Callable[[str | None], None]
 
 
 @functools.lru_cache(maxsize=16)
-def _watching(kind: Any) -> Any:
+def _watching(kind: Any, operators: tuple[str, ...]) -> Any:
     def note(mapping: object, key: str | None) -> None:
         if "_note" in vars(mapping):  # a copy of it is not watched
             vars(mapping)["_note"](key)
@@ -130,5 +144,5 @@ def _watching(kind: Any) -> Any:
         return found
 
     methods = {name: by_name(name) for name in _BY_NAME if hasattr(kind, name)}
-    methods |= {name: whole(name) for name in _OPERATORS}
+    methods |= {name: whole(name) for name in operators}
     return type(kind.__name__, (kind,), {**methods, "__getattribute__": attribute, "__hash__": kind.__hash__})

@@ -19,6 +19,8 @@ STREAMS: Final = "streams its body"
 
 #: The credentials behind attributes of a request.
 _HEADER_OF: Final = {"cookies": "cookie", "authorization": "authorization"}
+#: What an authenticating middleware leaves in a request. Any credential may be behind it.
+_FROM_ANY_CREDENTIAL: Final = frozenset({"user", "auth"})
 
 
 class Visit:
@@ -80,8 +82,11 @@ class Visit:
         """What notices the reads of this framework's request."""
         raise NotImplementedError
 
-    def watching_session(self) -> AbstractContextManager[None]:
-        """A block that sets `obstacle` if the code in it reads the session, or what a hook may have taken from it."""
+    def watching_session(self, reads: InputReads, /) -> AbstractContextManager[None]:
+        """A block that sets `obstacle` if the code in it reads the session, or what a hook may have taken from it.
+
+        `reads` is complete when the block ends.
+        """
         raise NotImplementedError
 
     @contextmanager
@@ -91,7 +96,7 @@ class Visit:
         reads = self.input_reads()
         ignores_session = self.rule.ignores_session(self.session_cookie)
         try:
-            with reads.watching(), self.watching_session() if ignores_session else nullcontext():
+            with self.watching_session(reads) if ignores_session else nullcontext(), reads.watching():
                 yield
         except Exception as error:
             if not self.is_refusal(error):
@@ -106,7 +111,7 @@ class Visit:
     def _note_reads(self, reads: InputReads) -> None:
         self.inputs = reads.names
         headers = reads.names | {_HEADER_OF[name] for name in reads.attributes & _HEADER_OF.keys()}
-        if ALL_HEADERS in headers:
+        if ALL_HEADERS in headers or reads.attributes & _FROM_ANY_CREDENTIAL:
             headers.update(name.lower() for name in self.rule.ignore)
         for name in sorted(filter(is_credential_header, headers)):
             if not (self.obstacle or self.rule.holds(name)):

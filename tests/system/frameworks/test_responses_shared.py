@@ -305,3 +305,51 @@ def test_a_route_that_rarely_hits_says_once_what_differs(serve, request_of, text
 def test_a_route_whose_users_come_back_does_not_warn(caplog):
     runs(site_with(counting(), Node()), *({"Authorization": str(n // 2)} for n in range(100)))
     assert not caplog.messages
+
+
+# ---- the visitor in the ASGI scope -----------------------------------------------------------------------------------
+
+
+def app_with_visitors(read, ignore):
+    """An app whose middleware leaves a session and a user in the scope, and whose page shows what `read` finds."""
+    app = FastAPI()
+
+    @app.get("/")
+    @cached_response(Node(), ignore=ignore)
+    def page(request: Request):
+        return [read(request)]
+
+    async def with_visitor(scope, receive, send):
+        name = (
+            Request(scope).headers["authorization"] if "Authorization" in ignore else Request(scope).cookies["session"]
+        )
+        await app({**scope, "session": {"name": name}, "user": name}, receive, send)
+
+    return TestClient(with_visitor)
+
+
+READS_OF_USER = [lambda request: request.user, lambda request: request["user"], lambda request: request.scope["user"]]
+READS_OF_SESSION = [
+    lambda request: request["session"]["name"],
+    lambda request: request.scope.get("session", {})["name"],
+    lambda request: dict(request.scope)["session"]["name"],
+    lambda request: Request(request.scope).session["name"],
+]
+
+
+@pytest.mark.parametrize("read", READS_OF_SESSION + READS_OF_USER)
+def test_a_page_that_takes_the_session_from_the_scope_is_not_shared(read):
+    web = app_with_visitors(read, ["session"])
+    assert runs(web, {"Cookie": "session=ada"}, {"Cookie": "session=bob"}) == ["ada", "bob"]
+
+
+@pytest.mark.parametrize("read", READS_OF_USER)
+def test_a_page_that_shows_the_user_of_an_ignored_header_is_not_shared(read):
+    web = app_with_visitors(read, ["Authorization"])
+    assert runs(web, {"Authorization": "ada"}, {"Authorization": "bob"}) == ["ada", "bob"]
+
+
+def test_the_truth_of_a_request_reads_nothing():
+    numbers = itertools.count(1)
+    web = app_with_visitors(lambda request: next(numbers) if request else 0, ["session"])
+    assert runs(web, *({"Cookie": f"session={name}", "X-Request-ID": name} for name in ("ada", "bob"))) == [1, 1]
