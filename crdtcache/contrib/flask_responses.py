@@ -12,7 +12,7 @@ from werkzeug.wrappers import Response as AnyResponse
 
 from crdtcache import register
 from crdtcache.contrib.adapter import Uncacheable
-from crdtcache.values.libraries.werkzeug_responses import parts_of, response_of
+from crdtcache.values.libraries.werkzeug_responses import ON_CLOSE, parts_of, response_of
 
 __all__ = ["buffered", "plain_response"]
 
@@ -23,6 +23,8 @@ def buffered(response: Any, most_bytes: int) -> Any:
     Raises `Uncacheable`, before reading, for a file that is too large or whose status is not 200. Such a status answers
     the Range or If-None-Match header of one request, and must not be sent to other clients.
     """
+    if not ON_CLOSE.is_on(response):
+        raise Uncacheable("a response whose call_on_close functions cannot be found")
     if response.direct_passthrough:
         if response.status_code != 200:
             raise Uncacheable(f"a file with the status {response.status}: it answers the headers of one request")
@@ -32,7 +34,7 @@ def buffered(response: Any, most_bytes: int) -> Any:
     response.make_sequence()
     kept = copy(response)
     # Drop the `call_on_close` callbacks from the copy, because they belong to the current request only.
-    vars(kept)["_on_close"] = []
+    vars(kept)[ON_CLOSE.name] = []
     return kept
 
 

@@ -28,10 +28,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from crdtcache._private_parts import PrivatePart
 from crdtcache.process.platforms import now
 from crdtcache.timeouts import CLOSE_S, TIMEOUTS
 
 _LAST_S: Final = 1.0
+_CAPTURED_SIGNALS: Final = PrivatePart("uvicorn", "_captured_signals", "each shutdown of a server closes the nodes")
 # The cleanup calls, each with the pid that registered it. They run in reverse order.
 _calls: Final[dict[Callable[[], object], int]] = {}
 # The locks that the cleanup calls take, each with the `close_timeout` of its node.
@@ -88,7 +90,7 @@ def at_exit(call: Callable[[], object]) -> None:
         return
     if multiprocessing.parent_process() is not None:
         _finalize(call)
-    elif hasattr(multiprocessing.current_process(), "_inheriting"):
+    elif hasattr(process := multiprocessing.current_process(), "_inheriting") or process.name != "MainProcess":
         # This is a child of "spawn" or "forkserver" that is still importing the main module. `multiprocessing` drops
         # all finalizers after that import, so register ours from a hook that runs later.
         from multiprocessing.util import register_after_fork
@@ -170,10 +172,16 @@ def _hook_into_uvicorn() -> None:
 
     async def shut_down(self: Any, sockets: Any = None) -> None:
         await shutdown(self, sockets)
-        if signal.SIGTERM in getattr(self, "_captured_signals", ()):
+        if _may_raise_sigterm(self):
             _make_calls()
 
     server.shutdown = shut_down
+
+
+def _may_raise_sigterm(server: Any) -> bool:
+    if not hasattr(server, "capture_signals"):  # before 0.29, uvicorn raises no signal again
+        return False
+    return not _CAPTURED_SIGNALS.is_on(server) or signal.SIGTERM in getattr(server, _CAPTURED_SIGNALS.name)
 
 
 def _finalize(call: Callable[[], object]) -> None:

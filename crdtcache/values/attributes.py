@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -11,8 +12,6 @@ from crdtcache.values.missing_fields import Field, MissingFields
 
 ATTRIBUTES, MODEL, NAMED_TUPLE, ENUMERATION = range(4)
 
-# attrs caches an object's hash here. It is not stored, because the hash of a string differs between processes.
-_CACHED_HASH: Final = "_attrs_cached_hash"
 _ALIAS: Final = "__orig_class__"  # the attribute in which `Box[int](1)` records its type `Box[int]`; it is not stored
 
 
@@ -63,7 +62,15 @@ def derived_attributes(kind: type) -> tuple[str, ...]:
     cached = [
         name for name in dir(kind) if isinstance(inspect.getattr_static(kind, name, None), functools.cached_property)
     ]
-    return (*cached, _CACHED_HASH, *([_ALIAS] if hasattr(kind, "__class_getitem__") else []))
+    return (*cached, *_cached_hash(kind), *([_ALIAS] if hasattr(kind, "__class_getitem__") else []))
+
+
+def _cached_hash(kind: type) -> tuple[str, ...]:
+    """The attribute in which attrs may cache the hash of an object. The hash of a string differs between processes."""
+    if not hasattr(kind, "__attrs_attrs__") or "attr" not in sys.modules:
+        return ()
+    without_fields = sys.modules["attr"].make_class("Probe", [], frozen=True, cache_hash=True)
+    return tuple(vars(without_fields()))
 
 
 def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> ClassCodec:
@@ -74,7 +81,7 @@ def attributes_codec(kind: Any, fields: Mapping[str, Field]) -> ClassCodec:
     hides_dict = has_dict and any(isinstance(each, property) for each in dicts)
     slots = [name for name in dir(kind) if inspect.ismemberdescriptor(inspect.getattr_static(kind, name, None))]
     derived, missing = derived_attributes(kind), MissingFields(kind, fields)
-    reset = (_CACHED_HASH,) if _CACHED_HASH in (*slots, *_names_in_hash(kind)) else ()
+    reset = tuple(name for name in _cached_hash(kind) if name in (*slots, *_names_in_hash(kind)))
 
     def take_apart(obj: Any) -> dict[str, object]:
         state: dict[str, object] = _hidden_attributes(obj) if hides_dict else obj.__dict__.copy() if has_dict else {}

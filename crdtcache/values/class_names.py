@@ -9,11 +9,15 @@ import zlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from crdtcache._private_parts import PrivatePart
+from crdtcache.errors import EncodeError
 from crdtcache.former_paths import STORED_AS
 from crdtcache.values.pydantic_models import described_fields
 
 # All Pythons and all releases must store the same name. Python 3.13 has moved the paths to `pathlib._local`.
 _STORED_AS: Final = {"pathlib._local": "pathlib", **STORED_AS}
+_ARGUMENTS: Final = PrivatePart("pydantic", "__pydantic_generic_metadata__", "its models are refused")
+_VALIDATORS: Final = PrivatePart("pydantic", "__pydantic_decorators__", "its models are refused")
 
 
 def _module(kind: type) -> str:
@@ -39,8 +43,15 @@ def own_name(kind: type, name_of: Callable[[type], str] = full_name) -> str:
 
 def parametrized(kind: type) -> tuple[type | None, tuple[object, ...]]:
     """`Page` and `(Item,)` for pydantic's class `Page[Item]`; None and () for any other class."""
-    generic = vars(kind).get("__pydantic_generic_metadata__", {})
+    if _is_model(kind) and not (_ARGUMENTS.is_on(kind) and _VALIDATORS.is_on(kind)):
+        raise EncodeError(f"with this version of pydantic, {kind.__qualname__} cannot be told from a class of its name")
+    generic = vars(kind).get(_ARGUMENTS.name, {})
     return generic.get("origin"), generic.get("args", ())
+
+
+def _is_model(kind: type) -> bool:
+    """Whether `kind` is a model of pydantic 2, other than `BaseModel` itself."""
+    return any(base.__module__ == "pydantic.main" and "model_validate" in vars(base) for base in kind.__mro__[1:])
 
 
 def _text(hint: Any, name_of: Callable[[type], str]) -> str:

@@ -12,6 +12,7 @@ from fastapi import Request, Response
 from starlette.background import BackgroundTasks
 from starlette.exceptions import HTTPException
 
+from crdtcache._private_parts import PrivatePart
 from crdtcache.contrib.responses.fastapi_apps import add_default_later
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.input_reads import InputReads
@@ -22,6 +23,7 @@ from crdtcache.loading.routes.side_effects import State
 
 #: The attributes of a request in which middleware and dependencies leave what they have found.
 _LEFT_BY_OTHERS: Final = frozenset({"state", "user", "auth"})
+_COOKIES: Final = PrivatePart("starlette", "_cookies", "all cookies count for a page")
 
 
 @dataclass(slots=True)
@@ -101,7 +103,9 @@ class RouteVisit(Visit):
         """Watch the ASGI scope. The request first works out its URLs, for which it searches all headers."""
         with suppress(ValueError):
             _ = self.request.url, self.request.base_url
-        return InputReads(self.request, source="scope", cookies="_cookies")
+        _ = self.request.cookies
+        _COOKIES.is_on(self.request)  # only to warn: `InputReads` counts all cookies if it cannot watch them
+        return InputReads(self.request, source="scope", cookies=_COOKIES.name)
 
     @contextmanager
     def watching_session(self, reads: InputReads) -> Iterator[None]:

@@ -27,6 +27,7 @@ from crdtcache.loading.keys.call_keys import rows_in
 from crdtcache.loading.routes.request_reads import reads_of
 from crdtcache.loading.routes.side_effects import State, flask_effects, flask_session
 from crdtcache.values.format import decode, encode
+from crdtcache.values.libraries.werkzeug_responses import may_call_on_close
 from crdtcache.values.registry import learning_classes
 
 _IS_PAGE: Final = "crdtcache.is_page"  # a key in the WSGI environ
@@ -51,7 +52,7 @@ class ViewVisit(Visit):
 
     def _take_response(self, response: Any) -> None:
         self._result, self.status = response, response.status_code
-        if vars(response).get("_on_close"):
+        if may_call_on_close(response):
             self.obstacle = "calls call_on_close"
         self.page = _page_of(response)
 

@@ -34,7 +34,7 @@ _DEPTH: Final = 5
 _MOST_PARTS: Final = 100
 _MOST_OBJECTS: Final = 2_000
 
-_OF_THE_REQUEST: Final = {"flask.app_ctx", "flask.request_ctx", "thread_sensitive_context", "deadlock_context"}
+_OF_THE_REQUEST: Final = {"thread_sensitive_context", "deadlock_context"}
 
 _SHARED: Final = (
     *("crdtcache.", "logging.", "threading.", "asyncio.", "_asyncio.", "trio.", "uvloop.", "concurrent."),
@@ -62,9 +62,19 @@ def variables() -> contextvars.Context:
     dropped = (entered, inside, getattr(getattr(executors, "_storage", None), "_data", None))
     context = contextvars.Context()
     for variable, value in contextvars.copy_context().items():
-        if variable not in dropped and variable.name not in _OF_THE_REQUEST:
+        if variable not in dropped and variable.name not in _OF_THE_REQUEST and not _is_of_flask(variable, value):
             context.run(assign, variable, value)
     return context
+
+
+def _is_of_flask(variable: contextvars.ContextVar[Any], value: object) -> bool:
+    """Whether this `variable` alone gives its code a request or an application of Flask."""
+    flask: Any = sys.modules.get("flask")
+    if not (hasattr(flask, "has_app_context") and hasattr(flask, "has_request_context")):
+        return False
+    alone = contextvars.Context()
+    alone.run(assign, variable, value)
+    return bool(alone.run(flask.has_app_context) or alone.run(flask.has_request_context))
 
 
 def of_frameworks() -> AbstractContextManager[None]:

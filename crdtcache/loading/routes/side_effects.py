@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
+from crdtcache._private_parts import PrivatePart
 from crdtcache.loading.keys.call_keys import KeyOf
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.routes.find_view import flask_request, flask_view
@@ -24,6 +25,9 @@ from crdtcache.values.libraries import name_of
 State: TypeAlias = dict[str, object]
 """Values that a run must leave as they are, each under the words that describe its change."""
 Probe: TypeAlias = Callable[[], State]
+
+_SESSION: Final = PrivatePart("flask", "_session", "no view is cached")
+_CALLBACKS: Final = PrivatePart("flask", "_after_request_functions", "no view is cached")
 
 
 def probes_of(produce: Callable[[], Any], arguments: Iterable[object], key_of: KeyOf | None) -> list[Probe]:
@@ -167,17 +171,27 @@ def _flask_context() -> dict[str, Any]:
 def flask_session() -> Any:
     """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
     context = _flask_context()
-    return context.get("_session", context.get("session"))
+    return context.get(_SESSION.name, context.get("session"))
 
 
 def flask_effects() -> State:
     """The state that a Flask view can change besides its response."""
+    context = _flask_context()
+    if (missing := _missing_in(context)) is not None:
+        missing.report_missing()
+        return {f"may have side effects, which this Flask hides by lacking {missing.name}": object()}  # never equal
     session = flask_session()
     content = dict.__repr__(session) if isinstance(session, dict) else None
     return {
         "changes the session": (content, getattr(session, "modified", None)),
-        "calls after_this_request": len(_flask_context().get("_after_request_functions", ())),
+        "calls after_this_request": len(context[_CALLBACKS.name]),
     }
+
+
+def _missing_in(context: dict[str, Any]) -> PrivatePart | None:
+    if _SESSION.name not in context and "session" not in context:  # its name before Flask 3.1.3
+        return _SESSION
+    return None if _CALLBACKS.name in context else _CALLBACKS
 
 
 def _of_flask() -> State:

@@ -15,10 +15,11 @@ from typing import Annotated, Generic, TypeVar
 
 import pytest
 
-from crdtcache.loading.refresh.caller_state import _OF_THE_REQUEST
+from crdtcache.loading.refresh.caller_state import _OF_THE_REQUEST, variables
 from crdtcache.loading.routes.find_view import layers_of
 from crdtcache.loading.routes.side_effects import flask_effects, flask_session
 from crdtcache.loading.transactions.tracking import worker_of
+from crdtcache.values.attributes import derived_attributes
 from tests.extras import needed
 
 T = TypeVar("T")
@@ -134,11 +135,11 @@ def test_flask_shows_its_session_and_its_callbacks():
             flask.after_this_request(lambda response: response)
             assert flask_session().accessed
             assert flask_effects() == {"changes the session": ("{'user': 'ada'}", True), "calls after_this_request": 1}
-            return {variable.name for variable in contextvars.copy_context()}
+            return variables()
 
-    names = {name for name in contextvars.Context().run(request) if not name.startswith("crdtcache")}
-    assert names
-    assert names <= _OF_THE_REQUEST
+    of_refresh = contextvars.Context().run(request)
+    assert not of_refresh.run(flask.has_app_context)
+    assert not of_refresh.run(flask.has_request_context)
 
 
 def test_werkzeug_keeps_the_callbacks_and_the_status_of_a_response():
@@ -290,7 +291,8 @@ def test_pydantic_describes_its_models():
 
 def test_attrs_caches_a_hash():
     point = needed("attrs").make_class("Point", ["x"], frozen=True, cache_hash=True)(1)
-    assert hash(point) == vars(point)["_attrs_cached_hash"]
+    [name] = derived_attributes(type(point))
+    assert hash(point) == vars(point)[name]
 
 
 def test_dateutil_knows_the_file_of_a_zone():
