@@ -22,7 +22,7 @@ from typing import TypeAlias
 import trio
 
 from crdtcache.network.framing import HEADER
-from crdtcache.network.security.handshake import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
+from crdtcache.network.security.hello import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
 from crdtcache.process.platforms import RESET_ON_CLOSE
 
 __all__ = ["Relay", "named_in", "reset"]

@@ -23,8 +23,9 @@ from crdtcache.network.compression import Compression
 from crdtcache.network.connecting.tcp_sockets import ends, tune
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import FrameStream, hung_up
-from crdtcache.network.security.handshake import FOREIGN, WRONG_SECRET, NotAPeer, Refused, check_opening, shake_hands
-from crdtcache.network.security.tls import Credentials, CredentialSource
+from crdtcache.network.security.credentials import Credentials, CredentialSource
+from crdtcache.network.security.handshake import check_opening, shake_hands
+from crdtcache.network.security.hello import FOREIGN, WRONG_SECRET, NotAPeer, Refused
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import open_files
 from crdtcache.telemetry.condition_reports import PASSING_S, Conditions

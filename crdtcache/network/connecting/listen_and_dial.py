@@ -39,8 +39,8 @@ from crdtcache.network.connecting.advertise import first_address, learn_own_addr
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
 from crdtcache.network.connecting.seed_lookup import Seeds, SeedSource
 from crdtcache.network.connecting.tcp_sockets import CONNECTION_REFUSED, FULL, Listening, PortTaken
-from crdtcache.network.security.handshake import check_hello
-from crdtcache.network.security.tls import NONE, CredentialSource
+from crdtcache.network.security.credentials import NONE, CredentialSource
+from crdtcache.network.security.hello import check_hello
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
 from crdtcache.process.platforms import close_here

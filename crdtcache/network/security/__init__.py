@@ -1,1 +1,5 @@
-"""The `handshake`, and `tls` with its `certificates`. The threat model is in docs/security.md."""
+"""Who may link: the `handshake` with its messages in `hello`, and `tls` with its `credentials` and `certificates`.
+
+A worker dials without trio, so it uses only `hello`, `tls_codec` and `credentials`. The threat model is in
+docs/security.md.
+"""

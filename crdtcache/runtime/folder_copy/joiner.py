@@ -24,8 +24,8 @@ from crdtcache.network.connecting.admission import knock
 from crdtcache.network.connecting.seed_lookup import Seeds
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import FrameStream
-from crdtcache.network.security.handshake import FOREIGN, NotAPeer, Refused
-from crdtcache.network.security.tls import NONE, Credentials
+from crdtcache.network.security.credentials import NONE, Credentials
+from crdtcache.network.security.hello import FOREIGN, NotAPeer, Refused
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
 from crdtcache.runtime.backends import credentials_of

@@ -21,7 +21,7 @@ from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.driver import Driver
 from crdtcache.network.framing import joined
-from crdtcache.network.security.handshake import pack
+from crdtcache.network.security.hello import pack
 from crdtcache.node import Node
 from crdtcache.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning

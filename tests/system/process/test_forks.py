@@ -554,7 +554,7 @@ def test_a_child_can_encrypt_although_its_parent_was_doing_so_when_it_forked():
     """OpenSSL has locks of its own, and a thread that is not in the child would hold them for ever."""
     [reported] = run("""
         from crdtcache.network.security.certificates import from_secrets
-        from crdtcache.network.security.tls import family_session
+        from crdtcache.network.security.credentials import family_session
 
         node, credentials = Node(), from_secrets((b"secret",), "shop")
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from crdtcache.network.framing import joined
-from crdtcache.network.security.handshake import pack
+from crdtcache.network.security.hello import pack
 from crdtcache.testing.proxy import Relay, named_in
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING

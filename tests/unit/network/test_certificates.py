@@ -16,7 +16,7 @@ from crdtcache import Node
 from crdtcache.config.security import TLS, bits, exposed, new_secret
 from crdtcache.errors import ConfigError
 from crdtcache.network.security.certificates import FromFiles, from_secrets
-from crdtcache.network.security.handshake import Refused
+from crdtcache.network.security.hello import Refused
 from tests.system.network.support import Party, running
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
 

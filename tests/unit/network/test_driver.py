@@ -14,7 +14,7 @@ from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
 from crdtcache.network.connecting import admission, seed_lookup, tcp_sockets
 from crdtcache.network.framing import joined
-from crdtcache.network.security.handshake import pack
+from crdtcache.network.security.hello import pack
 from crdtcache.tuning import Tuning
 from tests.memory_network import Network
 from tests.system.network.support import QUICK, Party, drained, node_of, raw, running
