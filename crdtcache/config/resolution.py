@@ -37,6 +37,7 @@ from crdtcache.config.unread_variables import note_read
 from crdtcache.config.url_damage import seems_cut_off
 from crdtcache.context_variables import assigned
 from crdtcache.errors import ConfigError
+from crdtcache.process.app_servers import is_restarted_at_each_edit
 
 N = TypeVar("N")
 
@@ -44,6 +45,8 @@ _URL_IN_CODE: Final = "the URL in the code"
 _ADMITTING: Final = ("secret", "tls", "insecure")
 # With one of these, a node without peers waits for the calls of other machines.
 _OF_A_SEED: Final = (*_ADMITTING, "advertise")
+# With one of these, the user has chosen where the replica runs, or it may need the application's process.
+_OF_A_CHOSEN_PLACE: Final = ("one_copy_per_host", "follow", "path", "thread", "clock", "resp", "http")
 
 _log = logging.getLogger("crdtcache")
 _said: Final[set[str]] = set()  # the missing variables that this process has logged
@@ -73,10 +76,17 @@ class Resolution:
         return replace(self, arguments={**self.arguments, **changed}, setup=setup)
 
     def on_this_machine(self, source: str) -> Resolution:
-        """The same for a node that meets the processes of this machine, at a port that other clusters leave free."""
+        """The same for a node that meets the processes of this machine, at a port that other clusters leave free.
+
+        Under a reloader, the replica gets a process of its own, so that an edit logs nobody out.
+        """
         cluster = ARGUMENTS["cluster"].checked(self.arguments.get("cluster", "default"), "cluster")
         address = f"localhost:{own_port(cluster)}"
-        return self.adjusted(source, {"peers": address, "listen": address})
+        local = self.adjusted(source, {"peers": address, "listen": address})
+        may_spawn = hasattr(os, "posix_spawn") and self.arguments.keys().isdisjoint(_OF_A_CHOSEN_PLACE)
+        if may_spawn and is_restarted_at_each_edit():
+            return local.adjusted("the reloader", {"one_copy_per_host": "process"})
+        return local
 
     def build(self, node_class: Callable[..., N]) -> N:
         """Make the node. Raises `ConfigError`, which names the variable of a wrong value."""
