@@ -102,12 +102,12 @@ def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -
     return row
 
 
-def encode_ghosts(in_memory: EntryColumns) -> bytes:
-    """As `encode_changes` for the ghosts of these values. None of them is a number, large or regional."""
+def encode_ghosts(in_memory: EntryColumns, forgotten: Sequence[Key]) -> bytes:
+    """As `encode_changes` for the ghosts of these values, of which none is a number, large or regional."""
     count = len(in_memory.keys)
     ghosts = _encode_columns(in_memory._replace(states=[GHOST] * count, values=[None] * count))
     stored = (_STORED, 0, 0, in_memory.keys, ghosts, None, b"\1" * count)
-    row: bytes = msgpack.packb((0, stored, (_FORGOTTEN, 0, ())))
+    row: bytes = msgpack.packb((0, stored, (_FORGOTTEN, 0, forgotten)))
     return row
 
 

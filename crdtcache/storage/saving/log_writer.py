@@ -230,9 +230,9 @@ class LogWriter:
         """
         inline_bytes = self._replica.tuning.inline_bytes
         stored = [(key, entry) for key, entry in changes if entry is not None]
-        if len(stored) == len(changes) and _are_plain(columns := EntryColumns.of(stored), inline_bytes):
+        if stored and _are_plain(columns := EntryColumns.of(stored), inline_bytes):
             self._keeper.write(stored)
-            return encode_ghosts(columns)
+            return encode_ghosts(columns, [key for key, entry in changes if entry is None])
         values = self._keeper.values
         apart = {
             key: entry
