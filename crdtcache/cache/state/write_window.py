@@ -65,7 +65,7 @@ class WriteWindow:
     def __init__(
         self, waiters: Waiters, cluster: Callable[[], ClusterView | None], can_wait: Callable[[], bool]
     ) -> None:
-        #: The cost of all writes so far. Writers add to it.
+        #: The cost of all writes so far. The `WriteGate` adds to it.
         self.written = 0
         #: From this value of `written` on, a writer must call `pace` or `room`.
         self.due_at = _STEP
@@ -113,7 +113,6 @@ class WriteWindow:
                 del part[max(1, len(part) * self.step // cost) :]
             yield part
             start += len(part)
-            self.written += cost
             self.pace()
 
     def pace(self) -> None:

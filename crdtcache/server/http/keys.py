@@ -104,7 +104,6 @@ class KeyResource:
 
         if request.method in ("PUT", "DELETE"):
             await await_(self._keyspace.window.room())
-            self._keyspace.window.written += len(body)
         response = await self._with_key(key, at_once)
         if "retry-after" in response.headers and await self._keyspace.settled(_SETTLE_S):
             response = await self._with_key(key, at_once)

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from crdtcache import MISSING
+from crdtcache.cache.state.write_gate import Outcome
 from crdtcache.errors import ConfigError, NotSaved
 from crdtcache.node import Node
 from crdtcache.testing import FakeClock
@@ -336,7 +337,7 @@ def test_a_load_that_began_before_a_save_leaves_no_old_value_if_the_key_was_dele
     node.delete("user:1")
     began = node._loads.began("user:1")
     node.writes("user:1")(lambda: "new")()
-    assert node._loads.put_loaded("user:1", "old", None, began) is None
+    assert node._loads.store_loaded("user:1", "old", None, began) == (Outcome.LOST_RACE, None)
     assert node["user:1"] == "new"
 
 
@@ -352,7 +353,7 @@ def test_a_load_that_began_during_a_slow_save_leaves_no_old_value():
         return name
 
     save("new")
-    assert node._loads.put_loaded("user:1", "old", None, loads[0]) is None
+    assert node._loads.store_loaded("user:1", "old", None, loads[0]) == (Outcome.LOST_RACE, None)
     assert node.get("user:1") is None
 
 
