@@ -46,10 +46,10 @@ def test_seeds_are_called_at_once_and_again_with_growing_pauses() -> None:
     assert pauses[0] <= 15
     assert max(pauses) <= 105
     assert len(times) >= 1_900 // 105
-    late = dials_within(world, "a", 10_000)  # the quick dials are over
+    late = dials_within(world, "a", 10_000)  # beyond `redial_patience_ms`
     times = [at for at, address in late if address == "s1:1"]
     pauses = [b - a for a, b in pairwise(times[2:])]
-    assert 450 <= min(pauses) <= max(pauses) <= 1_005
+    assert 45 <= min(pauses) <= max(pauses) <= 105
 
 
 def test_a_seed_that_is_dropped_is_called_no_more_often_than_it_was_known() -> None:

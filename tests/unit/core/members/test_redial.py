@@ -94,6 +94,26 @@ def test_a_node_that_was_cut_off_does_not_wait_for_its_turn_behind_those_that_ha
     assert max(b - a for a, b in pairwise(calls)) <= 2 * Tuning().redial_slow_ms * _MS
 
 
+@pytest.mark.parametrize(
+    ("fate", "is_quick"), [("silent", True), ("closed", True), ("refusing", False), ("gone", False)]
+)
+def test_a_seed_is_called_every_second_however_long_the_partition_has_lasted(fate: str, is_quick: bool) -> None:
+    directory, now = Directory(Members(99, Tuning()), random.Random(1)), _S
+    book, seed = directory.book, hello(5).advertise
+    book.learn_seeds([seed], now)
+    directory.down(directory.up(hello(5), 1, now, None), now)
+    if fate == "gone":
+        book.gone[seed] = None
+    calls = []
+    while now < 2 * Tuning().redial_patience_ms * _MS:
+        now, _ = called(directory, now)
+        calls.append(now)
+        if fate == "refusing":
+            book.refused(seed, now)
+        book.failed(seed, now, port_closed=fate == "closed")
+    assert (max(b - a for a, b in pairwise(calls)) <= _S) == is_quick
+
+
 def test_of_one_name_only_the_latest_process_is_in_use_and_called():
     directory = Directory(Members(99, Tuning()), random.Random(1))
     for generation in (2, 3, 1):
