@@ -28,12 +28,12 @@ def test_a_repair_by_deltas_takes_little_more_than_what_differs() -> None:
 
 
 def test_a_repair_by_digest_takes_a_few_times_what_differs() -> None:
-    """In more than one repair, each within its limits."""
+    """In one repair, although more branches differ than it may list."""
     world = equal_pair(KEYS, replace(Tuning(), session_leaves=200))
     done = repair(world, 500, by_digest=True)
     assert done.bytes <= 7 * done.entries, done
     assert done.counts["Delta"] == 0
-    assert world["b"].report.stats()["sessions_limited"] >= 2
+    assert world["b"].report.stats()["sessions_limited"] == 0
 
 
 def test_after_five_minutes_of_cut_the_bytes_are_proportional_to_what_changed() -> None:

@@ -10,6 +10,7 @@ link.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key, cleared
 from crdtcache.core.map.lwwmap import LWWMap
@@ -72,23 +73,33 @@ class Answers:
         self.waiting -= size
         if not isinstance(head, list):
             return head
-        offer, rest = offer_of(repair, 0, head, lwwmap, budget, {})
+        offer, rest = offer_of(repair, 0, head, lwwmap, budget)
         if rest:
             self._append(rest, rest, first=True)
         return offer
 
     def _append(self, answer: Message | list[Key], keys: list[Key], *, first: bool = False) -> None:
-        size = _HEAD_BYTES + sum(_HEAD_BYTES + wire_size(key) for key in keys)
+        size = _HEAD_BYTES + weight_of(keys)
         (self._queue.appendleft if first else self._queue.append)((answer, size))
         self.waiting += size
 
 
+def weight_of(keys: list[Key]) -> int:
+    """The bytes of memory that queued answers about `keys` take."""
+    return _HEAD_BYTES * len(keys) + sum(map(wire_size, keys))
+
+
 def offer_of(
-    number: int, window: int, keys: list[Key], lwwmap: LWWMap, budget: int, known: dict[Key, tuple[int, int] | None]
+    number: int,
+    window: int,
+    keys: list[Key],
+    lwwmap: LWWMap,
+    budget: int,
+    has_version: Callable[[Key, Entry], bool] | None = None,
 ) -> tuple[Offer, list[Key]]:
     """Offers the current entries of `keys`, as many as fit, and returns the other keys.
 
-    `known` has the versions that the peer stores. An entry with such a version is sent without its value.
+    An entry is sent without its value if `has_version` says that the peer knows it.
     """
     entries: list[tuple[Key, Entry]] = []
     get, inline, most = lwwmap.table.entries.get, lwwmap.tuning.inline_bytes, lwwmap.tuning.window_entries
@@ -98,7 +109,7 @@ def offer_of(
         entry = get(key)
         if entry is None or (clears and cleared(entry, lwwmap.clears.version_for(key))):
             continue
-        if known and entry[:2] == known.get(key) and entry[STATE] != DEAD:
+        if has_version is not None and entry[STATE] != DEAD and has_version(key, entry):
             entry = (*entry[:STATE], GHOST, None)
         needed = wire_size(entry[VALUE])
         if needed > inline:
