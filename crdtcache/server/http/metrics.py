@@ -40,6 +40,8 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     about = {name: str(status[name]) for name in ("name", "cluster", "region")}
     yield Metric("crdtcache_info", "gauge", "Always 1; the labels describe the node", [(about, 1)])
     yield one("ready", "gauge", "Whether the node holds what its peers hold", status["ready"])
+    is_away = bool((status.get("host") or {}).get("neighbour"))
+    yield one("at_neighbour", "gauge", "Whether this worker follows the replica of another host", is_away)
     yield one("conditions", "gauge", "Current problems; status() has them in words", len(status["conditions"]))
     kinds = [condition.label for condition in conditions_in(status)]
     counts: list[tuple[dict[str, str], float]] = [({"kind": kind}, kinds.count(kind)) for kind in KINDS]

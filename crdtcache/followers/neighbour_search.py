@@ -1,0 +1,73 @@
+"""Finds a ready replica of the own region on another host, for a worker whose own replica cannot serve."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Final
+
+from crdtcache.config.addresses import parse
+from crdtcache.config.settings import Settings
+from crdtcache.core.wire.messages import Hello
+from crdtcache.core.wire.replica_calls import Fields
+from crdtcache.followers.connection import Connection
+from crdtcache.followers.framed_socket import FramedSocket
+from crdtcache.followers.host_lock import HostLock
+from crdtcache.followers.upstream_discovery import PeerSource, UpstreamSearch
+from crdtcache.network.security.credentials import NONE, Credentials, CredentialSource, Keys, from_keys
+from crdtcache.process.fork_hooks import rng, unforked
+from crdtcache.process.platforms import now
+
+_FIRST_PAUSE_S: Final = 0.025
+
+
+class NeighbourSearch(PeerSource):
+    """Searches again and again during one outage. It leaves `connection` as it is.
+
+    `keys` are those that the lost replica has passed. Without them, the search calls `load_credentials`.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        settings: Settings,
+        lock: HostLock,
+        keys: Fields | None,
+        load_credentials: Callable[[], CredentialSource | None],
+    ) -> None:
+        super().__init__(connection, settings, None, None)
+
+        @cache
+        def credentials() -> Credentials:
+            if keys is not None:
+                return from_keys(Keys(*keys[:2]))
+            with unforked:
+                source = load_credentials()
+            return source() if source is not None else NONE
+
+        self._credentials = credentials
+        self._lock = lock
+        self._pause_s = _FIRST_PAUSE_S
+
+    def poll(self) -> FramedSocket | None:
+        """A connection to a neighbour, once a search has found one."""
+        if self._search is not None:
+            return self._finish(self._search) if self._search.ended else None
+        if now() >= self._next_s:
+            self._begin(improves=False)
+        return None
+
+    def _look(self, search: UpstreamSearch) -> None:
+        self._try(search, self._candidates(search), ready=True)
+
+    def _candidates(self, search: UpstreamSearch) -> Iterator[list[str]]:
+        """The members of the zone, and then those of the region. A worker that has just started knows only seeds."""
+        yield from self._members()[:2]
+        if not self._connection.upstream_link.was_ready:
+            seeds = sorted(self._resolve(search.failures))
+            allowed = [seed for seed in seeds if not self._settings.exposed or parse(seed, "address").loopback]
+            yield rng.sample(allowed, len(allowed))
+
+    def _objection(self, hello: Hello) -> str:
+        is_neighbour = hello.region == self._settings.region and hello.name != self._lock.holder()
+        return super()._objection(hello) if is_neighbour else "it is no neighbour"

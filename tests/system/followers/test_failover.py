@@ -1,0 +1,224 @@
+"""A worker that has lost its replica follows a neighbour (N14), and nobody waits for a replica that is dead."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+
+from crdtcache import LockError
+from crdtcache.contrib.sessions import Sessions
+from crdtcache.server.http.metrics import exposition
+from crdtcache.testing import Simulation, sleep
+
+
+def hosts(n=2, **settings):
+    return Simulation(lambda cache: cache, n, **{"one_copy_per_host": "process", "path": "data", **settings})
+
+
+def neighbour(cache):
+    return cache.status()["host"]["neighbour"]
+
+
+def replica(cache):
+    return cache.status()["host"]["full_node"]
+
+
+def confirmed(cache, change, *arguments):
+    result = change(*arguments)
+    assert cache.wait_replicated(to="region", timeout=5).ok
+    return result
+
+
+def await_true(sim, check, at, **where):
+    for _ in range(1_000):
+        if sim.call(check, at=at, **where):
+            return
+        sleep(0.005)
+    raise AssertionError(f"{check.__name__} is still false")
+
+
+def kill_and_hold(sim, host, seconds):
+    """Kill a replica, and stall its successor before that serves."""
+    sim.fault("kill", host, 0.001, process="replica")
+    await_true(sim, neighbour, host)
+    sim.fault("stall", host, seconds, process="replica")
+
+
+def timed(cache, work):
+    began_s = time.monotonic()
+    return work(cache), time.monotonic() - began_s
+
+
+def takes_lock(cache, timeout=0):
+    try:
+        cache.lock("job", ttl=60, timeout=timeout).__enter__()
+    except LockError:
+        return False
+    return True
+
+
+def test_a_worker_reads_at_the_neighbour_says_so_and_returns():
+    async def read_in_loop(cache):
+        await asyncio.sleep(0)
+        return await cache.afetch("key")
+
+    with hosts() as sim:
+        sim.call(lambda cache: confirmed(cache, cache.set, "key", 1), at="node-2")
+        assert sim.call(neighbour, at="node-1") == ""
+        kill_and_hold(sim, "node-1", 8)
+        assert sim.call(read_in_loop, at="node-1") == 1
+        sleep(1)
+        status = sim.call(lambda cache: cache.status(), at="node-1")
+        assert status["host"]["neighbour"] == sim.call(replica, at="node-2")
+        assert status["ready"]
+        assert any("on another host" in text for text in status["conditions"])
+        assert f'crdtcache_at_neighbour{{node="{status["name"]}"}} 1' in exposition([status])
+        sim.settle()
+        sleep(2)
+        status = sim.call(lambda cache: cache.status(), at="node-1")
+        assert status["host"]["neighbour"] == ""
+        assert f'crdtcache_at_neighbour{{node="{status["name"]}"}} 0' in exposition([status])
+
+
+def test_a_worker_never_follows_another_region():
+    with hosts(regions=["eu", "us"]) as sim:
+        sim.fault("stall", "eu-1", 10, process="replica")
+        for second in range(9):
+            sleep(1)
+            assert sim.call(neighbour, at="eu-1") == ""
+            if second == 1:
+                sim.fault("kill", "eu-1", 0.001, process=0)  # its successor knows only the seeds
+
+
+def test_a_worker_that_starts_beside_a_stalled_replica_follows_the_neighbour():
+    with hosts() as sim:
+        sim.call(lambda cache: confirmed(cache, cache.set, "key", 1), at="node-2")
+        sim.fault("stall", "node-1", 20, process="replica")
+        sim.fault("kill", "node-1", 0.001, process=0)
+        sleep(5)
+        began_s = sim.now
+        assert sim.call(lambda cache: (cache.get("key"), bool(neighbour(cache))), at="node-1") == (1, True)
+        assert sim.now < began_s + 1
+
+
+def test_the_workers_of_a_deploy_wait_for_their_own_replica():
+    with hosts() as sim:
+        sim.fault("deploy", "all", 1)
+        sim.settle()
+        assert not [record for record in sim.log if "on another host" in record.text]
+
+
+def test_the_neighbour_counts_as_another_host():
+    def wait(cache):
+        cache.set("key", 1)
+        one = cache.wait_replicated(to="one", timeout=1)
+        return one.ok, one.acked, cache.wait_replicated(to=2, timeout=1).ok
+
+    with hosts() as sim:
+        kill_and_hold(sim, "node-1", 8)
+        assert sim.call(wait, at="node-1") == (True, [sim.call(replica, at="node-2")], False)
+
+
+def test_a_wait_that_has_begun_at_home_counts_the_neighbour():
+    def wait(cache):
+        cache.set("key", 1)
+        return cache.wait_replicated(to="one", timeout=6).acked
+
+    with hosts() as sim:
+        sim.fault("stall", "node-1", 10, process="replica")
+        assert sim.call(wait, at="node-1") == [sim.call(replica, at="node-2")]
+
+
+def test_no_increment_or_own_write_is_lost_in_a_return():
+    def count(cache):
+        places = set()
+        for number in range(300):
+            cache.incr("count")
+            cache.set("own", number)
+            assert cache.fetch("own") == number
+            places.add(bool(neighbour(cache)))
+            sleep(0.015)
+        return places, cache.wait_replicated(to="region", timeout=5).why
+
+    with hosts() as sim:
+        kill_and_hold(sim, "node-1", 1)
+        assert sim.call(count, at="node-1") == ({True, False}, "")
+        assert sim.call(lambda cache: cache["count"], at="node-2") == 300
+
+
+def test_a_neighbour_that_closes_waits_for_the_successor():
+    with hosts() as sim:
+        kill_and_hold(sim, "node-1", 2)
+        sim.call(lambda cache: confirmed(cache, cache.incr, "count"), at="node-1")
+        sim.fault("deploy", "node-2", 60)
+        sleep(20)
+        assert sim.call(lambda cache: cache.fetch("count"), at="node-1") == 1
+
+
+@pytest.mark.parametrize("n", [2, 3])
+def test_no_log_out_or_lock_waits_for_a_killed_replica_or_its_successor(n):
+    with hosts(n, workers=2) as sim:
+        last = sim.hosts[-1]
+        tokens = [sim.call(lambda cache: confirmed(cache, Sessions(cache).log_in, 7), at=last) for _ in range(20)]
+        sim.fault("kill", "node-1", 0.001, process="replica")
+        has_won, took_s = sim.call(timed, takes_lock, at=last)
+        assert (has_won, took_s < 0.3) == (True, True)
+        assert not sim.call(takes_lock, at="node-1")
+        for token in tokens:
+
+            def read(cache, token=token):
+                return Sessions(cache).get(token)
+
+            def log_out(cache, token=token):
+                confirmed(cache, Sessions(cache).log_out, token)
+
+            assert [sim.call(read, at="node-1", worker=each) for each in (0, 1)] == [{"user": 7}] * 2
+            assert sim.call(timed, log_out, at=last)[1] < 0.3
+            assert [sim.call(read, at="node-1", worker=each) for each in (0, 1)] == [None] * 2
+            sleep(0.1)
+
+
+@pytest.mark.parametrize(("n", "lasts_s"), [(2, 0.4), (3, 0.4), (3, 5)])
+def test_a_firewall_that_rejects_does_not_pass_for_a_kill(n, lasts_s):
+    def log_out(cache):
+        Sessions(cache).log_out(token)
+        return cache.wait_replicated(to="region", timeout=5, skip_stalled=True).ok
+
+    with hosts(n) as sim:
+        token = sim.call(lambda cache: confirmed(cache, Sessions(cache).log_in, 7), at="node-1")
+        assert sim.call(lambda cache: Sessions(cache).get(token), at="node-2") == {"user": 7}
+        sim.fault("reject", "node-1", lasts_s, towards="node-2")
+        sleep(0.1)
+        rivals = [sim.request(takes_lock, at=host) for host in ("node-1", "node-2")]
+        assert sim.call(log_out, at="node-1")
+        assert sim.call(lambda cache: Sessions(cache).get(token), at="node-2") is None
+        sim.settle()
+        assert sorted(each.result for each in rivals) == [False, True]
+
+
+@pytest.mark.parametrize("path", ["data", None])
+@pytest.mark.parametrize(("late_s", "stall_s"), [(0, 0), (0, 4), (0.1, 0)])
+def test_a_kill_of_both_replicas_undoes_no_delete(path, late_s, stall_s):
+    def remove(cache):
+        cache.delete("gone")
+        confirmed(cache, cache.invalidate_tags, "tag")
+        confirmed(cache, cache.set, "later", 1)
+
+    with hosts(path=path) as sim:
+        sim.call(lambda cache: cache.set("gone", 1), at="node-1")
+        sim.call(lambda cache: confirmed(cache, lambda: cache.set("tagged", 1, tags=["tag"])), at="node-1")
+        sleep(2 if path else 0)
+        sim.call(remove, at="node-2")
+        sim.fault("kill", "node-2", 0.001, process="replica")
+        sleep(late_s)
+        sim.fault("kill", "node-1", 0.001, process="replica")
+        if stall_s:
+            sleep(0.02)
+            sim.fault("stall", "node-2", stall_s, process="replica")
+        for _ in range(150):
+            for host in sim.hosts:
+                assert sim.call(lambda cache: cache.get_many(["gone", "tagged"]), at=host) == {}
+            sleep(0.05)
+        assert all(sim.call(lambda cache: cache.wait_ready(0.01), at=host) for host in sim.hosts)

@@ -1,0 +1,53 @@
+"""A failover on real processes with TLS. `test_failover.py` has the rules, in virtual time."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+
+import pytest
+
+from tests.system.followers import double_kill
+from tests.system.followers.site import site
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs several loopback addresses, and /proc")
+
+HEAVY_MODULES = "[name for name in ('trio', 'cryptography', 'crdtcache.network.security.hello') if name in sys.modules]"
+
+
+@pytest.mark.parametrize("concurrency", ["threads", pytest.param("gevent", marks=pytest.mark.long)])
+def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
+    pytest.importorskip(concurrency.replace("threads", "threading"))
+    with site() as pair:
+        worker = pair.worker(0, concurrency=concurrency)
+        other = pair.worker(1)
+        pair.await_ready()
+        token = other("post(lambda: sessions.log_in(7))")
+        assert worker(HEAVY_MODULES) == []
+
+        successor = pair.kill_and_hold(0)
+        assert worker(f"sessions.aget({token!r})") == {"user": 7}
+        assert worker(f"sessions.get({token!r})") == {"user": 7}
+        assert worker.neighbour == other("cache.status()['host']['full_node']")
+        assert worker(HEAVY_MODULES) == ["crdtcache.network.security.hello"]
+        assert worker("takes('job')") is True
+        assert worker("post(lambda: cache.incr('count'))") == 1
+
+        newcomer = pair.worker(0, concurrency=concurrency)
+        assert newcomer(f"sessions.get({token!r})") == {"user": 7}
+        assert newcomer.neighbour == worker.neighbour
+        newcomer(f"post(lambda: sessions.log_out({token!r}))")
+        assert [each(f"sessions.get({token!r})") for each in (worker, other)] == [None, None]
+
+        os.kill(successor, signal.SIGCONT)
+        eventually(lambda: worker.is_ready_at_home() and newcomer.is_ready_at_home())
+        assert worker(f"[sessions.get({token!r}), cache.get('count')]") == [None, 1]
+        assert worker("cache.wait_replicated(to='region', timeout=20).why") == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_disks", [True, False])
+def test_a_kill_of_both_replicas_undoes_no_delete(has_disks):
+    assert double_kill.play(3, has_disks=has_disks) == [set()] * 3
