@@ -21,7 +21,7 @@ ANY = "127.0.0.1:0"
 
 
 def double(cache, **options):
-    return cache.cached(ttl=60, name="double", **options)(lambda number: 2 * number)
+    return cache.cached(ttl=60, key="double:{number}", **options)(lambda number: 2 * number)
 
 
 def reach_replica(cache):
@@ -75,7 +75,7 @@ WRITES = {
     "cached": lambda cache: [*map(double(cache), range(200))],
     "cached with tags": lambda cache: double(cache, tags=["t"])(1),
     "cached invalidate": lambda cache: double(cache).invalidate(1),
-    "cached_many": lambda cache: cache.cached_many(ttl=60, name="many")(lambda ids: dict.fromkeys(ids, 1))([1, 2]),
+    "cached_many": lambda cache: cache.cached_many(ttl=60, key="many:{ids}")(lambda ids: dict.fromkeys(ids, 1))([1, 2]),
     "Sessions": use_session,
     "SET": redis("SET", "a", "1"),
     "SET with an expiry": redis("SET", "a", "1", "EX", "60"),

@@ -1,0 +1,124 @@
+"""A short path gives the answers of the long one, and a function with an unlisted option does not take it."""
+
+from __future__ import annotations
+
+import random
+from collections import namedtuple
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.writing import Writer
+from crdtcache.followers.protocol import follower
+from crdtcache.loading import results
+from crdtcache.loading.functions import cached
+from crdtcache.loading.misses import loader, run_and_store
+from crdtcache.loading.results import Rule
+from crdtcache.loading.short_paths import ShortPaths
+from tests.waiting import LIMIT_S
+
+CLOSED = ShortPaths(hit=False, miss=False, store=False)
+OPTIONS = [
+    {},
+    {"ttl": None},
+    {"stale_ttl": "1h", "stale_on": OSError},
+    {"refresh_ahead": 0.9},
+    {"negative_ttl": "10m"},
+    {"cache_if": bool},
+    {"ttl": lambda result: 600 if result else 0},
+    {"single_flight": False},
+]
+VALUES = [None, 0, 7, "text", b"bytes", [1, 2], {"a": (1.5, None)}, "large" * 20_000, OSError("down")]
+
+
+@pytest.fixture(params=["replica", "worker"])
+def cache(request, host, monkeypatch, long_timeouts):
+    """A replica, or a worker that reads the shared memory of one."""
+    monkeypatch.setattr("tempfile.tempdir", str(host))
+    monkeypatch.setenv("TMPDIR", str(host))
+    sharing = "process" if request.param == "worker" else False
+    with Node(listen="127.0.0.1:0", one_copy_per_host=sharing, control=False) as node:
+        assert node.wait_ready(LIMIT_S)
+        yield node
+
+
+def close_paths_of_writes(patches):
+    def write(state, key, stored, expires_at, _):
+        return state.change(lambda reading: state.backend.put(key, stored, expires_at, reading), None)
+
+    patches.setattr(NodeState, "write", write)
+    patches.setattr(Writer, "_presence_in_shared_memory", lambda *_: None)
+    patches.setattr(follower.Follower, "add_uncached", lambda *_: None)
+    patches.setattr(follower, "LEAST_BATCH", 1_000)
+
+
+def transcript(cache, seed, prefix):
+    """What seeded calls return, and what they leave in the cache."""
+    draw = random.Random(seed)
+    lines = []
+
+    def load(number):
+        lines.append(("run", number))
+        if isinstance(value := draw.choice(VALUES), OSError):
+            raise value
+        return value
+
+    function = cache.cached(key=prefix + ":{number}", **{"ttl": "1h", **OPTIONS[seed % len(OPTIONS)]})(load)
+    calls = [
+        *[lambda number, _: function(number)] * 6,
+        lambda number, _: function.invalidate(number),
+        lambda _, key: cache.delete(key),
+        lambda _, key: Node.set(cache, key, draw.choice(VALUES[:-1]), ttl="2h") is not None,
+        lambda _, key: cache.incr(f"{key}:count"),
+        lambda _, key: cache.set_many({f"{prefix}:{number}": key for number in range(20, 40)}) is not None,
+        lambda *_: not cache._state.remote.exists or cache.wait_replicated(to="region", timeout=LIMIT_S).ok,
+    ]
+    for _ in range(120):
+        number = draw.randrange(40)
+        key = f"{prefix}:{number}"
+        try:
+            lines.append(draw.choice(calls)(number, key))
+        except OSError as error:
+            lines.append(str(error))
+        if draw.random() < 0.2:  # a lookup makes a worker cache the key, which closes its short paths
+            ttl = cache.ttl(key) if key in cache else None
+            lines.append((cache.get(key, "absent"), ttl and round(ttl / 600)))
+    return lines, function.cache_info()[:2]
+
+
+@pytest.mark.parametrize("closed", [*ShortPaths._fields, "writes"])
+def test_seeded_calls_get_the_same_answers_without_a_short_path(cache, closed, monkeypatch):
+    paths_of = ShortPaths.of
+    for seed in range(len(OPTIONS)):
+        with monkeypatch.context() as patches:
+            if closed == "writes":
+                close_paths_of_writes(patches)
+            else:
+                patches.setattr(ShortPaths, "of", lambda rule: paths_of(rule)._replace(**{closed: False}))
+            expected = transcript(cache, seed, f"long{seed}")
+        assert repr(transcript(cache, seed, f"fast{seed}")).replace("fast", "long") == repr(expected)
+
+
+def test_a_new_option_takes_the_long_path_by_itself(cache, monkeypatch):
+    """A contributor adds `longest` to the `Rule`, and obeys it only in `store`."""
+    fields = namedtuple("Fields", [*Rule._fields, "longest"], defaults=[*Rule._field_defaults.values(), None])
+    methods = {name: each for name, each in vars(Rule).items() if name[0] != "_" and callable(each)}
+    later_rule = type("LaterRule", (fields,), methods)
+    rule_of = cached.CachedOptions.rule
+    monkeypatch.setattr(cached.CachedOptions, "rule", lambda *args: later_rule(*rule_of(*args), longest=5))
+
+    def store(cache, rule, load, *args, **options):
+        if len(load.value) <= rule.longest:
+            results.store(cache, rule, load, *args, **options)
+
+    monkeypatch.setattr(loader, "store", store)
+    monkeypatch.setattr(run_and_store, "store", store)
+    text = cache.cached(key="text:{length}", ttl="1h")(lambda length: "x" * length)
+    for length in range(200):
+        text(length)
+    assert [length for length in range(200) if f"text:{length}" in cache] == [0, 1, 2, 3, 4, 5]
+
+    usual = later_rule("f", 60, is_repeatable=True)
+    assert ShortPaths.of(usual) == ShortPaths(hit=True, miss=True, store=True)
+    assert ShortPaths.of(usual._replace(longest=5)) == CLOSED
