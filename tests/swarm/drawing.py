@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
 
-from tests.swarm import bad_link, events, false_evidence, filling, next_requests, scenes, slow_host, tours
+from tests.swarm import bad_link, events, false_evidence, filling, next_requests, outages, scenes, slow_host, tours
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
-from tests.swarm.workloads import WORKLOADS, permissions, sessions, times
+from tests.swarm.workloads import WORKLOADS, permissions, sessions, times, tokens
 
 # The share of the plans that may have each kind.
 _KINDS = {
@@ -38,7 +38,13 @@ _KEY_GC = {"max_bytes": 160_000}
 
 # These take fixed turns, so that any 16 seeds in a row have them all.
 _ROUND = 16
-_TURNS = {2: events.bulk_job, 4: events.full_disk, 10: events.join_from_a_copy}
+_TURNS = {
+    2: events.bulk_job,
+    4: events.full_disk,
+    9: outages.slow_start,
+    10: events.join_from_a_copy,
+    14: outages.without_a_neighbour,
+}
 _TOURS = (0, 1, 7, 8, 13)
 
 
@@ -57,6 +63,8 @@ def _under_random_faults(seed: int) -> Plan:
     random = Random(seed)
     set_up = _with_options(random, _production(random) if seed % 3 == 0 else _any_set_up(random))
     set_up = replace(set_up, middleware=set_up.preset or Random(f"{seed} middleware").random() < 0.5)
+    if set_up.one_copy_per_host == "process" and set_up.disk:
+        set_up = replace(set_up, read_s=Random(f"{seed} folder").choice([0, 1, 2]))
     faults = list(_faults(Random(f"{seed} faults"), set_up))
     slowness = Random(f"{seed} slow host")
     requests = []
@@ -85,6 +93,8 @@ def _under_random_faults(seed: int) -> Plan:
         aims = 0
     if set_up.fills:
         chosen += [sessions, filling]
+    elif set_up.one_copy_per_host:
+        chosen.append(tokens)
     for source in dict.fromkeys([*chosen, times]):
         requests += source.requests(Clients(Random(f"{seed} {source.__name__}"), set_up, faults))
     steps = [*faults, *_aimed(Random(f"{seed} aims"), set_up, requests, aims)]

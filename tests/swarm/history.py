@@ -27,10 +27,15 @@ class Call:
     result: Any = None
     error: BaseException | None = None
     is_confirmed: bool = False  # by the middleware
+    wake_ups: int = 0  # how often its thread has waited; 0 in an event loop
 
     @property
     def key(self) -> str:
         return self.args[0]
+
+    @property
+    def process(self) -> tuple[str, int]:
+        return self.host, self.worker
 
     @property
     def is_cancelled(self) -> bool:
@@ -64,6 +69,14 @@ def _brief(value: object) -> str:
     return repr(value[:24] if isinstance(value, str) else value)
 
 
+class Start(NamedTuple):
+    """The `connect()` of a worker."""
+
+    host: str
+    began: float
+    ended: float
+
+
 class Trouble(NamedTuple):
     """A fault, with the times at which it really began and ended."""
 
@@ -75,6 +88,11 @@ class Trouble(NamedTuple):
     towards: str | None = None
     process: int | str | None = None
     loses_disk: bool = False
+
+    @property
+    def is_an_outage(self) -> bool:
+        """Whether it takes only their replica from the workers of a host."""
+        return self.process == "replica"
 
     def strikes(self, host: str) -> bool:
         return is_in(host, self.place)

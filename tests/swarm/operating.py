@@ -19,7 +19,7 @@ from tests.swarm.clients import AT_THE_END
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Call, Check, Trouble
 from tests.swarm.plan import KILLS, PARTITION_TTL, Fault, Plan, Request, Tour
-from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises
+from tests.swarm.promises import RECOVERY_S, SPREAD_S, Promises, with_starts
 from tests.swarm.tours import TOURS
 from tests.swarm.tours.guide import Guide
 from tests.swarm.workloads.sessions import NEED_A_COOKIE
@@ -31,8 +31,9 @@ _POLL_S = 0.25
 _INSTANT_S = 1e-6
 _AIM_S = 0.1  # for a host to have its turns
 
-_READS = ("get", "visit", "load", "authorize", "count")
+_READS = ("get", "visit", "load", "authorize", "count", "look_up")
 _OUTSIDE_REQUESTS = ("store_rows", "drop_rows", "audit", "announce", "watch", "crawl", "browse")
+_OUTSIDE_REQUESTS += ("import_rows", "flood", "take")  # a response that fails would hide their results
 
 
 class Operator:
@@ -72,7 +73,8 @@ class Operator:
         self._wait_for_recovery()
 
     def _wait_for_recovery(self) -> None:
-        recovered = max((trouble.ended + RECOVERY_S for trouble in self.troubles()), default=0)
+        troubles = with_starts(self.troubles(), self._plan.set_up)
+        recovered = max((trouble.ended + RECOVERY_S for trouble in troubles), default=0)
         if recovered < inf:
             self._wait_until(max(recovered, self._simulation.now) + 3 * SPREAD_S)
         self._wait_for_workers()
@@ -212,6 +214,7 @@ class _Attempt:
         if self._method:
             work = partial(web.serve, service.apps.of(self._step.entry_point), self._method, work)
         self._note(work)
+        self.call = replace(self.call, wake_ups=current().waits)
 
     async def _aserve(self, service: object) -> None:
         self.call = replace(self.call, began=self._now())

@@ -35,6 +35,14 @@ class SetUp:
     distributed_lock: bool = False  # of dogpile.cache
     wait_for: str = "region"  # the option of the adapters
     lingers_s: float = 0  # how long a handler of `Node` works between a write and its wait for the acks
+    rate: int = 125_000_000  # the bytes that a connection between two hosts carries in a second
+    read_s: float = 0  # how long a replica reads a folder
+    transfer_s: float = 0  # how long the ballast needs to reach an empty host, in a folder copy or a bootstrap
+
+    @property
+    def start_s(self) -> float:
+        """The longest start of a replica, without further faults."""
+        return self.transfer_s + self.read_s
 
     @property
     def fills(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import cached_property
 from itertools import pairwise, product
 from math import ceil, inf
@@ -15,7 +16,7 @@ SPREAD_S = 0.5  # "one network delay"
 _DETOUR_S = 6.0  # the same between regions, while a third host that may relay the write is in trouble
 SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the replica
 _CLOSE_S = 9.0  # a closing node tries for 10 s
-_LEASE_S = 3.05  # a follower trusts its entries for three seconds
+LEASE_S = 3.05  # a follower trusts its entries for three seconds
 _QUEUED_S = 9.0  # a follower keeps its writes for ten seconds
 _PAUSE_S = 1.5  # a node that has not run for so long asks its peers what it has missed
 _CATCH_UP_S = 4.0  # and waits so long for one that does not answer
@@ -34,7 +35,7 @@ class Promises:
     - The fault of a worker beside a replica process exempts only the calls of that worker.
     - A rolling deploy among healthy hosts exempts nothing.
     - A full disk justifies a miss after a restart, and never an old value.
-    - Any other fault separates hosts, until they have recovered.
+    - Any other fault separates hosts, until they have recovered. A restart lasts until its replica has started.
     """
 
     def __init__(self, set_up: SetUp, troubles: list[Trouble]) -> None:
@@ -43,11 +44,13 @@ class Promises:
         self._skews = [each for each in troubles if each.kind == "skew"]
         self._full_disks = [each for each in troubles if each.kind == "full"]
         self.has_a_full_disk = bool(self._full_disks)
-        rest = [each for each in troubles if each.kind not in ("skew", "full")]
+        self._as_given = troubles
+        rest = [each for each in with_starts(troubles, set_up) if each.kind not in ("skew", "full")]
         self._hiccups = [each for each in rest if _is_hiccup(each, rest)]
         lasting = [each for each in rest if each not in self._hiccups]
         self._troubles = [_with_catching_up(each, lasting, set_up) for each in lasting]
         self._spreads: dict[Call, _Spread] = {}
+        self._without_outages: dict[str, Promises] = {}  # by host
 
     # ---- faults ---------------------------------------------------------------------------------------------------
 
@@ -126,7 +129,7 @@ class Promises:
         troubles = [each for each in self.troubles(deploy.began, moments[-1]) if each.kind != "deploy"]
         if any(each.kind in KILLS for each in troubles):
             return []
-        others = Promises(self.set_up, troubles)
+        others = Promises(replace(self.set_up, read_s=0, transfer_s=0), troubles)
         return [
             host
             for host in self.hosts
@@ -178,6 +181,22 @@ class Promises:
             return False
         return self._has_spread(write, read) or self._has_bootstrapped(read, write)
 
+    def must_see_or_miss(self, read: Call, write: Call) -> bool:
+        """Whether only an outage of its host can keep `write` from `read`, whose worker then has no lease."""
+        if self.set_up.one_copy_per_host != "process" or read.began < write.ended + SPREAD_S:
+            return False
+        if self.of_process(write, write.began, write.ended + SPREAD_S):
+            return False
+        troubles = self.of_hosts(write.began, read.ended)
+        if not troubles or not all(each.is_an_outage and each.place == read.host for each in troubles):
+            return False
+        if any(each.kind == "stall" and each.began <= read.ended < each.began + LEASE_S for each in troubles):
+            return False
+        if read.host not in self._without_outages:
+            others = [each for each in self._as_given if not (each.is_an_outage and each.place == read.host)]
+            self._without_outages[read.host] = Promises(self.set_up, others)
+        return self._without_outages[read.host].must_see(read, write)
+
     def _sees_at_once(self, read: Call, write: Call) -> bool:
         span = write.began, read.ended
         if (read.host, read.worker) == (write.host, write.worker):
@@ -207,13 +226,20 @@ class Promises:
         )
 
     def _may_die_unsent(self, write: Call) -> bool:
-        if self._acknowledged(write) or (self.set_up.durable and write.ok):
+        if self._acknowledged(write) or (self.set_up.durable and write.ok) or self._has_left_its_worker(write):
             return False
         stops = self.of_process(write, write.began, write.ended + _TICK_S)
         queued_until = max((each.ended + RECOVERY_S for each in stops), default=write.ended)
         stops = self.of_process(write, write.began, queued_until)
         restarts = [each for each in stops if each.kind in RESTARTS and each.ended >= write.began]
         return not all(self.is_resent(write, each) for each in restarts)
+
+    def _has_left_its_worker(self, write: Call) -> bool:
+        """Whether a response has confirmed `write` in an outage, and no replica has ended since."""
+        if self.set_up.one_copy_per_host != "process" or not (write.ok and write.is_confirmed and write.waits_for):
+            return False
+        troubles = self.of_hosts(write.began, inf)
+        return all(each.is_an_outage and each.began < write.began for each in troubles)
 
     def is_resent(self, write: Call, restart: Trouble) -> bool:
         """Whether the worker of `write` outlives its replica, and sends it to the successor (docs/workers.md)."""
@@ -232,7 +258,7 @@ class Promises:
         """Whether the reader has stood still, and has not yet read what came meanwhile."""
         stalls = filter(self._is_of_a_worker, self.of_process(read, read.began, read.ended))
         return any(
-            each.kind == "stall" and read.began < min(each.ended + SPREAD_S, each.began + _LEASE_S) for each in stalls
+            each.kind == "stall" and read.began < min(each.ended + SPREAD_S, each.began + LEASE_S) for each in stalls
         )
 
     def _has_spread(self, write: Call, read: Call) -> bool:
@@ -258,6 +284,21 @@ class Promises:
                 spread = write.ended + SPREAD_S + self.lag(write.began, restart.began)
                 return spread < min(restart.began, read.began)
         return False
+
+
+def with_starts(troubles: list[Trouble], set_up: SetUp) -> list[Trouble]:
+    """`troubles`, whose restarts last until their replica has started. A further fault may make that begin anew."""
+    of_hosts = sorted((each for each in troubles if not isinstance(each.process, int)), key=lambda each: each.began)
+
+    def started(restart: Trouble) -> float:
+        ended = restart.ended + (0 if restart.kind == "deploy" else set_up.start_s)  # a deploy waits for its host
+        for other in of_hosts:
+            if other is not restart and other.began <= ended and restart.began <= other.ended + set_up.start_s:
+                ended = max(ended, other.ended + set_up.start_s)
+        return ended
+
+    slow = [each for each in of_hosts if each.kind in RESTARTS and set_up.start_s]
+    return [each._replace(ended=started(each)) if each in slow else each for each in troubles]
 
 
 def _with_catching_up(trouble: Trouble, troubles: list[Trouble], set_up: SetUp) -> Trouble:

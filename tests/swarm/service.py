@@ -12,13 +12,17 @@ from dogpile.cache import make_region
 
 import crdtcache.contrib.dogpile  # it registers the backend, which is faster than the search for plugins
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.testing.virtual.scheduler import current
 from tests.swarm import outside
 from tests.swarm.apps import Apps
 from tests.swarm.entry_points.flask_cache import cache_of
+from tests.swarm.history import Start
 from tests.swarm.plan import PARTITION_TTL
 
 world = outside.current
+began = world.now()
 node = cache.node.start() if world.set_up.django else crdtcache.connect()
+world.starts.append(Start(current().process.machine.name, began, world.now()))
 
 apps = Apps(sys.modules[__name__])
 made_by_tours = {}

@@ -7,11 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from crdtcache import NoAnswer
 from tests.swarm.entry_points.holding import Held
-from tests.swarm.history import Call, Trouble
+from tests.swarm.history import Call, Start, Trouble
 from tests.swarm.plan import SetUp
 from tests.swarm.promises import Promises
-from tests.swarm.workloads import JUDGES
+from tests.swarm.workloads import JUDGES, times
 
 
 def call(at, host, name, *args, result=None, takes=0.01):
@@ -298,3 +299,72 @@ def test_a_restarted_process_reads_no_older_value_if_a_peer_has_kept_the_newer(p
     reads = [call(at, 2, "get", "one", result=result) for at, result in [(3, "new"), (20, "old")]]
     found = broken([PUT, call(2, 1, "put", "new", None), *reads], Trouble("crash", place, 5, 6))
     assert ("a process reads no older value than before" in found) == is_broken
+
+
+# ---- outages ------------------------------------------------------------------------------------------------------
+
+SHARING = {"one_copy_per_host": "process", "disk": True}
+KILL = Trouble("kill", "eu-2", 5, 5.2, process="replica")
+STALL = Trouble("stall", "eu-2", 5, 35, process="replica")
+ISSUE = call(1, 1, "issue", "valid")
+GONE = call(50, 1, "look_up")
+
+
+@pytest.mark.parametrize(
+    "calls",
+    [
+        [ISSUE, call(9, 2, "take"), GONE],
+        [ISSUE, replace(call(9, 2, "take"), ok=False, error=NoAnswer()), GONE],
+        [ISSUE, call(9, 2, "offer", "forged", result="forged"), replace(GONE, result="forged")],
+    ],
+)
+def test_a_call_in_an_outage_may_not_destroy_a_token(calls):
+    assert broken(calls, STALL, **SHARING) == ["a call without an answer destroys nothing"]
+    assert not broken(calls, STALL, Trouble("cut", "eu-2", 0, 30), **SHARING)
+
+
+def test_a_token_is_gone_exactly_if_it_was_taken():
+    take = call(6, 1, "take", result="valid")
+    assert not broken([ISSUE, take, GONE], KILL, **SHARING)
+    assert broken([ISSUE, take, replace(GONE, result="valid")], KILL, **SHARING) == ["a taken token is gone"]
+
+
+@pytest.mark.parametrize(("outage", "read_at", "is_exempt"), [(KILL, 7, False), (STALL, 7, True), (STALL, 9, False)])
+def test_only_a_lease_justifies_an_old_result_in_an_outage(outage, read_at, is_exempt):
+    calls = [call(6, 1, "change", result=1), call(read_at, 2, "load", result=(0, 5.5))]
+    assert broken(calls, outage, **SHARING) == ([] if is_exempt else ["no result is kept without a lease"])
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_a_response_in_an_outage_confirms_only_what_outlives_its_worker(is_confirmed):
+    change = replace(call(6, 2, "change", result=1), is_confirmed=is_confirmed)
+    kill = Trouble("kill", "eu-2", 6.02, 6.2, process=0)
+    assert bool(broken([change, call(20, 1, "load", result=(0, 0))], KILL, kill, **SHARING)) == is_confirmed
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_an_import_may_lose_rows_only_if_its_wait_fails(is_confirmed):
+    calls = [call(4, 2, "import_rows", 70, 2, result=is_confirmed), call(20, 2, "audit", 70, result={1: 3, 2: 7})]
+    assert broken(calls, KILL, **SHARING) == ["a wait confirms no lost write"] * is_confirmed
+
+
+def test_the_calls_of_an_outage_neither_wait_anew_nor_spin():
+    assert not broken([call(6, 2, "get", "one", takes=21)], STALL, **SHARING)
+    late = call(20, 2, "get", "one", takes=10)
+    assert broken([late], STALL, **SHARING) == ["the calls of an outage share its timeout"]
+    assert broken([replace(late, began=29, wake_ups=10_000)], STALL, **SHARING) == ["no call spins"]
+
+
+@pytest.mark.parametrize(("takes", "holds"), [(20, True), (27, False)])
+def test_a_worker_connects_in_time_beside_a_stalled_replica(takes, holds):
+    [check] = times.of_starts([Start("eu-2", 6, 6 + takes)], Promises(SetUp(**SHARING), [STALL]))
+    assert check.holds == holds
+
+
+@pytest.mark.parametrize(
+    ("further", "read_at", "is_exempt"),
+    [((), 12, True), ((), 14, False), ([Trouble("cut", "eu-2", 8, 10)], 16, True), ([STALL], 44, False)],
+)
+def test_a_restart_exempts_misses_until_its_start_is_over(further, read_at, is_exempt):
+    calls = [PUT, call(read_at, 2, "get", "plain")]
+    assert bool(broken(calls, KILL, *further, read_s=4, **SHARING)) != is_exempt

@@ -6,7 +6,7 @@ import json
 import time
 from contextlib import suppress
 
-from crdtcache import LockError, LockNotOwnedError
+from crdtcache import LockError, LockNotOwnedError, NoAnswer
 from crdtcache.contrib.sessions import SessionEnded
 from tests.swarm import web
 from tests.swarm.entry_points import tables
@@ -89,6 +89,20 @@ def store_rows(service, table, *args):
 
 def drop_rows(service, table, rows, edition):
     service.node.delete_many(tables.keys(table, rows))
+
+
+def import_rows(service, table, rows, edition, size):
+    tables.store(service.node, table, rows, edition, size, "paced")
+    return service.node.wait_replicated(to="region", timeout=40).ok
+
+
+def flood(service, prefix):
+    """Write until the queue refuses, and then call `setdefault` for a key that is known to be absent."""
+    with suppress(NoAnswer):
+        for number in range(20_000):
+            service.node.set(f"{prefix}:{number}", "x" * 100)
+    service.node.delete(prefix)
+    service.node.setdefault(prefix, 0)
 
 
 def audit(service, table, rows):
@@ -220,8 +234,20 @@ def redeem(service, key):
     return service.node.add(key, True, ttl="1h", confirm="region")
 
 
+def issue(service, key, token):
+    service.node.set(key, token)
+
+
+def take(service, key):
+    return service.node.pop(key, None)
+
+
+def offer(service, key, token):
+    return service.node.setdefault(key, token)
+
+
 def incr(service, key, amount):
     service.node.incr(key, amount)
 
 
-count = get
+count = look_up = get

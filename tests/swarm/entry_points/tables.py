@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from time import sleep
 
 _BATCH = 200
+_PAUSE_S = 0.02
 _SAMPLED = 7  # every seventh row
 
 
@@ -21,6 +23,8 @@ def store(cache, table, rows, edition, size, how):
         return
     for first in range(0, rows, _BATCH):
         cache.set_many(dict.fromkeys(names[first : first + _BATCH], row))
+        if how == "paced":
+            sleep(_PAUSE_S)
 
 
 def editions(read, table, rows):

@@ -38,11 +38,22 @@ def requests(clients):
         yield clients.request(BEGINS_AT + 0.002 * number, "log_out", user, False)._replace(host=here, then=(visit,))
 
 
+def an_import(clients):
+    """It replaces a table of twice `MAX_BYTES`, and returns whether a wait has confirmed that."""
+    rows, size = 1_600, 10_000
+    yield clients.request(0, "store_rows", "node-prices", rows, 1, 10, "many")
+    yield clients.request(BEGINS_AT, "import_rows", "node-prices", rows, 2, size)
+    yield from clients.at_the_end("audit", "node-prices", rows)
+
+
 def checks(calls, promises):
+    for job in answered(calls, "import_rows"):
+        for audit in answered(calls, "audit", key=job.key) if job.result else ():
+            yield Check("a wait confirms no lost write", list(audit.result) == [job.args[2]], (job, audit))
     for job in answered(calls, "store_rows", "drop_rows"):
         allowed_s = _WORK_S if promises.is_calm(job.began, job.ended) else _WORK_S + _STALL_S
         yield Check("a bulk job goes on", job.ended - job.began <= allowed_s, (job,))
     for audit in answered(calls, "audit"):
-        for job in named(calls, "store_rows", "drop_rows", key=audit.key)[-1:]:
-            if job.args[1] == audit.args[1] and promises.must_see(audit, job):
+        for job in named(calls, "store_rows", "drop_rows", "import_rows", key=audit.key)[-1:]:
+            if job.name != "import_rows" and job.args[1] == audit.args[1] and promises.must_see(audit, job):
                 yield Check("a bulk job loses no write", list(audit.result) == [job.args[2]], (job, audit))

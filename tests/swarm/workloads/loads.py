@@ -51,6 +51,14 @@ def checks(calls, promises):
             is_a_tie = 0 <= change.began - queried <= 2 * promises.clock_error(change.ended)
             if promises.must_see(read, change) and not is_a_tie:
                 yield Check(_RULES[change.name], revision >= change.result, (change, read))
+            elif promises.must_see_or_miss(read, change) and not is_a_tie and not joins_a_run(read, calls):
+                yield Check("no result is kept without a lease", revision >= change.result, (change, read))
+
+
+def joins_a_run(read, calls):
+    """Whether `read` may have its result from a call of its process that was still running."""
+    own = [call for call in named(calls, read.name, key=read.key) if call.process == read.process and call is not read]
+    return any(call.began <= read.result[1] < read.began <= call.ended for call in own)
 
 
 def reuses(read, calls, promises):

@@ -52,7 +52,8 @@ def checks(calls, promises):
             if visit.result is not None:
                 yield from _of_a_hit(visit, writes[visit.result], own, promises)
             for log_out in named(own, "log_out"):
-                if promises.must_see(visit, log_out) and _is_final(log_out, writes, promises):
+                is_known = promises.must_see(visit, log_out) or promises.must_see_or_miss(visit, log_out)
+                if is_known and _is_final(log_out, writes, promises):
                     yield Check("a log-out is final", visit.result is None, (log_out, visit))
             if _is_live(visit, log_in, own, promises) and not promises.may_have_dropped_a_folder(visit):
                 yield Check("a user stays logged in", visit.result is not None, (log_in, visit))

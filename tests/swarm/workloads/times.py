@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from tests.swarm.history import Check, answered, named
 from tests.swarm.plan import region_of
+from tests.swarm.promises import LEASE_S
 
 # One way takes under 1 ms within a region, and 40 ms between two. Writes may wait for others, to share a frame.
 _NEAR_S = 0.03
@@ -17,6 +18,13 @@ _WATCH_S = 0.25
 _CONFIRMED = ("put", "delete", "change", "revoke", "log_in", "log_out", "incr")
 _CALM_S = 0.05  # a few round trips within a region
 _LIMITS_S = {"delete": 1, "change": 1, "revoke": 1, "incr": 1, "log_in": 1, "redeem": 2}
+
+_BRIEF = (*_CONFIRMED, "get", "visit", "count", "redeem", "take", "offer", "flood")  # they have no work of their own
+_OUTAGE_S = 20  # from the end of the lease
+_OWN_TIMEOUT_S = 5  # that of `wait_replicated`, which counts from the call
+_CONNECT_S = 20
+_SLACK_S = 1
+_WAKE_UPS = 300  # in a second; a waiting call looks up whenever a frame arrives
 
 
 def requests(clients):
@@ -37,6 +45,26 @@ def checks(calls, promises):
     for call in answered(calls, *_CONFIRMED, "redeem"):
         if not _waits_for_more(call, promises.set_up):
             yield from _of_a_wait(call, promises)
+    for call in named(calls, *_BRIEF):
+        yield from _in_an_outage(call, promises)
+
+
+def of_starts(starts, promises):
+    for start in starts:
+        stops = [each for each in promises.troubles(start.began, start.ended) if each.strikes(start.host)]
+        if all(each.kind not in ("pause", "stutter", "stall") or each.is_an_outage for each in stops):
+            yield Check("connect returns in time", start.ended - start.began <= _CONNECT_S + _SLACK_S, (start,))
+
+
+def _in_an_outage(call, promises):
+    """The timeouts of all calls count from the start of the outage."""
+    stops = promises.of_process(call, call.began, call.ended)
+    if promises.set_up.one_copy_per_host != "process" or not stops or not all(each.is_an_outage for each in stops):
+        return
+    outage_ends = max(each.began for each in stops) + LEASE_S + _OUTAGE_S
+    is_in_time = call.ended <= max(outage_ends, call.began + _OWN_TIMEOUT_S) + _SLACK_S
+    yield Check("the calls of an outage share its timeout", is_in_time, (*stops, call))
+    yield Check("no call spins", call.wake_ups <= _WAKE_UPS * (1 + call.ended - call.began), (call.wake_ups, call))
 
 
 def _of_arrivals(calls, promises):
@@ -49,10 +77,11 @@ def _of_arrivals(calls, promises):
 
 
 def _waits_for_more(call, set_up):
-    """Whether `call` may wait for more than its region: for all regions, a disk or an evicted value."""
+    """Whether `call` may wait for more than its region: for all regions, a disk, an evicted value or a thin link."""
     asks_all = "all" in call.args or (set_up.wait_for == "all" and call.entry_point not in ("node", "async"))
     shares_a_blocked_loop = set_up.django and call.entry_point in ("async", "adjango")
-    return asks_all or shares_a_blocked_loop or set_up.durable or (set_up.fills and call.name not in ("put", "delete"))
+    awaits_a_value = set_up.fills and call.name not in ("put", "delete")
+    return asks_all or shares_a_blocked_loop or set_up.durable or awaits_a_value or bool(set_up.transfer_s)
 
 
 def _of_a_wait(call, promises):

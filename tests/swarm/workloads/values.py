@@ -94,7 +94,7 @@ def _beside_other_hits(read, own, promises):
 
 def _has_seen(read, write, own, promises):
     """Whether `write` has reached the process of `read`. No fault exempts a process that has returned it."""
-    if promises.must_see(read, write):
+    if promises.must_see(read, write) or promises.must_see_or_miss(read, write):
         return True
     if write.name != "put" or promises.clock_error(read.ended) > 1:
         return False

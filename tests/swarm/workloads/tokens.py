@@ -1,0 +1,44 @@
+"""A call that has no answer destroys nothing (docs/waiting.md).
+
+`issue` stores a token, and `look_up` reads it. `take` is a `pop`, and `offer` a `setdefault` with another value.
+"""
+
+from __future__ import annotations
+
+from crdtcache import NoAnswer
+from tests.swarm.history import Check, answered, named
+
+
+def requests(clients):
+    for number, key in enumerate(clients.keys("take", "token", 8)):
+        yield clients.request(0, "issue", key, "valid")
+        for at in clients.times(2):
+            use = clients.request(at, "take", key) if number % 2 else clients.request(at, "offer", key, "forged")
+            yield clients.in_trouble(use) if clients.random.random() < 0.7 else use
+        yield from clients.at_the_end("look_up", key)
+
+
+def checks(calls, promises):
+    if named(calls, "clear") or promises.set_up.fills:  # a `pop` deletes an evicted value too
+        return
+    for issue in answered(calls, "issue"):
+        uses = named(calls, "take", "offer", key=issue.key)
+        for read in answered(calls, "look_up", key=issue.key):
+            if promises.must_see(read, issue) and all(_is_harmless(use, issue, promises) for use in uses):
+                yield Check("a call without an answer destroys nothing", read.result == "valid", (issue, *uses, read))
+        yield from _of_takers(issue, calls, promises)
+
+
+def _is_harmless(use, issue, promises):
+    """Whether `use` has handed out no token, although nothing but an outage can have hidden that."""
+    if use.name == "take" and (use.result is not None or not (use.ok or isinstance(use.error, NoAnswer))):
+        return False
+    return promises.must_see(use, issue) or promises.must_see_or_miss(use, issue)
+
+
+def _of_takers(issue, calls, promises):
+    for take in answered(calls, "take", key=issue.key):
+        if take.result == "valid" and promises.clock_error(take.ended) < 1:
+            for read in answered(calls, "take", "look_up", key=issue.key):
+                if promises.must_see(read, take):
+                    yield Check("a taken token is gone", read.result is None, (take, read))
