@@ -256,6 +256,33 @@ def test_a_new_session_of_django_outlasts_a_turnover_during_its_election(sharing
         assert sim.call("get", SESSION, at="node-2") == {"user": 7}
 
 
+@pytest.mark.parametrize("get_or_set", ["get_or_set", "aget_or_set"])
+def test_django_stores_no_result_whose_invalidation_arrives_while_a_slow_host_catches_up(get_or_set):
+    queried = []
+
+    def query():
+        queried.append(True)
+        sleep(0.2)
+        return "old"
+
+    with Simulation(django_cache, 3) as sim:
+        sim.fault("delay", "node-3", 30, by=0.05)
+        for _ in range(40):  # until the others skip that host
+            sim.call("delete", "other", at="node-1")
+            sleep(0.2)
+        load = sim.request(getattr(CrdtCache, get_or_set), "price", query, at="node-3")
+        while not queried:
+            sleep(0.005)
+        sleep(0.18)
+        began = sim.now
+        sim.call("delete", "price", at="node-1")
+        assert sim.now - began < 0.01
+        while load.ended is None:
+            assert sim.call("get", "price", at="node-1") is None
+            sleep(0.02)
+        assert load.result == "old"
+
+
 def test_a_page_that_finds_an_ignored_credential_among_all_headers_is_not_stored():
     app = fastapi.FastAPI()
 
