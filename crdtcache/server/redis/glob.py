@@ -1,69 +1,16 @@
-"""Patterns such as `user:*`, as Redis reads them, for keys and channels."""
+"""The patterns of commands such as KEYS, with the error of Redis for a bad one."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from functools import lru_cache
-from typing import Final
 
+from crdtcache.cache import glob
 from crdtcache.server.redis.protocol import CommandError
 
-_LONGEST: Final = 2_048  # the longest pattern in bytes; much longer ones take seconds to compile
 
-
-@lru_cache(256)
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    r"""A function that tells whether a name matches.
-
-    `*` stands for any bytes, `?` for one, `[a-c]` for one of some, `[^a-c]` for one of all others, and `\*` for a star.
-
-    >>> bool(matcher(b"user:*")(b"user:42")), bool(matcher(b"h[^e]llo")(b"hello"))
-    (True, False)
-    """
-    if len(pattern) > _LONGEST:
-        raise CommandError(f"ERR a pattern has at most {_LONGEST} bytes")
-    parts, at = [b""], 0  # the pieces of the pattern between its stars
-    while at < len(pattern):
-        char = pattern[at : at + 1]
-        at += 1
-        if char == b"*":
-            parts.append(b"")
-        elif char == b"?":
-            parts[-1] += b"."
-        elif char == b"[":
-            found, at = _choice(pattern, at)
-            parts[-1] += found
-        else:
-            if char == b"\\" and at < len(pattern):
-                char = pattern[at : at + 1]
-                at += 1
-            parts[-1] += re.escape(char)
-    first, *others = parts
-    if not others:
-        return re.compile(first, re.DOTALL).fullmatch
-    # Each part is taken where it comes first (an atomic group). So many stars cannot take exponential time.
-    *inner, last = others
-    middle = b"".join(b"(?>.*?%b)" % part for part in inner if part)
-    return re.compile(b"%b%b.*%b" % (first, middle, last), re.DOTALL).fullmatch
-
-
-def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """Translate the glob class, such as `[a-c]`, at the index `at`. Returns its regex and the index after it."""
-    negated = pattern[at : at + 1] == b"^"
-    at += negated
-    ranges = b""
-    while at < len(pattern) and pattern[at : at + 1] != b"]":
-        if pattern[at : at + 1] == b"\\" and at + 1 < len(pattern):
-            at += 1
-            low = high = pattern[at]
-        elif pattern[at + 1 : at + 2] == b"-" and at + 2 < len(pattern):
-            low, high = sorted((pattern[at], pattern[at + 2]))
-            at += 2
-        else:
-            low = high = pattern[at]
-        ranges += b"\\x%02x-\\x%02x" % (low, high)
-        at += 1
-    if not ranges:
-        return b"." if negated else b"(?!)", at + 1
-    return b"[%b%b]" % (b"^" if negated else b"", ranges), at + 1
+    """As `cache.glob.matcher`. Raises `CommandError`."""
+    try:
+        return glob.matcher(pattern)
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
