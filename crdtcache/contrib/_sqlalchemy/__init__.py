@@ -1,1 +1,5 @@
-"""The private parts of `attach`: `attaching` adds cached rows to a session, and `attached_rows` has their rule."""
+"""The private parts of `attach` and `follow_sessions`.
+
+`watcher` sees the transactions of each session for both. `requests` tells whether the caller's request may write, and
+`attaching` adds cached rows to a session. All other files serve `attached_rows`, the fallback for GETs and jobs.
+"""

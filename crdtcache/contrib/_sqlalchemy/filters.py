@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from sqlalchemy import event
 from sqlalchemy.orm import Load
 from sqlalchemy.orm.util import LoaderCriteriaOption
 
+from crdtcache.contrib._sqlalchemy import needed_parts
 from crdtcache.values.libraries.sqlalchemy_rows import MAY_BE_FILTERED
 
 _NO_LOAD: Final = (("lazy", "noload"),)
 _EXPRESSION: Final = (("query_expression", True),)  # `with_expression` keeps its argument among the criteria
 
 
-def has_filter(statement: object) -> bool:
-    """Whether `statement` uses `contains_eager`, `and_()`, `noload` or `with_loader_criteria`."""
-    return any(map(_is_filter, getattr(statement, "_with_options", ())))  # a string has no options
+def has_filter(context: object) -> bool:
+    """Whether the statement of an execution uses `contains_eager`, `and_()`, `noload` or `with_loader_criteria`."""
+    options = getattr(getattr(context, "invoked_statement", None), "_with_options", ())  # a string has neither
+    return bool(options) and is_among(options)
+
+
+def is_among(options: Iterable[object]) -> bool:
+    """Whether one of the `options` of a query is a filter."""
+    return needed_parts.are_present() and any(map(_is_filter, options))
 
 
 def _is_filter(option: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Tells which rows a lock is meant for. Only their objects may get a newer `version_id_col`.
+"""Tells which rows a lock is meant for. Only their objects may get a newer `version_id_col` or collection.
 
 A row that is wrongly left out keeps its old version, so saving it raises `StaleDataError` and damages nothing.
 """
@@ -11,15 +11,24 @@ from typing import Any, Final
 
 _NAMED: Final = re.compile(r"%\((\w+)\)s|(?<!:):(\w+)")
 _POSITIONAL: Final = re.compile(r"\$(\d+)|\?|%s")
+_OF_A_TABLE: Final = re.compile(r"\b(?:from|update|into)\s")
 _PLAIN_SELECT: Final = re.compile(r"\s*select\s([^(*]*?)\sfrom\s")
 
 
 class RowLock:
-    """A statement that has locked rows, with the `parameters` that its driver has got, and its `rows` if known."""
+    """A statement that has locked rows, with the `parameters` that its driver has got, and its `rows` if known.
 
-    def __init__(self, sql: str, parameters: Any, rows: Sequence[Any] | None) -> None:
+    `is_update`: it is a write, which the caller may use as a lock.
+    """
+
+    def __init__(self, sql: str, parameters: Any, rows: Sequence[Any] | None, *, is_update: bool) -> None:
+        self.is_update = is_update
         self._sql = re.sub(r'["`\[\]]', "", _with_values(sql, parameters)).lower()
         self._rows = rows
+
+    def is_for_other_rows(self, state: Any) -> bool:
+        """Whether the statement locks rows, but not that of an object. An advisory lock may be meant for any."""
+        return _OF_A_TABLE.search(self._sql) is not None and not self.may_cover(state)
 
     def may_cover(self, state: Any) -> bool:
         """Whether the statement names the table of an object, and does not return or ask for other primary keys."""

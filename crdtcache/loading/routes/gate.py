@@ -229,7 +229,7 @@ def is_cached(endpoint: object) -> bool:
 
 def follow_frameworks() -> None:
     """Have the frameworks that are imported by now report their requests."""
-    for module, name, follow in _HOOKS:
+    for module, name, follow in hooks:
         if module in sys.modules and module not in _followed and hasattr(sys.modules[module], name):
             _followed.add(module)
             follow(getattr(sys.modules[module], name))
@@ -284,8 +284,9 @@ def _follow_routes(kind: Any) -> None:
     kind.handle = reporting
 
 
-_HOOKS: Final = (
+hooks: Final[list[tuple[str, str, Callable[[Any], None]]]] = [
     ("flask.signals", "request_started", _follow_flask),
     ("starlette.routing", "Route", _follow_routes),
     ("fastapi.routing", "APIRoute", _follow_routes),
-)
+]
+"""A module of each framework, a name in it, and the function that gets that object. `contrib.sqlalchemy` adds some."""

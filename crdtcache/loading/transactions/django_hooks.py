@@ -15,9 +15,11 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from crdtcache._private_parts import PrivatePart
 from crdtcache.loading.transactions.tracking import Transaction, finders
 
 _NAME: Final = "_crdtcache_follower"
+_OF_A_TEST: Final = PrivatePart("Django", "_from_testcase", "a TestCase counts as a transaction, and caches less")
 _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
 
 
@@ -25,7 +27,11 @@ def _in_transaction(connection: Any) -> bool:
     # Django before 4.1 has no `atomic_blocks`. There, only the connection's autocommit flag shows a transaction.
     blocks = getattr(connection, "atomic_blocks", None)
     if blocks:
-        return not getattr(blocks[-1], "_from_testcase", False)
+        try:
+            return not blocks[-1]._from_testcase  # noqa: SLF001
+        except AttributeError:
+            _OF_A_TEST.report_missing()
+            return True
     return connection.connection is not None and not connection.autocommit
 
 

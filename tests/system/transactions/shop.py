@@ -64,6 +64,16 @@ OUTDATE = [
     "insert into shop_order (id, amount, edits, account_id) values (4, 8, 0, 1)",
     "update shop_wallet set amount = amount + 100, version = version + 1",
 ]
+#: What other sessions commit while a request runs.
+MEDDLING = [
+    "update shop_account set amount = amount + 1000",
+    """update shop_account set notes = '{"other": 1}' where id = 1""",
+    "update shop_order set amount = amount + 20",
+    "update shop_order set account_id = 3 - account_id where id = 1",
+    "insert into shop_order (id, amount, edits, account_id) values (5, 9, 0, 1), (6, 9, 0, 2)",
+    "delete from shop_order where id = 2",
+    "update shop_wallet set amount = amount + 9, version = version + 1",
+]
 
 
 def query(model, number):

@@ -1,22 +1,26 @@
 """Seeded programs leave the same database and raise the same errors with `attach` as with plain SQLAlchemy.
 
-With a stale cache, a program locks each row before it computes from it. ATTACH_SEEDS sets the number of seeds.
+A job with a stale cache locks each row before it computes from it. A request that may write keeps no such rule, and
+other sessions change its rows and collections while it runs. ATTACH_SEEDS sets the number of seeds.
 """
 
 import asyncio
 import gc
 import os
 import random
+from contextlib import contextmanager, suppress
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.process import request_scope
 from tests.extras import needed
 
 sa = needed("sqlalchemy")
 orm = needed("sqlalchemy.orm")
 aio = needed("sqlalchemy.ext.asyncio")
 contrib = needed("crdtcache.contrib.sqlalchemy")
+watcher = needed("crdtcache.contrib._sqlalchemy.watcher")
 shop = needed("tests.system.transactions.shop")
 
 SEEDS = int(os.environ.get("ATTACH_SEEDS", "12"))
@@ -24,6 +28,8 @@ COMPUTING = ["charge", "charge", "note", "annotate", "update", "undo"]
 OTHERS = ["get", "get", "lock", "lock", "flush", "drop", "commit", "rollback", "bonus", "race"]
 #: These need no lock before them. Each gets a transaction of its own.
 UNLOCKED = ["reset", "annotate", "flush_as_lock", "merge", "add_order"]
+OF_REQUESTS = [*COMPUTING, "get", "get", "lock", "flush", "drop", "commit", "rollback", "bonus", "reset", "note"]
+OF_REQUESTS += ["give_up", "take_over", "check_out", "check_out_a_copy", "delete", "insert", "query", *["meddle"] * 5]
 
 
 def plan(seed):
@@ -45,8 +51,22 @@ def plan(seed):
     return is_stale, [row for row in rows if draw.random() < 0.85], options, steps
 
 
+def plan_of_request(seed):
+    """As `plan`. Three of four caches are stale."""
+    draw = random.Random(seed)
+    rows = draw.sample(shop.ROWS, 3)
+    steps = []
+    for name in draw.choices(OF_REQUESTS, k=draw.randint(4, 12)):
+        form = draw.randrange(len(shop.MEDDLING)) if name == "meddle" else draw.choice(sorted(shop.LOCKS))
+        steps.append((name, draw.choice(rows), form))
+    options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.5}
+    return seed % 4 > 0, [row for row in rows if draw.random() < 0.85], options, steps
+
+
 class Program:
     """Runs steps in one session. Attributes are read outside of `call`, where an `AsyncSession` cannot load them."""
+
+    plan = staticmethod(plan)
 
     def __init__(self, engine, options, cache, *, is_stale):
         self.is_async = isinstance(engine, aio.AsyncEngine)
@@ -195,6 +215,82 @@ class Program:
             self.cache.clear()
 
 
+class Request(Program):
+    """A POST. Its answer lists the errors, and what each step has left in the objects that it holds."""
+
+    plan = staticmethod(plan_of_request)
+
+    async def run(self, steps):
+        answer = []
+        with posting():
+            for name, row, self.lock_form in [*steps, ("commit", None, None)]:
+                try:
+                    await getattr(self, name)(row)
+                    answer.append(await self.call(lambda _: [shop.describe(each) for each in self.held.values()]))
+                except (sa.exc.SQLAlchemyError, AttributeError) as error:  # an order may have lost its account
+                    answer.append(type(error).__name__)
+                    await self.rollback(row)
+        return answer
+
+    def hold(self, row, loaded):
+        if super().hold(row, loaded) is None:  # where the query finds no row, `attach` gives None
+            raise sa.exc.NoResultFound
+        return self.held[row]
+
+    async def account(self, row):
+        return await self.own(row if issubclass(row[0], shop.Account) else (shop.Account, 1))
+
+    async def give_up(self, row):
+        """Change a collection that was taken before a query flushed."""
+        account = await self.account(row)
+        account.amount += 1
+        orders = account.orders
+        first = await self.call(lambda session: session.query(shop.Order).order_by(shop.Order.id).first())
+        if first in orders:
+            orders.remove(first)
+
+    async def take_over(self, row):
+        (await self.account(row)).orders.append(await self.own((shop.Order, 3)))
+
+    async def check_out(self, row, through=iter):
+        account = await self.account(row)
+        for order in through(account.orders):
+            await self.call(shop.LOCKS["column"], shop.Order, order.id)
+            account.amount -= order.amount
+        account.orders.clear()
+
+    async def check_out_a_copy(self, row):
+        await self.check_out(row, list)
+
+    async def delete(self, row):
+        await self.call(orm.Session.delete, await self.own(row))
+        del self.held[row]
+
+    async def insert(self, _row):
+        self.receipts += 1
+        self.session.add(shop.Order(id=100 + self.receipts, amount=6, account_id=1))
+
+    async def query(self, _row):
+        """Compute from the rows of a query that knows nothing of the cache."""
+        for order in await self.call(lambda session: session.query(shop.Order).order_by(shop.Order.id).all()):
+            order.amount += 1
+
+    async def meddle(self, _row):
+        """Let another session commit a change, unless this one has locked it out."""
+        impatience = "pragma busy_timeout = 0" if self.session.bind.name == "sqlite" else "set local lock_timeout = 30"
+        with suppress(sa.exc.DBAPIError):
+            await self.call(run_apart, [impatience, shop.MEDDLING[self.lock_form]])
+
+
+@contextmanager
+def posting():
+    scope = request_scope.begin({"method": "POST"}, posting)
+    try:
+        yield
+    finally:
+        request_scope.end(scope, posting)
+
+
 def run_apart(session, statements):
     with session.bind.begin() as connection:
         for statement in statements:
@@ -205,9 +301,9 @@ def dump(session):
     return [session.execute(table.select().order_by(table.c.id)).all() for table in shop.Base.metadata.sorted_tables]
 
 
-async def outcome(engine, seed, cache):
-    is_stale, cached_rows, options, steps = plan(seed)
-    program = Program(engine, options, cache, is_stale=is_stale)
+async def outcome(kind, engine, seed, cache):
+    is_stale, cached_rows, options, steps = kind.plan(seed)
+    program = kind(engine, options, cache, is_stale=is_stale)
     try:
         await program.call(run_apart, shop.RESET)
         for row in cached_rows if cache is not None else ():
@@ -226,7 +322,7 @@ async def outcome(engine, seed, cache):
         await program.call(orm.Session.close)
 
 
-async def differences(url):
+async def differences(kind, url):
     is_async = sa.engine.make_url(url).get_dialect().is_async
     engine = aio.create_async_engine(url) if is_async else sa.create_engine(url)
     if engine.name == "sqlite":
@@ -237,23 +333,42 @@ async def differences(url):
     found = {}
     try:
         for seed in range(SEEDS):
-            plain = await outcome(engine, seed, None)
-            cached = await outcome(engine, seed, Node())
+            plain = await outcome(kind, engine, seed, None)
+            cached = await outcome(kind, engine, seed, Node())
             if cached != plain:
-                found[seed] = f"{plan(seed)}\nplain:  {plain}\ncached: {cached}"
+                found[seed] = f"{kind.plan(seed)}\nplain:  {plain}\ncached: {cached}"
     finally:
         await admin.call(lambda session: session.bind.dispose())
     return found
 
 
-@pytest.mark.parametrize("driver", ["pysqlite", "aiosqlite", "psycopg", "asyncpg"])
-def test_a_program_ends_as_it_does_without_the_cache(driver, request, tmp_path):
+DRIVERS = ["pysqlite", "aiosqlite", "psycopg", "asyncpg"]
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_job_ends_as_it_does_without_the_cache(driver, request, tmp_path):
+    compare(Program, driver, request, tmp_path)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_request_that_may_write_ends_as_it_does_without_the_cache(driver, request, tmp_path):
+    compare(Request, driver, request, tmp_path)
+
+
+@pytest.mark.parametrize("driver", ["pysqlite", "psycopg"])
+def test_so_does_a_sync_request_without_follow_sessions(driver, request, tmp_path, monkeypatch):
+    contrib.follow_sessions()  # it holds for the process, so it is undone here
+    monkeypatch.setattr(watcher.Watcher, "follows", False)
+    compare(Request, driver, request, tmp_path)
+
+
+def compare(kind, driver, request, tmp_path):
     needed("sqlite3" if driver == "pysqlite" else driver)
     contrib.follow_sessions()
     if driver.endswith("sqlite"):
         url = f"sqlite+{driver}:///{tmp_path}/shop.db"
     else:
         url = f"postgresql+{driver}://postgres@/postgres?host={request.getfixturevalue('postgres')}"
-    found = asyncio.run(differences(url))
+    found = asyncio.run(differences(kind, url))
     if found:
         pytest.fail(f"{len(found)} of {SEEDS} seeds differ: {list(found)}\n{min(found.values(), key=len)}")

@@ -1,0 +1,169 @@
+"""Sees what the transactions of each session do. It is the one source of that for `attach` and for invalidation.
+
+Statements are taken from the connection, which sees them all, however they were written.
+
+Decision: nothing listens until the program needs it, because each listener slows all sessions down. A transaction that
+is open at that moment may have done anything.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from typing import Any, ClassVar, Final
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.orm import Session
+
+from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
+from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
+from crdtcache.contrib._sqlalchemy.statements import effect_of
+from crdtcache.loading.transactions.tracking import Transaction
+from crdtcache.values.libraries.sqlalchemy_rows import has_rows
+
+_NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
+_starting: Final = threading.RLock()
+
+
+class FollowedTransaction(Transaction):
+    """The outermost transaction of a session. It does not keep alive a session that was dropped without `close`."""
+
+    def __init__(self, watcher: Watcher) -> None:
+        super().__init__(follows_commit=watcher.has_committed)
+        self._session = watcher.session
+        self._progress = watcher.progress
+        self.committed = False
+
+    def is_open(self) -> bool:
+        return not self.ended and self._session() is not None
+
+    def is_dirty(self) -> bool:
+        session = self._session()
+        return super().is_dirty() or (session is not None and bool(session.new or session.deleted or session.dirty))
+
+    def rejects(self, value: object) -> bool:
+        session = self._session()
+        if session is None:
+            return False
+        is_untouched = self._progress.only_reads and session._is_clean()  # noqa: SLF001 - `dirty` would slow each hit
+        return not is_untouched and has_rows(value)
+
+
+class Watcher:
+    """What is known of one session."""
+
+    is_listening: ClassVar[bool] = False
+    #: Whether `follow_sessions` was called.
+    follows: ClassVar[bool] = False
+
+    def __init__(self, session: Any) -> None:
+        self.session: weakref.ref[Any] = weakref.ref(session)
+        self.progress = TransactionSoFar()
+        #: The open transaction, if it is followed.
+        self.transaction: FollowedTransaction | None = None
+        #: Whether the last followed transaction has committed.
+        self.has_committed = False
+        #: The rows that may have to be read again. None until the session has got one.
+        self.rows: AttachedRows | None = None
+
+    def watch(self, connection: Any) -> None:
+        """See the statements of `connection` from now on."""
+        others = [each for each in watchers_of(connection) if each is not self and each.session() is not None]
+        setattr(connection, _NAME, (*others, self))
+
+    def before_statement(self, sql: str, context: Any) -> None:
+        """Note a statement that is about to run."""
+        if self.transaction is not None:
+            self.transaction.note(sql)
+        if self.rows is None:
+            self.progress.note(effect_of(sql, context))
+        elif self.rows.is_rereading:
+            return
+        else:
+            self.rows.before_statement(effect_of(sql, context))  # it notes the statement once that has succeeded
+        if has_filter(context) and (session := self.session()) is not None:
+            mark_objects_of(session)
+
+    def end(self) -> None:
+        """Note that the outermost transaction has ended."""
+        self.progress = TransactionSoFar()
+        if self.rows is not None:
+            self.rows.progress = self.progress
+        transaction, self.transaction = self.transaction, None
+        if transaction is not None:
+            self.has_committed = transaction.committed
+            transaction.end(committed=transaction.committed)
+
+
+def listen() -> None:
+    """Watch all sessions from now on."""
+    with _starting:
+        if not Watcher.is_listening:
+            Watcher.is_listening = True
+            event.listen(Engine, "before_cursor_execute", _before_statement)
+            event.listen(Session, "after_transaction_end", _ended)
+            event.listen(Session, "after_begin", _connected)
+            event.listen(Session, "after_transaction_create", _created)
+
+
+def watcher_of(session: Any) -> Watcher:
+    """The watcher of `session`."""
+    watcher: Watcher | None = getattr(session, _NAME, None)
+    if watcher is None:
+        watcher = Watcher(session)
+        setattr(session, _NAME, watcher)
+        # A transaction has connections here only if it began before `listen`.
+        transaction = session.get_transaction()
+        for connection, *_ in () if transaction is None else transaction._connections.values():  # noqa: SLF001
+            watcher.progress.has_unseen_part = watcher.progress.began_unwatched = True
+            watcher.watch(connection)
+    return watcher
+
+
+def known_watcher(session: Any) -> Watcher | None:
+    """The watcher of `session`, if that has one yet."""
+    return getattr(session, _NAME, None)
+
+
+def watchers_of(connection: Any) -> tuple[Watcher, ...]:
+    """The watchers of the sessions that use `connection`."""
+    return getattr(connection, _NAME, ())
+
+
+def _is_flush(transaction: Any) -> bool:
+    """Whether `transaction` is the one that SQLAlchemy puts around a flush or a bulk call."""
+    return transaction.parent is not None and not transaction.nested
+
+
+def _created(session: Any, created: Any) -> None:
+    watcher = watcher_of(session)
+    if created.parent is None:
+        if Watcher.follows:
+            watcher.transaction = FollowedTransaction(watcher)
+        if isinstance(session.bind, Connection):
+            watcher.progress.has_unseen_part = session.bind.in_transaction()
+            watcher.watch(session.bind)
+    elif _is_flush(created):
+        watcher.progress.is_flushing = True
+    if watcher.transaction is not None:
+        watcher.transaction.enter()
+
+
+def _connected(session: Any, _transaction: object, connection: Any) -> None:
+    watcher_of(session).watch(connection)
+
+
+def _before_statement(connection: Any, _cursor: object, sql: str, _values: object, context: Any, _many: bool) -> None:
+    for watcher in watchers_of(connection):
+        watcher.before_statement(sql, context)
+
+
+def _ended(session: Any, ended: Any) -> None:
+    watcher = watcher_of(session)
+    if ended.parent is None:
+        watcher.end()
+    elif _is_flush(ended):
+        watcher.progress.is_flushing = False
+        if watcher.rows is not None:
+            watcher.rows.reread_due()
