@@ -13,6 +13,7 @@ from crdtcache.contrib._sqlalchemy import needed_parts
 from crdtcache.values.libraries.sqlalchemy_rows import MAY_BE_FILTERED
 
 _NO_LOAD: Final = (("lazy", "noload"),)
+_JOINED: Final = (("lazy", "joined"),)
 _EXPRESSION: Final = (("query_expression", True),)  # `with_expression` keeps its argument among the criteria
 
 
@@ -32,10 +33,15 @@ def _is_filter(option: Any) -> bool:
         return isinstance(option, LoaderCriteriaOption)
     steps = getattr(option, "_to_bind", None) or getattr(option, "context", None) or ()  # SQLAlchemy 1.4, or later
     return any(
-        step._extra_criteria or "eager_from_alias" in step.local_opts or step.strategy == _NO_LOAD  # noqa: SLF001
+        step._extra_criteria or _is_contains_eager(step) or step.strategy == _NO_LOAD  # noqa: SLF001
         for step in (steps.values() if isinstance(steps, dict) else steps)
         if step.strategy != _EXPRESSION
     )
+
+
+def _is_contains_eager(step: Any) -> bool:
+    """Whether `step` is a join with another option than that of `joinedload`."""
+    return step.strategy == _JOINED and bool(step.local_opts.keys() - {"innerjoin"})
 
 
 def mark_objects_of(session: Any) -> None:

@@ -17,13 +17,13 @@ import pytest
 from tests.extras import needed
 
 
-def without(part, package, program, folder):
+def without(part, package, program, folder, new_name="_another_name"):
     """The output and the log of `program`."""
     needed(package)
     copy = shutil.copytree(Path(importlib.util.find_spec(package).origin).parent, folder / package)
     renamed = 0
     for file in copy.rglob("*.py"):
-        text, count = re.subn(rf"\b{part}\b", "_another_name", file.read_text(encoding="utf-8"))
+        text, count = re.subn(rf"\b{part}\b", new_name, file.read_text(encoding="utf-8"))
         if count:
             file.write_text(text, encoding="utf-8")
         renamed += count

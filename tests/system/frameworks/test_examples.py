@@ -91,16 +91,17 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
 
         asyncio.run(main())
     """,
-    ("docs/frameworks.md", "def current_user"): """
+    ("docs/transactions.md", "def current_user"): """
         import warnings
         warnings.filterwarnings("ignore", "Using `httpx` with")
         from fastapi.testclient import TestClient
-        app.get("/token")(lambda user=Depends(current_user): user.token)
         ada, bob = (TestClient(app, headers={"user": number}) for number in "12")
-        assert [each.get("/token").json() for each in (ada, bob, ada, bob)] == ["ada", "bob"] * 2
+        assert [each.get("/credits").json() for each in (ada, bob, ada, bob)] == [10, 20] * 2
         assert load_user.cache_info().hits == 2
-        ada.delete("/token")
-        assert [each.get("/token").json() for each in (ada, bob)] == [None, "bob"]
+        with engine.begin() as connection:
+            connection.exec_driver_sql("update user set credits = credits + 100")
+        ada.post("/charge")
+        assert [each.get("/credits").json() for each in (ada, bob)] == [109, 20]
         engine.dispose()
     """,
     ("docs/frameworks.md", "Celery("): """
@@ -218,14 +219,14 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
 }
 BEFORE = {  # what the rest of the project would have done
-    ("docs/frameworks.md", "def current_user"): textwrap.dedent("""
+    ("docs/transactions.md", "def current_user"): textwrap.dedent("""
         from fastapi import FastAPI, Header
         from sqlmodel import Field, Session, SQLModel, StaticPool, create_engine
         from crdtcache import Node
 
         class User(SQLModel, table=True):
             id: int = Field(primary_key=True)
-            token: str | None
+            credits: int
 
         def get_session():
             with Session(engine) as session:
@@ -239,7 +240,7 @@ BEFORE = {  # what the rest of the project would have done
         engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
         SQLModel.metadata.create_all(engine)
         with Session(engine) as setup, setup.begin():
-            setup.add_all([User(id=1, token="ada"), User(id=2, token="bob")])
+            setup.add_all([User(id=1, credits=10), User(id=2, credits=20)])
     """),
     ("docs/responses.md", "FastAPI("): textwrap.dedent("""
         import dataclasses, fastapi

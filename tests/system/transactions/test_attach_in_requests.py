@@ -1,0 +1,203 @@
+"""A request that may write takes no row from the cache, and a program pays only for what it uses."""
+
+import dataclasses
+import json
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from crdtcache import Node
+from tests.extras import needed
+from tests.system.transactions.test_attach import Post, User, attach, change, copied, engine, orm, sa
+from tests.system.transactions.test_attach_compared import contrib, posting
+
+__all__ = ["engine"]
+
+CACHED = [10, {}, [7, 14], False]
+CURRENT = [110, {"late": 1}, [7, 49, 56], False]
+
+
+def run(*arguments):
+    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout), done.stderr
+
+
+@pytest.mark.parametrize("site", ["fastapi", "flask", "django"])
+@pytest.mark.parametrize(
+    "options",
+    ["followed", *(pytest.param(each, marks=pytest.mark.long) for each in ("", "middleware", "followed middleware"))],
+)
+def test_only_a_request_that_may_write_queries(site, options):
+    needed(site), needed("aiosqlite")
+    report, log = run("-m", "tests.system.transactions.sites", site, *options.split())
+    cannot_query = [] if "followed" in options else [name for name in report if name.endswith("/async")]
+    for name, outcome in report.items():
+        is_cached = name.startswith(("GET", "job")) or name in cannot_query
+        assert outcome == ([CACHED, False] if is_cached else [CURRENT, True]), name
+    assert log.count("attach() has returned cached values") == bool(cannot_query)
+
+
+@pytest.fixture
+def session(engine):
+    contrib.follow_sessions()
+    with orm.Session(engine) as session:
+        yield session
+
+
+@pytest.fixture
+def ada(engine):
+    """A copy of a user who has gone from 10 credits to 110 since."""
+    with orm.Session(engine) as session:
+        ada = copied(session.get(User, 1, options=[orm.selectinload(User.posts)]))
+    change(engine, "update user set credits = 110 where id = 1")
+    return ada
+
+
+@dataclasses.dataclass
+class Visitor:
+    user: object
+
+
+def cached_with(value):
+    def load() -> Visitor:
+        return "loaded"
+
+    load = Node().cached(key="value")(load)
+    load.put(value)
+    return load
+
+
+@pytest.mark.usefixtures("session")
+@pytest.mark.parametrize("shape", [Visitor, lambda row: [*range(99), {"deep": [(row,)]}], lambda row: row])
+def test_only_a_result_with_rows_is_loaded_again(ada, shape):
+    of_rows, of_data = cached_with(shape(ada)), cached_with(shape("ada"))
+    with posting():
+        assert (of_rows(), of_data()) == ("loaded", shape("ada"))
+    assert of_rows() != "loaded"
+
+
+def test_a_batch_loads_its_rows_again(session, ada):
+    load = Node().cached_many(key="user:{}")(lambda numbers: {each: session.get(User, each) for each in numbers})
+    load.put(ada, 1)
+    with posting():
+        assert [each.credits for each in attach(session, load([1, 2])).values()] == [110, 20]
+
+
+@pytest.mark.usefixtures("session")
+def test_a_request_that_may_write_takes_no_row_from_the_load_of_another(ada, monkeypatch):
+    miss = needed("crdtcache.loading.misses.miss")
+    is_running, has_joined, wait = threading.Event(), threading.Event(), miss.FlightWait
+    monkeypatch.setattr(miss, "FlightWait", lambda *arguments: has_joined.set() or wait(*arguments))
+
+    @Node().cached(key="user")
+    def load():
+        if is_running.is_set():
+            return "its own"
+        is_running.set()
+        has_joined.wait(30)
+        return ada
+
+    (other := threading.Thread(target=load)).start()
+    is_running.wait(30)
+    with posting():
+        assert load() == "its own"
+    other.join()
+    assert has_joined.is_set()
+
+
+def test_a_copy_from_get_is_read_at_once(engine, session, ada):
+    change(engine, "update post set author_id = 2 where id = 2")
+    with posting():
+        own = attach(session, ada)
+    assert (own.credits, [each.id for each in own.posts]) == (110, [1])
+
+
+def test_so_is_an_object_that_an_earlier_request_has_left_in_the_session(session, ada):
+    own = attach(session, ada)
+    with posting():
+        assert attach(session, ada) is own
+    assert own.credits == 110
+
+
+def test_a_filtered_collection_keeps_its_filter(engine, session):
+    with orm.Session(engine) as first:
+        cached = copied(first.get(User, 1, options=[orm.selectinload(User.posts.and_(Post.id == 2))]))
+    change(engine, "update user set credits = 110")
+    with posting():
+        own = attach(session, cached)
+    assert (own.credits, [each.id for each in own.posts]) == (110, [2])
+
+
+@pytest.mark.parametrize("is_hit", [False, True])
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_job_keeps_the_change_of_a_collection_that_it_holds(engine, session, ada, is_hit, locks):
+    own = attach(session, ada if is_hit else session.get(User, 1, options=[orm.selectinload(User.posts)]))
+    change(engine, "insert into post (id, author_id) values (3, 1)")
+    own.story = "busy"
+    query = session.query(Post).filter_by(id=1)
+    own.posts.remove((query.with_for_update() if locks else query).one())
+    session.commit()
+    assert [each.id for each in own.posts] == [2, 3]
+
+
+@pytest.mark.parametrize(("is_hit", "through"), [(False, iter), (False, list), (True, iter)])
+@pytest.mark.parametrize("lock", [sa.select(Post.id).with_for_update(), sa.update(Post).values(title="sold")])
+def test_a_job_clears_only_the_members_that_it_has_worked_through(engine, session, ada, is_hit, through, lock):
+    own = attach(session, ada if is_hit else session.get(User, 1, options=[orm.selectinload(User.posts)]))
+    change(engine, "insert into post (id, author_id) values (3, 1)")
+    for post in through(own.posts):
+        session.execute(lock.where(Post.id == post.id))
+    own.posts.clear()
+    session.commit()
+    assert [each.id for each in own.posts] == [3]
+
+
+def test_after_a_miss_the_lock_of_a_row_still_corrects_its_collections(engine, session):
+    own = attach(session, session.get(User, 1, options=[orm.selectinload(User.posts)]))
+    change(engine, "insert into post (id, author_id) values (3, 1)")
+    session.get(User, 1, with_for_update=True)
+    assert [each.id for each in own.posts] == [1, 2, 3]
+
+
+FIRST_USE = """
+import json, sys
+import sqlalchemy as sa
+from sqlalchemy import orm
+from crdtcache import Node
+from tests.system.transactions import shop
+
+cache, engine = Node(), sa.create_engine("sqlite://")
+shop.Base.metadata.create_all(engine)
+
+def run(script):
+    with orm.Session(engine) as session, session.begin():
+        for statement in script:
+            session.execute(sa.text(statement))
+
+def calls():
+    events = []
+    for _ in range(2):
+        events.clear()
+        sys.setprofile(lambda *_: events.append(0))
+        run(shop.RESET)
+        sys.setprofile(None)
+    return len(events)
+
+before = calls()
+with orm.Session(engine) as session:
+    cache["user"] = session.get(shop.Account, 1)
+from crdtcache.contrib.sqlalchemy import attach
+report = {"more calls": calls() - before}
+run(shop.OUTDATE)
+with orm.Session(engine) as session:
+    session.execute(sa.select(shop.Account.id).with_for_update()).all()
+    report["after a lock"] = attach(session, cache["user"]).amount
+print(json.dumps(report))
+"""
+
+
+def test_the_import_costs_a_session_nothing_and_the_first_attach_trusts_no_open_transaction():
+    assert run("-c", "import gc; gc.disable()" + FIRST_USE)[0] == {"more calls": 0, "after a lock": 110}
