@@ -1,0 +1,123 @@
+"""The lock that lets only one process use a folder, and tells the others which process that is.
+
+The holder describes itself in the lock file. Releases up to 0.11.0 do not, so only Linux can name such a process.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from crdtcache.core.replica import Replica
+from crdtcache.process.platforms import lock_for_file, unix_user
+
+LOCK: Final = "lock"
+
+
+class Holder(NamedTuple):
+    """The process that has locked a folder. What is not known is 0 or empty."""
+
+    pid: int = 0
+    host: str = ""
+    name: str = ""
+    cluster: str = ""
+    origin: int = 0
+
+    def __str__(self) -> str:
+        if self.name:
+            return f"pid {self.pid} on {self.host} (cluster {self.cluster!r})"
+        return f"pid {self.pid}" if self.pid else "another process"
+
+
+class FolderLock:
+    """The lock of `folder`, for `replica`."""
+
+    def __init__(self, folder: Path, replica: Replica) -> None:
+        self._path = folder / LOCK
+        self._replica = replica
+        self._file = -1
+
+    @contextmanager
+    def held(self, fork_lock: AbstractContextManager[object]) -> Iterator[None]:
+        """Keep other processes from using the folder. Raises BlockingIOError if one does."""
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # No fork may come before `_file` is set. The child could not close its copy, and would keep the folder locked.
+        with fork_lock:
+            self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            lock_for_file(self._file)
+            replica = self._replica
+            own = Holder(os.getpid(), socket.gethostname(), replica.name, replica.profile.cluster, replica.origin)
+            self._write(json.dumps(own._asdict()))
+            try:
+                yield
+            finally:
+                self._write("")
+        finally:
+            with fork_lock:
+                self.close()
+
+    def _write(self, text: str) -> None:
+        """Replace the text of the file. Its time stays, because backups read that as the time of the last save."""
+        if self._file < 0:
+            return
+        with suppress(OSError):  # on a full disk the holder has no name, but the lock works
+            before = os.fstat(self._file)
+            os.ftruncate(self._file, 0)
+            os.lseek(self._file, 0, os.SEEK_SET)
+            os.write(self._file, text.encode())
+            os.utime(self._path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def close(self) -> None:
+        """Close the file. In a forked child, this leaves the lock to the parent."""
+        file, self._file = self._file, -1
+        if file >= 0:
+            os.close(file)
+
+    def holder(self) -> Holder:
+        """The other process that has the lock, as far as it is known."""
+        described = self._described()
+        if described.name and (described.host != socket.gethostname() or _exists(described.pid)):
+            return described
+        # The description is missing, is left from a killed process, or comes from another container.
+        pid = self._pid_by_kernel()
+        return Holder(pid) if pid else described
+
+    def _described(self) -> Holder:
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            found = json.loads(self._path.read_bytes())
+            return Holder(*(type(default)(found[name]) for name, default in Holder()._asdict().items()))
+        return Holder()
+
+    def _pid_by_kernel(self) -> int:
+        """Linux lists each lock as in "1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF", with device and inode."""
+        with suppress(OSError, ValueError):
+            lines = Path("/proc/locks").read_text(encoding="ascii").splitlines()
+            found = self._path.stat()
+            file = f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
+            for fields in map(str.split, lines):
+                if fields[1:2] == ["FLOCK"] and fields[5:6] == [file]:
+                    return max(0, int(fields[4]))
+        return 0
+
+
+def foreign_owner(folder: Path) -> str:
+    """The user who owns `folder`, or the first of its parents that can be seen. "" for this user and for root."""
+    for each in (folder, *folder.absolute().parents):
+        with suppress(OSError):
+            user = each.stat().st_uid
+            if user == 0 or user == unix_user():
+                return ""
+            with suppress(KeyError):
+                return each.owner()
+            return f"#{user}"
+    return ""
+
+
+def _exists(pid: int) -> bool:
+    return Path(f"/proc/{pid}").exists()

@@ -1,0 +1,199 @@
+"""Keeps a folder from undoing the writes of a replica that could not lock it. Rule: "locked out" (S5).
+
+Such a replica cannot mark the folder as outdated (`outdated_folder`), because another process may use the files. It
+leaves a note beside them instead, with the version of its latest write from each origin. The next process that locks
+the folder compares the notes with the saved context.
+
+Decision: versions, and not a bare mark. The holder often gets the writes a moment later, over a link that was not up
+yet. A bare mark would then cost the whole folder.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager, closing, suppress
+from pathlib import Path
+from typing import TypeAlias
+
+from xxhash import xxh32_hexdigest
+
+from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.members.redial import host_of
+from crdtcache.core.replica import Replica
+from crdtcache.core.report import Peer
+from crdtcache.process.clocks import TimeSource
+from crdtcache.process.files import RandomAccessFile, sync_folder
+from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.storage.saving.folder_lock import Holder
+
+_Versions: TypeAlias = list[tuple[int, int]]
+
+_log = logging.getLogger("crdtcache")
+
+
+def peer_that_holds(replica: Replica, holder: Holder) -> Peer | None:
+    """The member that is `holder`, or None. The caller holds the lock."""
+    peers = replica.report.peers(with_lag=False)
+    connected = [peer for peer in peers if peer.connected]
+    if holder.name:  # a process keeps its name, but gets a new origin if its clock is set back
+        found = [peer for peer in connected if peer.name == holder.name]
+        found += [peer for peer in peers if peer.origin == holder.origin]
+    else:
+        here = host_of(replica.profile.advertise)
+        found = [peer for peer in connected if host_of(peer.address) == here and _may_have_pid(peer, holder.pid)]
+    return next(iter(found), None)
+
+
+def _may_have_pid(peer: Peer, pid: int) -> bool:
+    """A default name ends with the pid. `pid` is 0 if it is not known."""
+    suffix = peer.name.rpartition("-")[2]
+    return not (pid and suffix.isdecimal()) or suffix == str(pid)
+
+
+class MissedWrites:
+    """The notes in `folder`: the one that `replica` leaves, and those that it finds. `lock` is that of the node.
+
+    A folder that `is_durable` is never discarded, as in `OutdatedMark`. `is_private`: the node shares its cache with
+    no other, so the holder may be a second run of the same program, with a cache of its own.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        replica: Replica,
+        lock: AbstractContextManager[object],
+        clock: TimeSource,
+        *,
+        is_durable: bool,
+        is_private: bool,
+    ) -> None:
+        self._folder = folder
+        self._replica = replica
+        self._lock = lock
+        self._clock = clock
+        self._is_durable = is_durable
+        self._is_private = is_private
+        self._prefix = f"missed-{xxh32_hexdigest(replica.profile.cluster.encode('utf-8', 'surrogatepass'))}-"
+        self._holder: Holder | None = None  # set while this replica runs without its folder
+        self._noted: _Versions = []
+        self._found: list[Path] = []
+        self._has_warned = False
+
+    # ---- without the folder ---------------------------------------------------------------------------------------
+
+    def watch(self, holder: Holder | None) -> None:
+        """Note that `holder` has the folder. None: the folder is this replica's now, or that of another cluster."""
+        is_ours = holder is not None and holder.cluster in ("", self._replica.profile.cluster)
+        self._holder = holder if is_ours and not self._is_durable else None
+
+    def is_due(self) -> bool:
+        """Whether the folder has missed a write, and has no note of this replica yet."""
+        return not self._noted and bool(self._missed())
+
+    def update(self) -> None:
+        """Write the own note if the folder has missed further writes. Remove it if the holder gets them after all."""
+        if self._holder is None:
+            return
+        missed = self._missed()
+        if missed == self._noted:
+            return
+        path = self._folder / f"{self._prefix}{self._replica.origin:016x}"
+        try:
+            if missed:
+                _write(path, missed)
+            else:
+                path.unlink()
+        except FileNotFoundError:
+            pass  # no entry can return
+        except OSError as error:
+            self._warn(error)
+        self._noted = missed
+
+    def _missed(self) -> _Versions:
+        """The latest write of each origin, if the holder may never get it."""
+        if (holder := self._holder) is None:
+            return []
+        with self._lock:
+            replica = self._replica
+            if not replica.persistence.is_ahead_of_disk():
+                return []
+            peer = peer_that_holds(replica, holder)
+            if peer is not None and (peer.connected or (peer.standing != "down" and not self._noted)):
+                return []
+            if self._is_private and holder.name and not (self._noted or replica.report.has_removals):
+                return []
+            return replica.report.latest_versions()
+
+    def _warn(self, error: OSError) -> None:
+        if not self._has_warned and os.path.exists(self._folder / ENTRIES):  # noqa: PTH110 - it never raises
+            self._has_warned = True
+            text = "%s misses writes, and cannot be marked as outdated (%s): empty it before the next start"
+            _log.warning(text, self._folder, error)
+
+    # ---- with the folder ------------------------------------------------------------------------------------------
+
+    def outdate(self, read_context: Callable[[], Accounted | None]) -> bool:
+        """Whether the folder must not be read, because it would undo a noted write. Call it before each load."""
+        self._found = sorted(self._folder.glob(f"{self._prefix}*"))
+        if not self._found or self._is_durable or not (self._folder / ENTRIES).exists():
+            return False
+        saved = read_context()
+        try:
+            noted = [version for path in self._found for version in _read(path)]
+        except (OSError, ValueError, TypeError):  # a crash or a full disk has cut a note short
+            return True
+        if saved is not None:
+            noted = _lacking(saved, noted)
+        with self._lock:
+            return bool(noted) and not self._overrides(saved, noted)
+
+    def _overrides(self, saved: Accounted | None, noted: _Versions) -> bool:
+        """Whether this replica has the `noted` writes, and will refuse the older entries of the folder."""
+        replica = self._replica
+        has_seen = replica.report.has_seen
+        if not all(map(has_seen, noted)):
+            return False
+        if saved is not None and all(has_seen((last, origin)) for origin, last, _ in saved.frontiers):
+            return True
+        # A replica that has never seen an entry refuses it only while it has the later version of that key.
+        is_young = self._clock.reading().wall_ms - replica.profile.generation < replica.tuning.min_dead_age_ms // 2
+        journal = replica.report.journal
+        return is_young and not (journal.evicted or journal.unsafe_gc or journal.shed)
+
+    def clear(self) -> None:
+        """Remove the notes that were found, because the folder was discarded or has been saved since."""
+        while self._found:
+            with suppress(OSError):
+                self._found.pop().unlink()
+        self._noted = []
+
+
+def _lacking(saved: Accounted, versions: _Versions) -> _Versions:
+    """Those of `versions` that the saved context does not cover."""
+    frontiers = {origin: now for origin, _, now in saved.frontiers}
+    dots = set(map(tuple, saved.dots))
+    return [
+        (stamp, origin)
+        for stamp, origin in versions
+        if stamp > frontiers.get(origin, saved.prune_point)
+        and (stamp, origin) > saved.clear_version
+        and (stamp, origin) not in dots
+    ]
+
+
+def _read(path: Path) -> _Versions:
+    try:
+        return [(int(stamp), int(origin)) for stamp, origin in json.loads(path.read_bytes())]
+    except FileNotFoundError:  # its replica has just reached the holder
+        return []
+
+
+def _write(path: Path, versions: _Versions) -> None:
+    """Write in place, because even an empty note protects, and a full disk may have room for no more."""
+    with closing(RandomAccessFile(path, os.O_RDWR | os.O_CREAT)) as file:
+        file.write(json.dumps(versions).encode().ljust(path.stat().st_size), 0)
+        file.sync()
+    sync_folder(path.parent)
