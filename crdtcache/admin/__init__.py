@@ -1,5 +1,6 @@
 """Answers an operator: `status`, `stats` and `inspect`, and in `commands` the `crdtcache` command.
 
-- The node: `node_status` and `stats` collect, and `status` formats. `node_conditions` collects what is wrong.
+- The node: `node_status` and `stats` collect, and `status` formats. `node_conditions` collects what is wrong,
+  and `setup_conditions` the mistakes of a set-up. `seeds` says what has become of the hosts of the URL.
 - One key: `inspector` collects, `inspect_key` words it, and `similar_keys` suggests others.
 """

@@ -6,12 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 from crdtcache.admin.node_conditions import NodeConditions
+from crdtcache.admin.seeds import seeds_of
+from crdtcache.admin.setup_conditions import holder_of
 from crdtcache.admin.status import lag_conditions, peers_json
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.native import TABLE
 from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.telemetry.conditions import conditions_json
+from crdtcache.telemetry.hosts import hosts_of
 
 
 def status_of(
@@ -27,7 +30,7 @@ def status_of(
     driver, replica, host = lifecycle.driver, roles.replica, roles.replica_status()
     settings, current, clock = roles.settings.shown(), conditions.current(), state.backend.correction
     peers, digest, stats = state.cluster.peers(fresh=True), state.cluster.digest(), stats_now()
-    return {
+    status = {
         "name": roles.settings.name,
         "cluster": settings["cluster"],
         "region": settings["region"],
@@ -45,6 +48,7 @@ def status_of(
         "http": host["http"],
         "advertise": replica.profile.advertise if replica is not None else "",
         "disk": host["disk"],
+        "disk_holder": host.get("disk_holder", holder_of(roles)),
         **conditions_json([*current, *lag_conditions(peers)]),
         "clock": {"corrected_by_ms": clock.ms, "suspect": clock.reason},
         "table": TABLE,
@@ -56,3 +60,7 @@ def status_of(
         "settings": settings,
         "setting_sources": roles.settings.sources(),
     }
+    with state.lock:
+        seeds = host.get("seeds") if replica is None else seeds_of(replica, roles.settings, state.clock.reading())
+        limits = {} if replica is None else replica.report.memory_limits()
+    return {**status, "hosts": hosts_of(status, seeds, limits)}

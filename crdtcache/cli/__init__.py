@@ -3,6 +3,8 @@
 commands         the subcommands and their arguments
 asking           what the commands that ask a running node share; `crdtcache.admin.commands` answers them
 output           the answers as lines for people
+host_lines       the head of `status` and `top`
+settings_table   the table of `status --settings`
 changes          `set`, `del`, `clear` and `forget`
 backup           `backup` and `restore`; `crdtcache.storage.backup` copies the files
 backup_source    finds the running node of a folder, and has it save before a backup

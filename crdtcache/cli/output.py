@@ -11,16 +11,15 @@ import json
 import os
 import shlex
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
+from crdtcache.cli.host_lines import by_host, count, host_lines, route_text
 from crdtcache.telemetry.log import harmless
 from crdtcache.telemetry.usage.function_table import function_table
 from crdtcache.telemetry.usage.host_table import host_table, size_text
 from crdtcache.telemetry.usage.overview import hot_keys_of
-
-_SILENT_MS = 2_000  # an idle link is silent for a second at a time, so a shorter silence is not shown
 
 
 def prepare_output() -> None:
@@ -59,93 +58,74 @@ def similar_line(name: str, keys: list[Any], *, django: bool) -> str:
 def group_line(name: str, size: int) -> str:
     """The line that names a group of keys which `clear` has left, and the command that deletes it."""
     command = f"crdtcache clear --group {shlex.quote(name)}"
-    return f"still stored: {_count(size, 'key')} of the group {name!r}, which `{command}` deletes"
+    return f"still stored: {count(size, 'key')} of the group {name!r}, which `{command}` deletes"
 
 
 def beginning_line(text: str, size: int) -> str:
     """As `group_line`, for the keys that begin with `text`."""
     command = f"crdtcache clear --starts-with {shlex.quote(text)}"
-    return f"still stored: {_count(size, 'key')} beginning with {text!r}, which `{command}` deletes"
+    return f"still stored: {count(size, 'key')} beginning with {text!r}, which `{command}` deletes"
 
 
 def node_line(node: dict[str, Any]) -> str:
     """A line of `crdtcache nodes`."""
-    known = node.get("error") or f"{node['cluster']}/{node['region']:<16} {_count(node['keys'], 'key')}"
+    known = node.get("error") or f"{node['cluster']}/{node['region']:<16} {count(node['keys'], 'key')}"
     return f"{node['name']:<32} {node.get('service', '?'):<16} pid {node['pid']:<8} {known}"
 
 
-def _count(number: int, what: str) -> str:
-    return f"{number} {what}{'' if number == 1 else 's'}"
-
-
-def _size(status: dict[str, Any]) -> str:
-    """Describe a node's keys and megabytes. Entries without a value, such as evicted ones, are counted apart."""
-    keys, more = _count(status["keys"], "key"), status["stats"]["visible"] - status["keys"]
-    if more > 0:
-        keys += f" (and {more} evicted, expired or parts of counters)"
-    limit = None if status["partial"] else status["settings"]["max_bytes"]
-    return f"{keys}, {status['bytes'] / 1e6:.1f} MB" + (f" of {size_text(limit)}" if limit else "")
-
-
-def _route(region: dict[str, Any]) -> str:
-    """How a region is reached, such as "through ap, lag 140 ms, silent for 12 s"."""
-    plain = "direct" if region["connected"] else "not connected"
-    return ", ".join(_route_remarks(region) if region.get("via") else [plain, *_route_remarks(region)])
-
-
-def _route_remarks(region: dict[str, Any]) -> list[str]:
-    """The detour, the lag and the silence of a region. A node of a release up to 0.9.0 reports only the lag."""
-    remarks = [f"through {region['via']}"] if region.get("via") else []
-    if region["lag_ms"] is not None:
-        remarks.append(f"lag {region['lag_ms']} ms")
-    if (region.get("silent_ms") or 0) >= _SILENT_MS:
-        remarks.append(f"silent for {region['silent_ms'] // 1_000} s")
-    return remarks
-
-
-def status_lines(status: dict[str, Any], *, several: bool = False) -> Iterator[str]:
-    """The lines for one node and its peers, except closed ones. With `several`, only unreached peers are shown."""
-    peers = [peer for peer in status["peers"] if peer["connected"] or peer["standing"] != "left"]
-    up = sum(region["connected"] for region in status["regions"].values())
+def status_lines(status: Mapping[str, Any]) -> Iterator[str]:
+    """The lines for one process: its role, its lookups, and the replicas that it knows, except closed ones."""
     ready = "ready" if status["ready"] else "NOT READY"
     yield f"{status['name']} (pid {status['pid']}) {status['cluster']}/{status['region']} {ready}"
     if status["why"]:
         yield f"  {status['why']}"
-    yield f"  {_size(status)}, {up} of {_count(len(peers), 'peer')} connected"
-    host = status["host"] or {}
-    if host.get("role") == "partial":
-        yield f"  asks {host['full_node']} for the keys that it does not hold"
-    elif host.get("role") == "full":
-        yield "  holds all keys for this host (one copy per host)"
+    yield f"  {_role(status)}"
     stats = status["stats"]
     misses = f"{stats['misses']} misses" + (f" ({stats['fetched']} then fetched)" if stats.get("fetched") else "")
     yield f"  {stats['hits']} hits, {misses}, {stats['evicted']} evicted, {stats['expired']} expired"
+    if status["partial"]:
+        return
     for name, region in status["regions"].items():
         if name != status["region"] and region["peers"]:
-            yield f"  region {name}: {_route(region)}"
-    for peer in peers:
-        if several and (peer["connected"] or (peer["indirect"] and peer["standing"] == "alive")):
-            continue
-        apart = "through a replica" if peer["indirect"] else "not connected"
-        lag = "connected" if peer["lag_ms"] is None else f"lag {peer['lag_ms']} ms"
-        lag = lag if peer["connected"] else f"{apart}, {peer['standing']}"
-        yield f"  {peer['name']:<24} {peer['region']:<12} {peer['address']:<24} {lag}"
+            yield f"  region {name}: {route_text(region)}"
+    for peer in status["peers"]:
+        if not peer["indirect"] and (peer["connected"] or peer["standing"] != "left"):
+            lag = "connected" if peer["lag_ms"] is None else f"lag {peer['lag_ms']} ms"
+            state = lag if peer["connected"] else f"not connected, {peer['standing']}"
+            yield f"  {peer['name']:<24} {peer['region']:<12} {peer['address']:<24} {state}"
 
 
-def top_lines(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """The lookups of each node since its answer in `before`, the regions, the most used keys, and the prefixes."""
-    for status in nodes:
-        yield next(status_lines(status))
-        if status["why"]:
-            yield f"  {status['why']}"
-        yield f"  {_size(status)}, {_lookups([status], before)}"
-    if len(nodes) > 1:
-        yield f"all {len(nodes)} on this host: {_lookups(nodes, before)}"
-    for region in nodes[0]["regions"] if nodes else ():
-        seen = [status["regions"][region] for status in nodes if region in status["regions"]]
-        connected, peers = min((each["connected"], each["peers"]) for each in seen)
-        worst = max(seen, key=lambda each: (bool(each.get("via")), each["lag_ms"] is not None, each["lag_ms"] or 0))
-        yield ", ".join([f"  {region}: {connected} of {_count(peers, 'peer')} connected", *_route_remarks(worst)])
+def _role(status: Mapping[str, Any]) -> str:
+    """A follower reads the keys of its replica, so it has no size. Entries without a value are counted apart."""
+    if status["partial"]:
+        host = status["host"] or {}
+        upstream = host.get("neighbour") or host.get("full_node")
+        return f"follower: reads the keys of {upstream}" if upstream else "follower: has no replica"
+    keys = count(status["keys"], "key")
+    if (more := status["stats"]["visible"] - status["keys"]) > 0:
+        keys += f" (and {more} evicted, expired or parts of counters)"
+    limit = status["settings"]["max_bytes"]
+    return f"replica: {keys}, {size_text(status['bytes'])}" + (f" of {size_text(limit)}" if limit else "")
+
+
+def overview_lines(
+    nodes: Sequence[Mapping[str, Any]], before: Sequence[Mapping[str, Any]] = (), *, processes: bool = False
+) -> Iterator[str]:
+    """The hosts of each cluster, with the lookups since the answers `before`. `processes` adds each node."""
+    for number, group in enumerate(by_host(nodes)):
+        if number:
+            yield ""
+        yield from host_lines(group, _lookups(group, before))
+        for status in group if processes else ():
+            yield ""
+            yield from status_lines(status)
+
+
+def top_lines(
+    nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]], *, processes: bool = False
+) -> Iterator[str]:
+    """The `overview_lines`, the most used keys, the functions, and the prefixes."""
+    yield from overview_lines(nodes, before, processes=processes)
     for key, share in hot_keys_of(nodes):
         yield f"  {100 * share:5.1f} % of lookups: {text_of(key)}"
     clusters = sorted({status["cluster"] for status in nodes})
@@ -199,12 +179,13 @@ def _usage_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
     yield from (f"! {row['name']}: {finding}" for row in rows for finding in row["findings"])
 
 
-def _lookups(nodes: Sequence[dict[str, Any]], before: Sequence[dict[str, Any]]) -> str:
+def _lookups(nodes: Sequence[Mapping[str, Any]], before: Sequence[Mapping[str, Any]]) -> str:
     origins = {status["origin"] for status in nodes}
     hits, misses = (
         sum(status["stats"][name] for status in nodes)
         - sum(status["stats"][name] for status in before if status["origin"] in origins)
         for name in ("hits", "misses")
     )
-    ratio = f"{100 * hits / (hits + misses):.1f} % of them hits" if hits + misses else "no hits"
-    return f"{_count(hits + misses, 'lookup')}, {ratio}"
+    if not hits + misses:
+        return "no lookups"
+    return f"{count(hits + misses, 'lookup')}, {100 * hits / (hits + misses):.1f} % of them hits"

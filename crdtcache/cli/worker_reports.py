@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from crdtcache import Node
+from crdtcache.admin.seeds import seeds_of
+from crdtcache.admin.setup_conditions import holder_of
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.served_followers import FollowerState
 from crdtcache.node import assembly_of
@@ -36,6 +38,9 @@ class WorkerReports:
         roles = self._assembly.roles
         self.joined = {each: self.joined[each] for each in roles.upstream.followers.values() if each in self.joined}
         facts = {**roles.replica_status(), **conditions_json(self._assembly.conditions.current()), **(notes or {})}
+        facts["disk_holder"] = holder_of(roles)
+        if roles.replica is not None:
+            facts["seeds"] = seeds_of(roles.replica, roles.settings, self._assembly.state.clock.reading())
         deputy = max(self.joined, key=lambda worker: worker.listens, default=None)
         for worker, last_report in self.joined.items():
             report = facts

@@ -29,6 +29,7 @@ from crdtcache.values.format import HALVES, NoEncoding, explained, pack
 from crdtcache.values.second_attempt import fails_again
 
 PICKLED: Final = 4
+SAME_KEY: Final = "give all hosts the same SECRET_KEY or pickle_key="
 
 _BODY: Final = 33  # the offset of the pickle, after the format byte and the 32 bytes of the signature
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
@@ -100,7 +101,8 @@ class Pickles:
         if not secrets:
             raise EncodeError(f"{key!r:.100} holds a pickle; {self._way_out}")
         if not _is_signed(packed, key, secrets):
-            raise BadSignature(f"{key!r:.100} holds a pickle that no key of this process has signed for it")
+            problem = f"{key!r:.100} holds a pickle that no key of this process has signed for it"
+            raise BadSignature(f"{problem}: {SAME_KEY}")
         try:
             return pickle.loads(memoryview(packed)[_BODY:])  # noqa: S301 - this application has signed it
         except MemoryError:

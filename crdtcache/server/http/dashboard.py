@@ -21,6 +21,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 
 from crdtcache.network.control_client import Workers, ask_workers
+from crdtcache.telemetry.host_overview import overview_of_host
 from crdtcache.telemetry.redaction import without_tokens
 from crdtcache.telemetry.usage.function_table import function_table
 from crdtcache.telemetry.usage.host_table import host_table
@@ -92,6 +93,7 @@ class Dashboard:
         # counts.
         first = min(all_here, key=lambda node: node["partial"])
         shown = {
+            "overview": overview_of_host(all_here),
             "missing": list(self._workers.missing),
             # The page computes rates only when this number changes. In between, the workers' counts are cached and
             # would suggest that they are idle.

@@ -91,7 +91,7 @@ def test_each_forked_worker_of_a_service_can_be_asked(run):
             assert node["name"] == ("web" if node["pid"] == service.pid else f"web-{node['pid']}")
             assert run("get", "user:1", "--node", str(node["pid"])) == (0, "Ada", "")
         eventually(lambda: run("keys") == (0, "user:1", ""))  # once all are connected
-        assert run("status")[1].count("web") >= 4
+        assert run("status", "--processes")[1].count("web") >= 4
         service.stdin.close()
     # They end without a goodbye, and the sockets that they leave are removed.
     eventually(lambda: nodes() == [] and list(directory().iterdir()) == [])
@@ -112,13 +112,14 @@ def test_one_of_several_connected_workers_answers_for_all(run):
             assert (status, "4 nodes run here and are not all connected: choose one with --node" in wrong) == (2, True)
 
 
-def test_the_status_of_several_workers_names_only_the_peers_that_they_do_not_reach(run):
+def test_the_processes_and_their_peers_are_shown_only_on_request(run):
     with LocalCluster(3) as workers:
         assert all(worker.wait_ready(60, min_peers=2) for worker in workers)
-        assert "lag" not in run("status")[1]
-        assert run("status", "--node", workers[0].name)[1].count(" lag ") == 2
+        assert "(pid " not in run("status")[1]
+        assert run("status", "--node", workers[0].name)[1].split("(pid ")[1].count(" lag ") == 2
         workers.cut(workers[0])
-        eventually(lambda: run("status")[1].count("not connected, ") >= 4)  # two at the one, and it at the two others
+        # Two at the one, and it at the two others.
+        eventually(lambda: run("status", "--processes")[1].count("not connected, ") >= 4)
 
 
 def test_another_user_is_told_whose_nodes_run_here(run, monkeypatch):
@@ -152,7 +153,7 @@ def test_a_killed_node_leaves_nothing_in_the_way_of_the_next(run):
         (found,) = place.iterdir()
         assert stat.S_IMODE(found.stat().st_mode) == 0o600
         assert stat.S_IMODE(place.stat().st_mode) == 0o700
-        assert run("status")[1].startswith(f"next (pid {os.getpid()})")
+        assert f"next (pid {os.getpid()})" in run("status", "--processes")[1]
     assert list(place.iterdir()) == []
     assert run("status")[0] == run("nodes")[0] == 1
 
@@ -385,10 +386,12 @@ def test_top_adds_up_all_workers(run, monkeypatch):
         hot = {workers[0].name: [("user:42", 1.0)], workers[1].name: [("user:43", 1.0)]}
         monkeypatch.setattr(Node, "hot_keys", lambda node, *_: hot[node.name])
         said = run("top", "--count", "1")[1].splitlines()
-        assert {line.split(" (pid ")[0] for line in said[0:4:2]} == {*hot}
-        assert said[4] == "all 2 on this host: 4 lookups, 25.0 % of them hits"
-        assert " 1 of 1 peer connected" in said[5]
-        assert said[6:8] == ["   75.0 % of lookups: user:43", "   25.0 % of lookups: user:42"]
+        [figures] = [line for line in said if line.startswith("this host: ")]
+        assert figures.endswith(", 2 workers, 4 lookups, 25.0 % of them hits")
+        assert [line for line in said if "% of lookups" in line] == [
+            "   75.0 % of lookups: user:43",
+            "   25.0 % of lookups: user:42",
+        ]
 
 
 def test_top_shows_hit_ratio_regions_and_the_most_used_keys(run, monkeypatch):
@@ -398,10 +401,9 @@ def test_top_shows_hit_ratio_regions_and_the_most_used_keys(run, monkeypatch):
             node.get(key)
         monkeypatch.setattr(type(node), "hot_keys", lambda *_: [("user:42", 0.75)])
         said = run("top", "--count", "1")[1].splitlines()
-        assert said[0].startswith("web (pid ")
-        assert said[1].endswith("4 lookups, 75.0 % of them hits")
-        assert said[2] == "  eu: 0 of 0 peers connected"
-        assert said[3] == "   75.0 % of lookups: user:42"
+        assert said[:3] == [f"{node.cluster}: ready, no other host is known", "region eu", "  web  this host"]
+        assert said[3].endswith("1 worker, 4 lookups, 75.0 % of them hits")
+        assert said[4:6] == ["disk: none (no path=)", "   75.0 % of lookups: user:42"]
 
 
 def test_top_names_the_function_of_a_job_that_has_ended(run):
@@ -431,7 +433,7 @@ def test_top_shows_the_others_while_one_node_hangs_or_ends(run, monkeypatch):
     with LocalCluster(2) as workers:
         hanging = str(choose(workers[0].name))
         monkeypatch.setattr("crdtcache.network.control_client.ask", answer)
-        status, said, complaint = run("top", "--count", "2", "--every", "0")
+        status, said, complaint = run("top", "--count", "2", "--every", "0", "--processes")
         assert (status, complaint.splitlines()) == (0, ["it does not answer"] * 2)
         assert said.count(f"{workers[1].name} (pid ") == 2
         assert run("top", "--count", "1", "--node", workers[0].name)[:2] == (0, "")

@@ -73,7 +73,7 @@ def test_a_node_is_asked_by_command(run):
     with served("side", CRDTCACHE_SECRET="hush", CRDTCACHE_TTL="1h"):
         status, said, _ = run("status")
         assert status == 0
-        assert said.startswith("side (pid ")
+        assert "\n  side  this host\n" in said
         assert run("get", "k") == (1, "", "'k' is not here; `crdtcache inspect` says why")
         assert run("set", "k", "Ada", "--ttl", "90")[0] == 0
         assert run("get", "k") == (0, "Ada", "")
@@ -91,8 +91,8 @@ def test_a_node_is_asked_by_command(run):
         everything = json.loads(run("status", "--json")[1])
         assert everything["settings"]["secret"] == "***"
         assert everything["settings"]["ttl"] == 3_600
-        assert run("top", "--count", "2", "--every", "0.01")[1].count("side (pid ") == 2
-        assert run("top", "--count", "0")[1].count("side (pid ") == 1
+        assert run("top", "--count", "2", "--every", "0.01")[1].count("side  this host") == 2
+        assert run("top", "--count", "0")[1].count("side  this host") == 1
         assert run("set", "k", "{", "--json-value")[0] == 2
         status, _, wrong = run("set", "k", "v", "--ttl", "soon")
         assert (status, "ttl='soon'" in wrong) == (2, True)
@@ -142,8 +142,8 @@ def test_two_served_nodes_share_a_key_and_readiness_is_an_exit_code(run):
             run("set", "k", "v", "--node", "a")
             while run("get", "k", "--node", "b")[0]:
                 assert time.monotonic() < end
-            assert "1 of 1 peer connected" in run("status", "--node", "a")[1]
-        while "0 of 0 peers connected" not in run("status")[1]:  # b has left, so it is not missing
+            assert "this host, 2 replicas" in run("status", "--node", "a")[1]
+        while "  a  this host\n" not in run("status")[1]:  # b has left, so it is not missing
             assert time.monotonic() < end
     with served("c", "--peers", "127.0.0.2:1"):
         status, said, _ = run("status")

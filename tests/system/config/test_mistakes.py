@@ -67,9 +67,9 @@ def test_a_right_set_up_logs_nothing_and_shows_its_sources(url, monkeypatch, cap
         shown = command("status", "--settings", *SHOP)
         assert cache.status()["conditions"] == []
     assert [record.message for record in caplog.records if record.levelname != "INFO"] == []
-    for row in ("max_bytes +CRDTCACHE_URL +64000000", "maxsize +the preset +none", r"secret +CRDTCACHE_URL +\*\*\*"):
+    for row in ("max_bytes +CRDTCACHE_URL +64MB", "maxsize +the preset +none", r"secret +CRDTCACHE_URL +\*\*\*"):
         assert len(re.findall(row, shown)) == 1, shown
-    assert re.search("ttl +the code +3600", shown)
+    assert re.search("ttl +the code +1h", shown)
     assert re.search("//:(.*)@", url)[1] not in shown
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtcache.cli.output import status_lines
+from crdtcache.cli.output import overview_lines
 from crdtcache.server.http.metrics import exposition
 from tests.memory import MemoryCluster
 
@@ -14,22 +14,22 @@ def records(node, kind):
 
 
 def lines_of(node):
-    return list(status_lines({**node.status(), "pid": 1, "why": ""}))
+    return list(overview_lines([node.status()]))
 
 
 def test_a_dead_link_shows_its_detour_and_its_silence_until_it_is_back():
     with MemoryCluster(3, regions=["eu", "us", "ap"]) as cluster:
         eu = cluster[0]
         cluster.advance("3s")
-        assert "  region us: direct, lag 0 ms" in lines_of(eu)
+        assert "region us: direct, lag 0 ms" in lines_of(eu)
         cluster.cut("eu", "us")
         cluster.advance("20s")
         regions = eu.status()["regions"]
         assert (regions["us"]["via"], regions["ap"]["via"]) == ("ap", None)
         assert 20_000 <= regions["us"]["silent_ms"] < 21_500
         assert max(regions["us"]["lag_ms"], regions["ap"]["silent_ms"]) < 1_500
-        [line] = [line for line in lines_of(eu) if line.startswith("  region us")]
-        assert line.startswith("  region us: through ap, lag ")
+        [line] = [line for line in lines_of(eu) if line.startswith("region us")]
+        assert line.startswith("region us: through ap, lag ")
         assert line.endswith(("silent for 20 s", "silent for 21 s"))
         [record] = records(eu, "link")
         assert record["subject"] == "us"

@@ -1,0 +1,53 @@
+"""What has become of each host that the URL names, as the address book of a replica knows it."""
+
+from __future__ import annotations
+
+from crdtcache.config.addresses import Address, parse, parse_peers
+from crdtcache.config.settings import Settings
+from crdtcache.core.clock import Reading
+from crdtcache.core.members.redial import AddressBook
+from crdtcache.core.replica import Replica
+from crdtcache.telemetry.hosts import Seed
+
+
+def given_seeds(settings: Settings) -> list[Address]:
+    """The entries of `peers=`. Those of a function are not known here."""
+    return parse_peers(settings.peers) if isinstance(settings.peers, list) else []
+
+
+def addresses_of(seed: Address, book: AddressBook) -> list[str]:
+    """Where the replica calls `seed`; nowhere if that is a name which does not resolve."""
+    return book.names.get(str(seed), []) if seed.ip is None else [str(seed)]
+
+
+def seeds_of(replica: Replica, settings: Settings, reading: Reading) -> list[Seed]:
+    """One record for each host of `peers=`. The caller holds the lock.
+
+    A name with several addresses of one family stands for a pool of hosts, so each address gets a record without a
+    name. The address of a pod that has not started yet, or has just ended, gets none.
+    """
+    book = replica.links.directory.book
+    found = []
+    pooled = [address for address in book.addresses if address in book.pooled] if callable(settings.peers) else []
+    for seed in given_seeds(settings):
+        addresses = addresses_of(seed, book)
+        if len(addresses) > len({":" in parse(address, "peers").host for address in addresses}):
+            pooled += addresses
+        else:
+            found.append(_seed(str(seed), addresses, book))
+    lasting = [each for each in sorted({*pooled} & {*book.addresses}) if not book.comes_or_goes(each, reading.mono_ns)]
+    return found + [_seed("", [address], book) for address in lasting]
+
+
+def _seed(name: str, addresses: list[str], book: AddressBook) -> Seed:
+    contacts = [book.addresses[address] for address in addresses if address in book.addresses]
+    state = "never reached"
+    if any(contact.own for contact in contacts):
+        state = "this host"
+    elif any(each in book.gone for each in (name, *addresses)):
+        state = "forgotten"
+    elif any(contact.refusing for contact in contacts):
+        state = "refused"
+    origins = [f"{contact.origin:016x}" for contact in contacts if contact.origin]
+    is_shared = any(contact.shared for contact in contacts)
+    return Seed(name=name, addresses=addresses, origins=origins, state=state, is_shared=is_shared)
