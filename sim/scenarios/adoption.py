@@ -197,3 +197,45 @@ def collected_amid_a_session(seed: int, nodes: int | None) -> Plan:
         mix={"get": 1},
         tuning={"log_records": 60, "min_dead_age_ms": 3_000, "window_entries": 4, "compare_ms": 10_000},
     )
+
+
+@scenario
+def missed_a_bulk_job(seed: int, nodes: int | None) -> Plan:
+    """A node misses far more writes than a log holds, and returns while the job goes on: one repair must cover all.
+
+    The others have collected the tombstones of the early deletes by then. The returner has writes and touches that
+    nobody else has. In odd seeds these exceed its log too, so both sides adopt frontiers.
+    """
+    rng, count = rng_of("missed-a-bulk-job", seed), max(nodes or 3, 3)
+    returner, *others = rng.sample(range(count), count)
+    rows = [f"row{number}" for number in range(160)]
+    cut_ms, heal_ms = 2_600, rng.randrange(10_000, 11_000)
+
+    def during(start_ms: int, end_ms: int) -> int:
+        return rng.randrange(start_ms * 1_000, end_ms * 1_000)
+
+    ops = [Op(during(1_500, 2_200), rng.choice(others), "put", key, f"first {key}", 600_000) for key in rows]
+    ops += [Op(during(2_800, 3_500), rng.choice(others), "delete", key) for key in rng.sample(rows, 20)]
+    ops += [Op(during(8_000, heal_ms), rng.choice(others), "delete", key) for key in rng.sample(rows, 10)]
+    for number in range(160):
+        key = rng.choice(rows[:60]) if number % 2 else f"new{number}"
+        ops.append(Op(during(3_500, heal_ms + 2_000), others[0], "put", key, f"job {number}"))
+    for number in range(40 if seed % 2 else 6):
+        ops.append(Op(during(2_800, heal_ms), returner, "put", f"own{number}", f"own {number}"))
+    for key in rng.sample(rows[60:], 10):
+        ops.append(Op(during(2_800, heal_ms), rng.randrange(count), "touch", key, "", 900_000))
+    return make(
+        "missed-a-bulk-job",
+        seed,
+        nodes=count,
+        calm_ms=heal_ms + 2_000,
+        faults=[faults.cut(faults.between([returner], others), cut_ms, heal_ms, "one")],
+        ops=ops,
+        count=20,
+        keys=5,
+        writers=others,
+        regions=rng.choice((1, 1, count)),
+        rtt_ms=float(rng.choice((1, 20))),
+        mix={"put": 50, "get": 50},
+        tuning={"gc_hold_ms": 2_000, "dead_share": 0.5, "log_records": 24},
+    )

@@ -24,6 +24,8 @@ TWICE = 2  # of them are run once more, in a process with another hash seed
 FOUND_AT_ONCE = (
     "c2-parked-item-skipped",
     "c3-peer-not-asked",
+    "c9-branches-beyond-the-limit-are-dropped",
+    "c9-only-news-are-streamed",
     "d2-an-old-disk-ends-touched-entries",
     "d2-own-clock-only",
     "drift-guard-off",
