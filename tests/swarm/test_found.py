@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from contextlib import contextmanager
 
 import fastapi
 import pytest
@@ -109,6 +111,37 @@ def test_a_member_that_was_skipped_in_a_partition_is_awaited_after_it(sharing, c
         sim.settle()
         assert sorted(each.result for each in tries) == [False, True]
         assert all(sim.call(confirm_a_write, at=host) for host in sim.hosts)
+
+
+def confirm_everywhere(node, key, value):
+    node[key] = value
+    began = time.monotonic()
+    node.wait_replicated(to="all", timeout=1, skip_stalled=True)
+    return time.monotonic() - began
+
+
+@contextmanager
+def beside_a_stalled_worker():
+    """A worker of eu-1 keeps an old copy, so its replica holds all acks back. One wait has timed out on that."""
+    with Simulation(itself, 2, regions=["eu", "us"], workers=2, one_copy_per_host="process") as sim:
+        sim.call(confirm_everywhere, "price", "old", at="us-1")
+        assert [sim.call("get", "price", at="eu-1", worker=worker) for worker in (0, 1)] == ["old", "old"]
+        sim.fault("stall", "eu-1", 4, process=1)
+        assert sim.call(confirm_everywhere, "price", "new", at="us-1") >= 1
+        yield sim
+
+
+def test_a_stalled_worker_does_not_make_writers_skip_the_other_workers_of_its_host():
+    with beside_a_stalled_worker() as sim:
+        for price in "newer", "newest":
+            assert sim.call(confirm_everywhere, "price", price, at="us-1") < 0.2
+            assert sim.call("get", "price", at="eu-1", worker=0) == price
+
+
+def test_a_replica_that_stalls_after_its_worker_costs_one_more_wait():
+    with beside_a_stalled_worker() as sim:
+        sim.fault("stall", "eu-1", 4, process="replica")
+        assert [round(sim.call(confirm_everywhere, "price", price, at="us-1")) for price in range(3)] == [1, 0, 0]
 
 
 def test_the_simulated_network_bears_a_close_that_overtakes_the_answer_to_a_connect():
