@@ -14,6 +14,7 @@ import os
 from collections.abc import Mapping
 from typing import Any, Final, Unpack
 
+from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.config.env_and_url import own_url, own_variables
 from crdtcache.config.resolution import Resolution, resolve
 from crdtcache.config.secrecy import SecretText, hides_secrets
@@ -27,7 +28,6 @@ from crdtcache.runtime.node_arguments import NodeArguments
 from crdtcache.timeouts import TIMEOUTS
 
 _PROGRESS_S: Final = 2.0  # a long wait ends when no entry has arrived for this time
-_LISTEN_S: Final = 60.0  # generous, because a caller on an overloaded machine has no argument to raise it
 _WITHOUT_URL: Final = "connect() without a URL"
 
 _log = logging.getLogger("crdtcache")
@@ -120,9 +120,11 @@ class _SharedNode:
         return self.node
 
     def _start(self) -> None:
-        self.node.start(_LISTEN_S)
+        began_s = now()
+        self.node.start()
         try:
-            self._wait()
+            # A worker has waited for its replica in `start` already. A replica has read its disk there.
+            self._wait(now() - began_s if self._assembly.state.remote.exists else 0.0)
         except JoinRefused:
             if not self._has_default_port:
                 raise
@@ -139,7 +141,7 @@ class _SharedNode:
         if forks_unsafely():
             self._assembly.state.await_use(self._start_in_worker, may_follow=self._assembly.roles.may_follow)
         else:
-            self.node.start(_LISTEN_S)
+            self.node.start()
             self._wait_in_child()
 
     def _wait_in_child(self) -> None:
@@ -149,7 +151,7 @@ class _SharedNode:
             text = "this process serves from a cache of its own, and its writes and deletes reach no other: %s"
             _log.error(text, refusal)
 
-    def _wait(self) -> None:
+    def _wait(self, waited_s: float = 0.0) -> None:
         """Wait until the node is ready. All threads of a process share one deadline, and later calls do not wait.
 
         If the parent has waited in vain, its children wait only briefly, or an outage would delay each forked job.
@@ -160,17 +162,23 @@ class _SharedNode:
         if now() >= end_s:
             return
         is_ready = self._is_ready_within(end_s - now())
+        last_s = end_s + TIMEOUTS.connect_s - waited_s
         former_count = 0
-        while not is_ready and now() < end_s + TIMEOUTS.connect_s:
-            count = len(self.node)
+        while not is_ready and now() < last_s:
+            count = self._count()
             if count <= former_count:
                 break
             former_count = count
-            is_ready = self._is_ready_within(_PROGRESS_S)
+            is_ready = self._is_ready_within(min(_PROGRESS_S, max(0.0, last_s - now())))
         self._deadlines[pid] = 0.0
         self._has_timed_out = not is_ready
         if not is_ready:
             _log.warning("the cache is not ready yet, so this process begins without some entries of its peers")
+
+    def _count(self) -> int:
+        """How many entries have arrived. A replica that does not answer is not asked."""
+        readiness = self._assembly.state.cluster.readiness()
+        return 0 if readiness in (Readiness.RECONNECTING, Readiness.SILENT) else len(self.node)
 
     def _is_ready_within(self, seconds: float) -> bool:
         """As `Node.wait_ready`, which would refuse to block an event loop."""

@@ -5,6 +5,9 @@
 
 Django has `crdtcache.contrib.django.CrdtCacheMiddleware`. `ReadYourWritesASGI` and `ReadYourWritesWSGI` lack the probe,
 for an app that has its own, and `crdtcache.contrib.probe` has the probe alone.
+
+`timeout` limits the wait for other hosts. A worker without its replica waits for that too, for up to 20 seconds of the
+outage. A request with an unsafe method, such as POST, then fails with `NoAnswer` if it has changed the cache.
 """
 
 from __future__ import annotations
@@ -99,10 +102,12 @@ class _Sender:
 
     async def release(self) -> None:
         """Wait for the writes of the stream's producer, and send the held messages."""
+        held = self.held
+        self.held = []  # if the wait fails, the client must not get a whole response
         if self._writes.are_new():
             await self._writes.await_()
-        while self.held:
-            await self._send(self.held.pop(0))
+        for message in held:
+            await self._send(message)
 
 
 class ReadYourWritesWSGI:
@@ -131,11 +136,12 @@ class ReadYourWritesWSGI:
         with Writes(environ, self._nodes, self._wait_s) as writes:
             if writes.is_behind:
                 writes.catch_up()
+            body: Iterable[bytes] = ()
             try:
                 body = self._app(environ, start)
             finally:
                 if writes.are_new():
-                    writes.wait()
+                    _wait_or_close(writes, body)
         # The server recognizes lists and files, and sends them faster.
         return body if isinstance(body, (list, tuple)) or _is_file(body, files) else _Stream(body, writes, end)
 
@@ -196,6 +202,15 @@ class CrdtCacheWSGI(ReadYourWritesWSGI):
         if environ.get("PATH_INFO") == self._path:
             return answer(self._node, all_nodes).to_wsgi(environ, start_response)
         return super().__call__(environ, start_response)
+
+
+def _wait_or_close(writes: Writes, body: Iterable[bytes]) -> None:
+    """Wait for `writes`. If that fails, the server never gets `body`, and so cannot close it."""
+    try:
+        writes.wait()
+    except BaseException:
+        getattr(body, "close", lambda: None)()
+        raise
 
 
 def _given_or(node: Node[Any, Any] | None, others: Nodes) -> Nodes:

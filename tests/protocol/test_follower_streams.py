@@ -38,13 +38,11 @@ def test_its_values_seed_a_replica_only_within_the_lease(world, process):
 
 def test_what_it_has_stored_after_the_lease_outlasts_the_end_of_the_connection(world, process):
     world.now_ms += FAST.silent_ms
-    follower = process.follower
     process.put("written", "own")
-    assert follower.keep_local_only("loaded", "result", 0, follower.began("loaded", process.now), process.now)
     process.detach()
-    assert [*map(process.held, ["k", "written", "loaded"])] == [None, "own", "result"]
+    assert [*map(process.held, ["k", "written"])] == [None, "own"]
     process.attach("a")
-    assert [*map(process.get, ["k", "written", "loaded"])] == ["v", "own", None]
+    assert [*map(process.get, ["k", "written"])] == ["v", "own"]
 
 
 def test_a_write_that_is_stamped_again_after_the_lease_leaves_no_copy_with_its_old_expiry():

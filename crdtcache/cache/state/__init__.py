@@ -6,4 +6,6 @@ does not run.
 
 Every write passes the `write_gate`. That charges the `write_window`, which paces a bulk job, and notes the write in the
 `write_ledger`, which knows the web responses that must wait for it.
+
+`outage` times the waits for a replica that does not answer.
 """

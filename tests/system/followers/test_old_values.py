@@ -19,7 +19,7 @@ _LINK = "cache._assembly.roles.connection.upstream_link"
 
 
 @pytest.fixture
-def takeover(host):
+def successor(host):
     """A worker whose new replica waits for a frozen host, and the function that thaws that host."""
     peers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     with ExitStack() as stack:
@@ -41,8 +41,8 @@ def takeover(host):
         yield worker, thaw
 
 
-def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(takeover):
-    worker, thaw = takeover
+def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(successor):
+    worker, thaw = successor
     assert worker("[cache.get('deleted'), cache.get('deleted'), cache.add('kept', 'new')]") == [None, None, False]
     assert worker("cache.get_or_set('kept', 'new')") == "new"
     thaw()
@@ -50,8 +50,8 @@ def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(takeover):
 
 
 @pytest.mark.parametrize(("call", "left"), [("get_or_set", "old"), ("pop", None)])
-def test_a_call_that_outwaits_the_takeover_finds_the_value(takeover, call, left):
-    worker, thaw = takeover
-    worker("exec('from crdtcache.timeouts import TIMEOUTS; TIMEOUTS.settle_s = 60')")
+def test_a_call_that_outwaits_the_successor_finds_the_value(successor, call, left):
+    worker, thaw = successor
+    worker("exec('from crdtcache.timeouts import TIMEOUTS; TIMEOUTS.successor_s = 60')")
     threading.Timer(0.2, thaw).start()
     assert worker(f"[cache.{call}('kept', 'new'), cache.get('kept')]") == ["old", left]

@@ -1,0 +1,95 @@
+"""Times the outage of a node, so that all calls together wait for it no longer than one does.
+
+In an outage the node cannot tell whether a key is missing: its replica is lost, silent, paused or still being filled.
+The time limit of each call counts from the start of the outage. So a long outage delays the requests of its first
+seconds, and then ties up no worker.
+
+Four rules hold for every call in an outage. `tests/system/outages/` takes each public call through them.
+
+1. A call that has no answer destroys nothing (`Writer.pop`, `Writer.incr`).
+2. No result is kept without a lease (`LoaderApi.put_loaded`).
+3. A wait or a response confirms only what a replica has (`BlockingCalls.wait_region`).
+4. Every wait for the end of an outage is `Outage.wait`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from crdtcache.cache.interfaces.cluster_view import Readiness
+from crdtcache.process.steps import Poll, StepsTo
+from crdtcache.process.wait import Waiters, now
+
+# A running node reviews its outage about once a second. After a longer gap its process has stood still, and the outage
+# may have ended meanwhile.
+_GAP_S: Final = 5.0
+
+
+class Outage:
+    """The state of one node in either role, and the clock that runs while that state is not READY.
+
+    `readiness` gives the state, and `silent_s` the time for which a follower's upstream has owed an answer.
+
+    There is no lock. A race between two threads starts the clock a moment later.
+    """
+
+    __slots__ = ("_began_s", "_is_alone", "_noted_s", "_readiness", "_silent_s", "_waiters", "is_timed")
+
+    def __init__(self, readiness: Callable[[], Readiness], silent_s: Callable[[], float], waiters: Waiters) -> None:
+        self._readiness = readiness
+        self._silent_s = silent_s
+        self._waiters = waiters
+        #: Whether the clock runs.
+        self.is_timed = False
+        self._began_s = self._noted_s = -inf
+        self._is_alone = False
+
+    def note(self) -> float:
+        """Start the clock unless it runs. Returns the seconds for which the outage has lasted."""
+        at_s = now()
+        if not self.is_timed or at_s - self._noted_s > _GAP_S:
+            self._began_s = at_s - self._silent_s()
+        self._noted_s = at_s
+        self.is_timed = True
+        return at_s - self._began_s
+
+    def end(self) -> None:
+        """Stop the clock, because the node is ready."""
+        self.is_timed = False
+
+    def readiness(self) -> Readiness:
+        """The state of the node, which also starts or stops the clock."""
+        readiness = self._readiness()
+        if readiness is Readiness.READY:
+            self.is_timed = self._is_alone = False
+            return readiness
+        # Only scans wait for a node that is alone. For all other calls, an outage begins after that time.
+        if self._is_alone and readiness is not Readiness.ALONE:
+            self.end()
+        self._is_alone = readiness is Readiness.ALONE
+        self.note()
+        return readiness
+
+    def review(self) -> None:
+        """Notice the end of an outage, even if no call does."""
+        if self.is_timed:
+            self.readiness()
+
+    def has_lasted(self, limit_s: float) -> bool:
+        """Whether the node has an outage, and has had it for `limit_s`."""
+        return not self.readiness().is_authoritative and self.note() >= limit_s
+
+    def wait(self, is_met: Callable[[], bool], limit_s: Callable[[], float], most_s: float) -> StepsTo[bool]:
+        """Wait for `is_met` for up to `limit_s()` of the outage, and `most_s` from now. Returns whether it is met."""
+
+        def is_over() -> bool:
+            return now() >= end_s or (self.readiness() is not Readiness.READY and self.note() >= limit_s())
+
+        end_s = now() + most_s
+        while not is_met():  # again after each wait, because the next outage may have begun
+            if is_over():
+                return False
+            yield Poll(self._waiters, lambda: is_met() or is_over(), end_s - now())
+        return True
