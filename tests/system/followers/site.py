@@ -22,7 +22,7 @@ import sys
 if sys.argv[2] == "gevent":
     from gevent import monkey
     monkey.patch_all()
-import asyncio, json, logging, crdtcache
+import asyncio, json, logging, select, crdtcache
 from crdtcache.contrib.middleware import CrdtCacheWSGI
 from crdtcache.contrib.sessions import Sessions
 logging.disable(logging.WARNING)
@@ -37,7 +37,7 @@ def takes(name):
             return True
     except crdtcache.LockError:
         return False
-for line in sys.stdin:
+while select.select([0], [], []) and (line := sys.stdin.readline()):  # under gevent, `select` lets other greenlets run
     try:
         result = eval(line)
         print(json.dumps(asyncio.run(result) if asyncio.iscoroutine(result) else result, default=str), flush=True)

@@ -199,7 +199,7 @@ def test_a_firewall_that_rejects_does_not_pass_for_a_kill(n, lasts_s):
 
 
 @pytest.mark.parametrize("path", ["data", None])
-@pytest.mark.parametrize(("late_s", "stall_s"), [(0, 0), (0, 4), (0.1, 0)])
+@pytest.mark.parametrize(("late_s", "stall_s"), [(0, 0), (0, 4), (0.1, 4)])
 def test_a_kill_of_both_replicas_undoes_no_delete(path, late_s, stall_s):
     def remove(cache):
         cache.delete("gone")
@@ -212,11 +212,15 @@ def test_a_kill_of_both_replicas_undoes_no_delete(path, late_s, stall_s):
         sleep(2 if path else 0)
         sim.call(remove, at="node-2")
         sim.fault("kill", "node-2", 0.001, process="replica")
-        sleep(late_s)
-        sim.fault("kill", "node-1", 0.001, process="replica")
+        if not late_s:
+            sim.fault("kill", "node-1", 0.001, process="replica")
+        sleep(0.02)
         if stall_s:
-            sleep(0.02)
             sim.fault("stall", "node-2", stall_s, process="replica")
+        if late_s:
+            sleep(late_s)
+            assert sim.call(neighbour, at="node-2")
+            sim.fault("kill", "node-1", 0.001, process="replica")
         for _ in range(150):
             for host in sim.hosts:
                 assert sim.call(lambda cache: cache.get_many(["gone", "tagged"]), at=host) == {}

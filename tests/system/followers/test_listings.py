@@ -25,17 +25,18 @@ def two_hosts(**settings):
 
 
 @contextmanager
-def hosts_with_items():
-    with two_hosts() as sim:
-        sim.call(lambda cache: cache.namespace("cart").set_many(ITEMS), at="node-2")
-        sim.call(lambda cache: cache.namespace("home", regional=True).set_many(ITEMS), at="node-2")
-        sim.settle()
+def host_with_items():
+    """It has no neighbour, so its worker waits for its own replica."""
+    with Simulation(lambda cache: cache, 1, one_copy_per_host="process", path="data") as sim:
+        sim.call(lambda cache: cache.namespace("cart").set_many(ITEMS))
+        sim.call(lambda cache: cache.namespace("home", regional=True).set_many(ITEMS))
+        sleep(2)  # until the disk has them
         yield sim
 
 
 @pytest.mark.parametrize("fault", ["stall", "kill"])
 def test_a_listing_waits_for_the_replica(fault):
-    with hosts_with_items() as sim:
+    with host_with_items() as sim:
         for name, listing in LISTINGS.items():
             sim.fault(fault, "node-1", 8, process="replica")
             sleep(4 if fault == "stall" else 0.001)
@@ -50,7 +51,7 @@ def test_in_a_long_outage_all_listings_raise_after_one_wait():
                 listing(cache)
         return repr(cache.namespace("cart"))
 
-    with hosts_with_items() as sim:
+    with host_with_items() as sim:
         sim.fault("stall", "node-1", 27, process="replica")
         sleep(4)
         assert sim.call(list_in_vain, at="node-1").startswith("<Namespace cart")
@@ -63,7 +64,7 @@ def test_calls_that_return_no_list_do_not_raise_in_an_outage():
         cart["tea"] = 1
         return bool(cart), bool(cache.namespace("empty"))
 
-    with hosts_with_items() as sim:
+    with host_with_items() as sim:
         sim.fault("stall", "node-1", 27, process="replica")
         sleep(4)
         assert sim.call(use, at="node-1") == (True, False)
@@ -78,7 +79,7 @@ def test_a_value_without_an_answer_does_not_pass_for_a_removed_one(stall_s):
         await asyncio.sleep(1.1)
         return dict([first, *items])
 
-    with hosts_with_items() as sim:
+    with host_with_items() as sim:
         listed = sim.request(list_slowly, at="node-1")
         sleep(1)
         sim.fault("stall", "node-1", stall_s, process="replica")
