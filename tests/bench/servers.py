@@ -33,20 +33,20 @@ def running(command: list[str], folder: str) -> Iterator[None]:
 
 @contextmanager
 def redis_server(*options: str, tls: bool = False) -> Iterator[Any]:
-    """A client of a new server that keeps nothing on disk."""
+    """A client of a new server that keeps nothing on disk, unless `options` say otherwise."""
     import redis
 
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
         command = ["redis-server", "--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"]
-        command += ["--repl-diskless-load", "on-empty-db", *options]
+        command += ["--repl-diskless-load", "on-empty-db"]
         if tls:
             shown, key = certificate(Path(folder))
             command += ["--port", "0", "--tls-port", str(port), "--tls-replication", "yes", "--tls-auth-clients", "no"]
             command += ["--tls-cert-file", shown, "--tls-key-file", key, "--tls-ca-cert-file", shown]
         else:
             command += ["--port", str(port)]
-        with running(command, folder), client(port, tls=tls) as connected:
+        with running([*command, *options], folder), client(port, tls=tls) as connected:
             for _ in range(200):
                 try:
                     connected.ping()

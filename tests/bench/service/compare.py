@@ -11,7 +11,7 @@ from statistics import median
 from typing import NamedTuple
 
 from tests.bench.measure import OURS
-from tests.bench.service.deployment import SERVERS, Deployment
+from tests.bench.service.deployment import SERVERS, Backend, Deployment
 
 RIVALS = ("Redis", "Redis with `MGET`")
 _INVALIDATIONS = (0, 0.1, 1, 3)
@@ -30,7 +30,7 @@ def measure(framework: str, rounds: int, seconds: int) -> Iterator[Row]:
     """The contenders take turns, so that a drift of the machine hits all alike."""
     with ExitStack() as stack:
         ours = Deployment(stack, framework)
-        redis = Deployment(stack, framework, on_redis=True)
+        redis = Deployment(stack, framework, Backend.PLAIN_REDIS)
         contenders = {OURS: ours.run, RIVALS[0]: redis.run, RIVALS[1]: partial(redis.run, batched=True)}
         for run in contenders.values():
             run(seconds, 0)

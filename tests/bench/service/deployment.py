@@ -1,4 +1,4 @@
-"""Runs the site on two simulated hosts of this machine, and puts it under load."""
+"""Runs the site on simulated hosts of this machine, and puts it under load."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable
 from contextlib import ExitStack
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import httpx
 import psutil
 
 from tests.bench.processes import TIMEOUT_S
-from tests.bench.servers import redis_server
+from tests.bench.servers import certificate, redis_server
 from tests.bench.service.catalog import ON_A_PAGE
 from tests.ports import free_port
 from tests.system.followers.support import replicas_in
@@ -27,9 +29,16 @@ SERVERS = {
     "FastAPI": "uvicorn tests.bench.service.on_fastapi:app --timeout-worker-healthcheck=60 --port={}",
     "Django": "gunicorn tests.bench.service.on_django:app --timeout=120 --bind=127.0.0.1:{}",
 }
-_HOSTS = 2
 _VISITORS = 200
 _HERE = Path(__file__).parent
+
+
+class Backend(Enum):
+    """Where the site keeps its sessions and rows."""
+
+    CRDTCACHE = auto()  # the production set-up
+    PLAIN_REDIS = auto()
+    PRODUCTION_REDIS = auto()  # with TLS, a replica and append-only files
 
 
 class Run(NamedTuple):
@@ -43,7 +52,16 @@ class Run(NamedTuple):
 class Deployment:
     """The site with a full cache and logged-in visitors. It runs until `stack` is closed."""
 
-    def __init__(self, stack: ExitStack, framework: str, *, on_redis: bool = False, fills: bool = True) -> None:
+    def __init__(
+        self,
+        stack: ExitStack,
+        framework: str,
+        backend: Backend = Backend.CRDTCACHE,
+        *,
+        hosts: int = 2,
+        workers: int = 2,
+        fills: bool = True,
+    ) -> None:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.servers: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
@@ -51,13 +69,16 @@ class Deployment:
         self._loads.touch()
         self._client = stack.enter_context(httpx.Client(timeout=TIMEOUT_S, trust_env=False))
         self._redis_pids: list[int] = []
-        hosts = self._with_redis(stack) if on_redis else _in_production(self.folder)
+        if backend is Backend.CRDTCACHE:
+            environments = in_production(self.folder, hosts)
+        else:
+            environments = [self._start_redis(stack, backend)] * hosts
         stack.callback(self._stop)
-        for variables in hosts:
-            self._start(framework, variables)
+        for variables in environments:
+            self._start(framework, workers, variables)
         for url in self.urls:
             eventually(partial(self._is_up, url), TIMEOUT_S)
-        self.tokens = [self.get(f"{url}/log-in").raise_for_status().text for url in self.urls * (_VISITORS // _HOSTS)]
+        self.tokens = [self.get(f"{url}/log-in").raise_for_status().text for url in self.urls * (_VISITORS // hosts)]
         if fills:
             self.fill()
 
@@ -92,17 +113,30 @@ class Deployment:
         servers = [psutil.Process(server.pid) for server in self.servers]
         pids = {each.pid for server in servers for each in (server, *server.children())}
         pids.update(replicas_in(self.folder), self._redis_pids)
-        return sum(time.clock_gettime(-8 * pid - 6) for pid in pids)  # the ids of clock_getcpuclockid(3)
+        return cpu_s_of(pids)
 
-    def _with_redis(self, stack: ExitStack) -> list[dict[str, str]]:
-        """The variables of each host, for one new Redis server."""
-        client = stack.enter_context(redis_server("--bind", "127.0.0.1"))
+    def _start_redis(self, stack: ExitStack, backend: Backend) -> dict[str, str]:
+        """Start the servers, and return the variables of a host."""
+        if backend is Backend.PLAIN_REDIS:
+            return {"SITE_REDIS": f"redis://127.0.0.1:{_port_of(self._add_redis(stack))}"}
+        shown, key = certificate(self.folder)
+        # These options replace the certificate of each server, so that the replica trusts its primary.
+        options = ["--appendonly", "yes", "--tls-cert-file", shown, "--tls-key-file", key, "--tls-ca-cert-file", shown]
+        port = _port_of(self._add_redis(stack, *options, tls=True))
+        replica = self._add_redis(stack, *options, "--replicaof", "127.0.0.1", str(port), tls=True)
+        eventually(lambda: replica.info("replication")["master_link_status"] == "up", TIMEOUT_S)
+        # redis-py would otherwise read all certificates of the system for each connection.
+        return {"SITE_REDIS": f"rediss://localhost:{port}", "SSL_CERT_FILE": shown}
+
+    def _add_redis(self, stack: ExitStack, *options: str, tls: bool = False) -> Any:
+        client = stack.enter_context(redis_server("--bind", "127.0.0.1", *options, tls=tls))
         self._redis_pids.append(client.info("server")["process_id"])
-        return [{"SITE_REDIS": f"redis://127.0.0.1:{client.get_connection_kwargs()['port']}"}] * _HOSTS
+        return client
 
-    def _start(self, framework: str, variables: dict[str, str]) -> None:
+    def _start(self, framework: str, workers: int, variables: dict[str, str]) -> None:
         port = free_port()
-        command = [sys.executable, "-m", *SERVERS[framework].format(port).split(), "--workers=2", "--log-level=error"]
+        options = [f"--workers={workers}", "--log-level=error"]
+        command = [sys.executable, "-m", *SERVERS[framework].format(port).split(), *options]
         environment = {**os.environ, **variables, "SITE_LOADS": str(self._loads)}
         self.servers.append(subprocess.Popen(command, cwd=_HERE.parents[2], env=environment))
         self.urls.append(f"http://127.0.0.1:{port}")
@@ -121,9 +155,18 @@ class Deployment:
         eventually(lambda: not replicas_in(self.folder), TIMEOUT_S)
 
 
-def _in_production(folder: Path) -> list[dict[str, str]]:
+def _port_of(client: Any) -> int:
+    return client.get_connection_kwargs()["port"]
+
+
+def cpu_s_of(pids: Iterable[int]) -> float:
+    """The CPU time of these processes together."""
+    return sum(time.clock_gettime(-8 * pid - 6) for pid in pids)  # the ids of clock_getcpuclockid(3)
+
+
+def in_production(folder: Path, count: int) -> list[dict[str, str]]:
     """The variables of each host, as in docs/production.md. Processes with the same TMPDIR form a host."""
-    addresses = [f"127.0.0.1:{free_port()}" for _ in range(_HOSTS)]
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
     url = f"crdtcache://:{secrets.token_urlsafe(32)}@{','.join(addresses)}/bench?preset=production"
     hosts = []
     for address in addresses:

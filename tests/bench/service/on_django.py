@@ -69,6 +69,9 @@ def chosen(request):
         rows = list(map(cached_queries[ttl], products))
     else:
         rows = [cache.get_or_set(key_of(product), partial(query, product), ttl) for product in products]
+    if "changed" in request.GET:
+        product = int(request.GET["changed"])
+        cached_queries[ttl].invalidate(product) if request.GET["way"] == "cached" else cache.delete(key_of(product))
     return HttpResponse(render(user, rows))
 
 

@@ -53,6 +53,9 @@ class OnNode:
     async def invalidate(self, product):
         self.row.invalidate(product)
 
+    async def change(self, way, product):
+        (self.batches if way == "cached_many" else self.queries)[TTL_S].invalidate(product)
+
 
 class OnRedis:
     def __init__(self):
@@ -86,6 +89,9 @@ class OnRedis:
     async def invalidate(self, product):
         await self.redis.delete(key_of(product))
 
+    async def change(self, _way, product):
+        await self.invalidate(product)
+
 
 shop = OnRedis() if REDIS_URL else OnNode()
 app = FastAPI()
@@ -116,6 +122,8 @@ async def chosen(request: Request):
         rows = [found[product] for product in products]
     else:
         rows = [await shop.queries[ttl](product) for product in products]
+    if "changed" in request.query_params:
+        await shop.change(request.query_params["way"], int(request.query_params["changed"]))
     return PlainTextResponse(render(session["user"], rows))
 
 
