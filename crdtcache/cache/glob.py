@@ -22,6 +22,16 @@ def literal_start(pattern: str) -> str:
     return _ESCAPED.sub(r"\1", found[0]) if found else ""
 
 
+def needed_text(pattern: str) -> str:
+    """A text that all matches of `pattern` contain. Searching for it is much cheaper than matching.
+
+    >>> needed_text("*:basket:?"), needed_text("*:cart[s]")
+    (':basket:', ':cart')
+    """
+    before_classes = re.split(r"[\\[]", pattern, maxsplit=1)[0]
+    return str(max(re.split(r"[*?]", before_classes), key=len))
+
+
 @lru_cache(256)
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
     r"""A function that tells whether a name matches. Raises ValueError for a pattern that is too long.
