@@ -107,8 +107,8 @@ def listen() -> None:
             event.listen(Session, "after_transaction_create", _created)
 
 
-def watcher_of(session: Any) -> Watcher:
-    """The watcher of `session`."""
+def watcher_of(session: Any, unused: object = None) -> Watcher:
+    """The watcher of `session`. `unused` is a connection that it has only just got."""
     watcher: Watcher | None = getattr(session, _NAME, None)
     if watcher is None:
         watcher = Watcher(session)
@@ -116,8 +116,9 @@ def watcher_of(session: Any) -> Watcher:
         # A transaction has connections here only if it began before `listen`.
         transaction = session.get_transaction()
         for connection, *_ in () if transaction is None else transaction._connections.values():  # noqa: SLF001
-            watcher.progress.has_unseen_part = watcher.progress.began_unwatched = True
-            watcher.watch(connection)
+            if connection is not unused:
+                watcher.progress.has_unseen_part = watcher.progress.began_unwatched = True
+                watcher.watch(connection)
     return watcher
 
 
@@ -151,7 +152,7 @@ def _created(session: Any, created: Any) -> None:
 
 
 def _connected(session: Any, _transaction: object, connection: Any) -> None:
-    watcher_of(session).watch(connection)
+    watcher_of(session, unused=connection).watch(connection)
 
 
 def _before_statement(connection: Any, _cursor: object, sql: str, _values: object, context: Any, _many: bool) -> None:
