@@ -174,7 +174,7 @@ class LockNotOwnedError(CrdtCacheError):
 
 
 class NoAnswer(CrdtCacheError, TimeoutError):
-    """Raised when a lookup of an adapter got no answer for its whole `OUTAGE_TIMEOUT`.
+    """Raised when `pop`, `Sessions` or a lookup of an adapter got no answer in its time, such as `OUTAGE_TIMEOUT`.
 
     The replica was silent or still being filled, or the overflow store, disk or node that has the evicted value was
     silent. Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
@@ -183,6 +183,7 @@ class NoAnswer(CrdtCacheError, TimeoutError):
     A listing such as `items()` raises it in a worker whose replica stays away.
 
     A write of a worker raises it if the worker has had no replica for so long that its queue of writes is full.
+    A log-out or a POST under the middleware raises it if no replica has its change. That change stays in the queue.
 
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)
