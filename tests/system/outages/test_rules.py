@@ -1,0 +1,172 @@
+"""The rules of an outage in the cases that need a second worker, a second host or a special entry."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from crdtcache import CounterError, NoAnswer
+from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
+from crdtcache.testing import Simulation, sleep
+from tests.system.outages.states import HOST, host_for
+
+
+def request(cache, method, view):
+    return CrdtCacheWSGI(lambda *_: [view()], cache)({"REQUEST_METHOD": method, "PATH_INFO": "/"}, None)[0]
+
+
+def wsgi_get(cache, key):
+    return request(cache, "GET", lambda: cache.get(key))
+
+
+async def asgi_get(cache, key):
+    found = []
+
+    async def app(*_):
+        found.append(cache.get(key))
+
+    await CrdtCacheASGI(app, cache)({"type": "http", "method": "GET", "path": "/"}, None, None)
+    return found[0]
+
+
+LOADS = {
+    "cached": lambda cache, load: cache.cached(key="admin")(load)(),
+    "with a tag": lambda cache, load: cache.cached(key="admin", tags=["admins"])(load)(),
+    "cached_many": lambda cache, load: cache.cached_many(key="admin:{ids}")(lambda ids: {ids[0]: load()})([1])[1],
+    "get_or_set": lambda cache, load: cache.get_or_set("admin", load),
+    "loader": lambda cache, load: cache.namespace("admin", loader=lambda _: load())[1],
+    "refresh": lambda cache, load: cache.cached(key="admin")(load).refresh() and cache.get("admin", load()),
+}
+
+
+@pytest.mark.parametrize("state", ["killed", "stalled"])
+def test_a_worker_without_a_lease_keeps_no_result(state):
+    def load_twice(cache):
+        return {name: [load(cache, lambda at=at: at) for at in (1, 2)] for name, load in LOADS.items()}
+
+    with host_for(state) as host:
+        getattr(host, state)(8)
+        sleep(3.5)
+        assert host.call(load_twice) == {name: [1, 2] for name in LOADS}
+
+
+def test_without_a_lease_a_caller_takes_no_result_of_a_run_that_began_before_it():
+    database = {"admin": True}
+
+    def is_admin(cache):
+        def load():
+            row = database["admin"]
+            sleep(0.5)
+            return row
+
+        return cache.cached(key="admin")(load)()
+
+    with host_for("killed") as host:
+        host.killed(5)
+        sleep(1.5)
+        first = host.sim.request(is_admin, at=HOST, worker=0)
+        sleep(0.2)
+        database["admin"] = False
+        assert (host.call(is_admin), first.result) == (False, True)
+
+
+@pytest.mark.parametrize("get", [wsgi_get, asgi_get])
+def test_a_request_beside_a_stalled_replica_shows_no_value_that_another_host_has_deleted(get):
+    with host_for("loading") as host:
+        host.call(lambda cache: request(cache, "POST", lambda: cache.set("admin", True)))
+        assert host.call(get, "admin") is True
+        host.stalled(5)
+        host.sim.call(lambda cache: request(cache, "POST", lambda: cache.delete("admin")), at="node-2")
+        assert host.call(get, "admin") is None
+
+
+def test_a_request_beside_a_quiet_replica_keeps_the_cache_of_its_worker():
+    loads = []
+
+    def page(cache):
+        return request(cache, "GET", cache.cached(key="page")(lambda: loads.append(1) or "text"))
+
+    with host_for("healthy") as host:
+        for _ in range(8):
+            assert host.call(page) == "text"
+            sleep(0.85)
+        assert loads == [1]
+
+
+def test_a_response_waits_until_the_other_host_shows_its_change():
+    with host_for("loading") as host:
+        host.call(lambda cache: request(cache, "POST", lambda: cache.set("admin", True)))
+        host.stalled(2.5)
+        host.call(lambda cache: request(cache, "GET", lambda: cache.delete("admin")))
+        assert host.sim.call(wsgi_get, "admin", at="node-2") is None
+
+
+def test_a_body_is_closed_and_a_stream_is_cut_short_if_no_replica_has_the_change():
+    events = []
+
+    class Body(list):
+        def close(self):
+            events.append("closed")
+
+    def post(cache):
+        app = CrdtCacheWSGI(lambda *_: Body([cache.delete("admin")]), cache)
+        with pytest.raises(NoAnswer, match="no ready replica has confirmed"):
+            app({"REQUEST_METHOD": "POST", "PATH_INFO": "/"}, None)
+
+    async def stream(cache):
+        async def app(_scope, _receive, send):
+            await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"2")]})
+            await cache.adelete("admin")
+            await send({"type": "http.response.body", "body": b"ok", "more_body": True})
+            await send({"type": "http.response.body"})
+
+        async def send(message):
+            events.append(message["type"])
+            await asyncio.sleep(0)
+
+        with pytest.raises(NoAnswer):
+            await CrdtCacheASGI(app, cache)({"type": "http", "method": "POST", "path": "/"}, None, send)
+
+    with host_for("killed") as host:
+        host.killed(22)
+        host.call(post)
+        host.call(stream)
+    assert events == ["closed", "http.response.start"]
+
+
+def test_incr_does_not_replace_a_value_with_tags_that_a_successor_hides():
+    def count(cache):
+        with pytest.raises((NoAnswer, CounterError)):
+            cache.incr("text")
+
+    with host_for("loading") as host:
+        host.call(lambda cache: cache.set("text", "old", tags=["texts"]) and cache.wait_replicated(), worker=1)
+        sleep(1)
+        host.loading(5)
+        sleep(0.5)
+        host.call(count)
+        host.sim.settle()
+        assert host.call(lambda cache: cache.fetch("text")) == "old"
+
+
+def test_a_deleted_value_stays_hidden_however_long_the_successor_loads():
+    with host_for("loading") as host:
+        host.call(lambda cache: cache.set("admin", True) and cache.wait_replicated())
+        sleep(1)
+        host.sim.fault("cut", HOST, 20)
+        host.sim.call(lambda cache: cache.delete("admin"), at="node-2")
+        host.killed(0.1)
+        sleep(15)
+        assert host.call(lambda cache: cache.get("admin")) is None
+
+
+def test_pop_returns_a_value_that_only_another_node_has_in_memory():
+    def redeem(cache):
+        cache.set("token", "Ada")
+        assert cache.wait_replicated()
+        cache.evict("token")
+        return cache.get("token"), cache.pop("token", None), cache.fetch("token")
+
+    with Simulation(lambda cache: cache, 2) as sim:
+        assert sim.call(redeem) == (None, "Ada", None)
